@@ -112,6 +112,7 @@ impl Reporter {
                 stored_bytes: hosted.stored_bytes(),
                 behind_node_ids: status.behind_node_ids.clone(),
                 loose_attachments: hosted.replica.reader().loose_attachments(),
+                has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
                 upper_keys_milli: self.samples.upper_milli(hosted.group.range, config.epoch),
                 upper_requests_milli: load.upper_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,

@@ -15,12 +15,15 @@ use crate::system_range::layout::Records;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// The longest pause. Failures are forgotten this long after their pause has ended.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The age from which a planned split counts as stuck. Most take less than a second.
+const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
 /// A planned split as it was last seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Attempt {
     epoch: u64,
     child: u64,
+    first_seen: Duration,
 }
 
 /// The failures of one range at one epoch.
@@ -45,9 +48,12 @@ impl FailedSplits {
         self.failed.retain(|id, one| is_at(*id, one.epoch) && now < one.paused_until + PAUSE_MAX);
         let planned = records.splits.iter().filter_map(|(id, known)| {
             let child = known.value.child.as_ref()?.id;
-            Some((*id, Attempt { epoch: known.value.epoch, child }))
+            let same = self.planned.get(id).filter(|attempt| attempt.child == child);
+            let first_seen = same.map_or(now, |attempt| attempt.first_seen);
+            Some((*id, Attempt { epoch: known.value.epoch, child, first_seen }))
         });
-        for (id, attempt) in std::mem::replace(&mut self.planned, planned.collect()) {
+        let planned = planned.collect();
+        for (id, attempt) in std::mem::replace(&mut self.planned, planned) {
             if self.planned.get(&id) != Some(&attempt) && is_at(id, attempt.epoch) {
                 let before = self.failed.get(&id).map_or(0, |series| series.count);
                 let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(before)).min(PAUSE_MAX);
@@ -62,7 +68,14 @@ impl FailedSplits {
         let failures = |series: &Series| Failures {
             count: series.count,
             is_paused: now < series.paused_until,
+            is_overdue: false,
         };
-        self.failed.iter().map(|(id, series)| (*id, failures(series))).collect()
+        let mut all: BTreeMap<_, _> =
+            self.failed.iter().map(|(id, series)| (*id, failures(series))).collect();
+        for (id, _) in self.planned.iter().filter(|(_, one)| now >= one.first_seen + OVERDUE_AFTER)
+        {
+            all.entry(*id).or_default().is_overdue = true;
+        }
+        all
     }
 }

@@ -341,6 +341,18 @@ fn pause_after_a_void_split_doubles_until_the_range_has_split() {
 }
 
 #[test]
+fn planned_split_is_overdue_five_seconds_after_it_was_first_seen() {
+    let (mut records, mut failed) = (records(), FailedSplits::default());
+    request(&mut records);
+    decide(&mut records);
+    let seen = [10_000, 14_999, 15_000].map(Duration::from_millis).map(|now| {
+        failed.observe(&records, now);
+        failed.by_range(now).get(&PARENT).map(|failures| (failures.count, failures.is_overdue))
+    });
+    assert_eq!(seen, [None, None, Some((0, true))]);
+}
+
+#[test]
 fn replaced_keyspace_loses_its_requested_splits_and_takes_no_new_ones() {
     let mut records = records();
     request(&mut records);

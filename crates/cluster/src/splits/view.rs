@@ -77,6 +77,7 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         stored_bytes: report.stored_bytes,
         behind: report.behind_node_ids.iter().copied().map(NodeId).chain(unknown).collect(),
         loose_attachments: report.loose_attachments,
+        has_loose_transactions: report.has_loose_transactions,
         upper_keys_milli: report.upper_keys_milli,
         upper_requests_milli: report.upper_requests_milli,
         reactor_busy_milli: report.reactor_busy_milli,

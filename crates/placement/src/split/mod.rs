@@ -87,13 +87,15 @@ pub struct Candidate {
     pub failures: Failures,
 }
 
-/// The planned splits of a range that have ended without a new epoch.
+/// The planned splits of a range that have ended without a new epoch, or take too long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Failures {
-    /// Their number.
+    /// The number of those that have ended.
     pub count: u32,
     /// Whether the pause after the latest one still lasts.
     pub is_paused: bool,
+    /// Whether the current one has taken so long that others no longer wait for it.
+    pub is_overdue: bool,
 }
 
 /// The report of a range's leader. Shares are in thousandths.
@@ -105,6 +107,8 @@ pub struct Report {
     pub behind: Vec<NodeId>,
     /// The keys and locks that the split could part from their leases.
     pub loose_attachments: u64,
+    /// Whether transactions have used keys that the split could separate.
+    pub has_loose_transactions: bool,
     /// The share of a sample of keys that is in the upper half.
     pub upper_keys_milli: Option<u32>,
     /// The share of a sample of requests that is in the upper half.

@@ -1,7 +1,7 @@
 //! The splits that begin now, most urgent first, and the reasons why others wait.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 use holdfast_model::{NodeId, RangeId, Splits};
@@ -52,13 +52,18 @@ pub fn plan_splits(
     let mut counts: Vec<usize> = keyspaces.iter().map(count).collect();
     let mut space = Space::new(view);
     // Those without a leader make no progress, and must not hold up the others.
-    let active = view.ranges.values().filter(|range| range.is_splitting && range.leader.is_some());
-    let active = active.count();
+    let is_active = |range: &Range| range.is_splitting && range.leader.is_some();
+    let active = view.ranges.values().filter(|range| is_active(range)).count();
+    let candidates = keyspaces.iter().flat_map(|keyspace| &keyspace.ranges);
+    let overdue = candidates
+        .filter(|(id, one)| one.failures.is_overdue && view.ranges.get(id).is_some_and(is_active))
+        .count();
+    let mut queued = BTreeSet::new();
     for (_, cause, _, id, index) in due {
         let begun = check(view, &keyspaces[index], id).and_then(|range| {
             if counts[index] >= RANGES_AFTER_SPLITS_MAX as usize {
                 Err(SplitWait::TooManyRanges)
-            } else if active + plan.splits.len() >= slots(view, cause) {
+            } else if active + plan.splits.len() >= slots(view, cause, overdue) {
                 Err(SplitWait::Queued)
             } else {
                 space.reserve(view, range)
@@ -69,21 +74,27 @@ pub fn plan_splits(
                 counts[index] += 1;
                 plan.splits.push((id, cause));
             }
-            // There may be thousands of them, and nothing is wrong.
-            Err(SplitWait::Queued) if cause != SplitCause::Manual => {}
+            // There may be thousands of them. One explains why a keyspace makes no progress.
+            Err(SplitWait::Queued) if cause != SplitCause::Manual => {
+                if counts[index] == keyspaces[index].ranges.len() && queued.insert(index) {
+                    plan.waiting.insert(id, SplitWait::Queued);
+                }
+            }
             Err(wait) => _ = plan.waiting.insert(id, wait),
         }
     }
     plan
 }
 
-/// Returns the number of planned splits at which a further one with this cause has to wait.
-fn slots(view: &ClusterView, cause: SplitCause) -> usize {
+/// Returns the number of planned splits at which a further one with this cause has to wait, if
+/// `overdue` of them are stuck.
+fn slots(view: &ClusterView, cause: SplitCause, overdue: usize) -> usize {
     if cause.is_automatic() {
         // It would wait for the next round of its keyspace, not just for a free slot.
         return SPLITS_AT_ONCE_MAX;
     }
-    (view.ranges.len() / RANGES_PER_SPLIT).clamp(SPLITS_AT_ONCE_MIN, SPLITS_AT_ONCE_MAX)
+    let timely = (view.ranges.len() / RANGES_PER_SPLIT).max(SPLITS_AT_ONCE_MIN);
+    (timely + overdue).min(SPLITS_AT_ONCE_MAX)
 }
 
 fn is_planned(view: &ClusterView, id: &RangeId) -> bool {
@@ -91,7 +102,7 @@ fn is_planned(view: &ClusterView, id: &RangeId) -> bool {
 }
 
 /// Returns the ranges of a keyspace that should split and have no planned split, each with its most
-/// urgent cause. Those for which a split would not help are added to `waiting`.
+/// urgent cause. Those that must not split by themselves are added to `waiting`.
 fn causes(
     view: &ClusterView,
     surroundings: &Surroundings,
@@ -112,6 +123,9 @@ fn causes(
             continue;
         }
         match surroundings.cause(keyspace.range_bytes, range, report) {
+            Ok(Some(_)) if report.has_loose_transactions => {
+                waiting.insert(*id, SplitWait::LooseTransactions);
+            }
             Ok(Some(cause)) if !keyspace.is_resting => _ = causes.insert(*id, cause),
             Ok(_) => {}
             Err(wait) => _ = waiting.insert(*id, wait),

@@ -30,6 +30,8 @@ pub enum SplitWait {
     Behind(NodeId),
     /// This many keys and locks could be parted from their leases.
     LooseAttachments(u64),
+    /// Transactions have used keys that could be separated, so it splits only on request.
+    LooseTransactions,
     /// The node lacks the disk space to rewrite the halves.
     NoSpace {
         /// The node.
@@ -72,6 +74,10 @@ impl fmt::Display for SplitWait {
                 "{count} of its keys and locks could be separated from their leases; wait until \
                  these leases expire, or give each lease and its keys the same {{tag}}"
             ),
+            Self::LooseTransactions => {
+                "transactions have used keys without a common {tag}, and could be refused after \
+                 the split; give their keys the same {tag}, then run `holdfast cluster split`"
+            }
             Self::NoSpace { node: NodeId(node), needed_bytes, free_bytes } => &format!(
                 "node {node} has {} MB of free disk space, but needs more than {} MB for this \
                  split and the unfinished ones; free up disk space or add a node",

@@ -171,6 +171,20 @@ fn range_splits_by_size_if_each_half_gets_a_quarter() {
 }
 
 #[test]
+fn range_with_loose_transactions_splits_only_on_request() {
+    let mut world = World::new(Splits::Auto, GIB);
+    world.report().has_loose_transactions = true;
+    assert_eq!(world.plan(), SplitPlan::default(), "no split is due");
+    world.report().stored_bytes = 11 * GIB;
+    assert_eq!(world.cause(), None);
+    assert_eq!(world.plan().waiting, [(FIRST, SplitWait::LooseTransactions)].into());
+    world.keyspace.ranges_requested = 2;
+    assert_eq!(world.cause(), Some(SplitCause::Ranges));
+    world.first().is_requested = true;
+    assert_eq!(world.cause(), Some(SplitCause::Manual));
+}
+
+#[test]
 fn automatic_splits_wait_for_their_round_and_for_the_rewrite() {
     let mut world = World::new(Splits::Auto, 30 * GIB);
     world.split(FIRST, 500);
@@ -301,7 +315,7 @@ fn range_whose_splits_keep_failing_pauses_and_then_comes_last() {
     world.rewrite();
     world.first().is_requested = true;
     let mut plan = |count, is_paused| {
-        world.first().failures = Failures { count, is_paused };
+        world.first().failures = Failures { count, is_paused, is_overdue: false };
         world.plan()
     };
     let (manual, automatic) = ((FIRST, SplitCause::Manual), (RangeId(2), SplitCause::Size));
@@ -309,6 +323,32 @@ fn range_whose_splits_keep_failing_pauses_and_then_comes_last() {
     assert_eq!(plan(1, true), SplitPlan { splits: vec![automatic], waiting });
     assert_eq!(plan(1, false).splits, [manual, automatic]);
     assert_eq!(plan(2, false).splits, [automatic, manual]);
+}
+
+/// Returns the plan for a keyspace that grows from two ranges to four, while four ranges of another
+/// one are splitting.
+fn plan_behind_four_splits(is_overdue: bool) -> SplitPlan {
+    let mut world = World::new(Splits::Manual, GIB);
+    [1, 1, 2, 1, 2].into_iter().for_each(|id| world.split(RangeId(id), 500));
+    let ranges = world.keyspace.ranges.split_off(&RangeId(5));
+    let growing = Keyspace { ranges, ranges_requested: 4, ..world.keyspace.clone() };
+    for (id, candidate) in &mut world.keyspace.ranges {
+        world.cluster.range_mut(id.0).is_splitting = true;
+        candidate.failures.is_overdue = is_overdue;
+    }
+    plan_splits(&world.cluster.view, &[world.keyspace, growing], None)
+}
+
+#[test]
+fn keyspace_that_waits_for_the_splits_of_another_reports_that_once() {
+    let waiting = [(RangeId(5), SplitWait::Queued)].into();
+    assert_eq!(plan_behind_four_splits(false), SplitPlan { splits: vec![], waiting });
+}
+
+#[test]
+fn stuck_splits_do_not_hold_up_requested_ones() {
+    let splits = [5, 6].map(|id| (RangeId(id), SplitCause::Ranges));
+    assert_eq!(plan_behind_four_splits(true).splits, splits);
 }
 
 #[test]

@@ -642,6 +642,9 @@ pub struct SplitReport {
     /// The share of this range among the requests to all ranges of that reactor.
     #[prost(uint32, tag = "8")]
     pub reactor_share_milli: u32,
+    /// Whether transactions have used keys that the split could separate.
+    #[prost(bool, tag = "9")]
+    pub has_loose_transactions: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutStepRequest {
