@@ -47,7 +47,7 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
         part("steps", format!("{simulate} steps 200 {seed}"), steps),
         runner("splits", format!("{trials} --only splits"), splits),
         runner("rewrite", format!("{trials} --only rewrite --scale 25"), rewritten),
-        runner("spread", format!("{trials} --only spread --scale 25"), spread_out),
+        runner("spread", format!("{trials} --only spread --scale 40"), spread_out),
         part("split-steps", format!("{simulate} splits 200 {seed}"), split_steps),
         runner("split-pairs", split_pairs_command(&torture, seed), split_pairs),
         runner("pairs", pairs_command(&torture, seed), pairs),

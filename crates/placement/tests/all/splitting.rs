@@ -113,7 +113,8 @@ fn candidate(span: Span, stored_bytes: u64) -> Candidate {
 }
 
 /// Lets a cluster with one range of `bytes` grow from three to `nodes`. `seed` decides the sizes of
-/// the halves, and the order in which rewrites, moves and rounds of splits finish.
+/// the halves, the number of other ranges, which are empty, and the order in which rewrites, moves
+/// and rounds of splits finish.
 fn grown(bytes: u64, nodes: u64, seed: u64) -> World {
     let mut world = World::new(Splits::Auto, bytes);
     let mut state = seed;
@@ -122,6 +123,7 @@ fn grown(bytes: u64, nodes: u64, seed: u64) -> World {
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % bound
     };
+    world.cluster.create(below(6), 3);
     for round in 0..200 {
         let present = world.cluster.view.nodes.len() as u64;
         if present < nodes && (round > 50 || below(seed % 8 + 1) == 0) {
@@ -146,7 +148,9 @@ fn grown(bytes: u64, nodes: u64, seed: u64) -> World {
 
 #[test]
 fn one_large_range_spreads_evenly_over_new_nodes_without_a_command() {
-    for (bytes, nodes) in [(5_000_000_000, 5), (10 * GIB, 5), (10 * GIB, 4), (10 * GIB, 7)] {
+    for (bytes, nodes) in
+        [(2_000_000_000, 5), (5_000_000_000, 5), (10 * GIB, 5), (10 * GIB, 4), (10 * GIB, 7)]
+    {
         for seed in 0..16 {
             let world = grown(bytes, nodes, seed);
             let (fullness, ranges) = (world.fullness(), world.keyspace.ranges.len());

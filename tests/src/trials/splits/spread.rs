@@ -15,8 +15,8 @@ use crate::trials::probe::Probe;
 
 /// Size of the range at full scale.
 const BYTES: u64 = 5_000_000_000;
-/// Its smallest size. Five nodes need eight ranges, and none below 256 MiB splits for other nodes.
-const BYTES_MIN: u64 = 1_250_000_000;
+/// Its smallest size. Balancing evens out bytes only from 1 GiB per node on.
+const BYTES_MIN: u64 = 2_000_000_000;
 /// The bounds of the data on a node, as multiples of its share.
 pub(crate) const SHARE_MIN: f64 = 0.75;
 pub(crate) const SHARE_MAX: f64 = 1.25;
