@@ -39,11 +39,13 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 /// message after a silence may have been sent before it, while messages in close
 /// succession show a clock that is slow.
 const FALL_FACTOR: u32 = 2;
-/// The most received time that one message takes back.
+/// The most received time that one message takes back, unless drift explains more.
 const FALL_MAX: Duration = Duration::from_millis(500);
 /// The most of its own time that a clock gains on another one, in thousandths: one of them runs
 /// 10 % fast, and the other one 10 % slow.
 const GAIN_PERMILLE_MAX: i128 = 182;
+/// The same gain in thousandths of the slower clock's time, which slewing may slow further.
+const LOSS_PERMILLE_MAX: i128 = 224;
 
 /// Range time as received from a leader, continued by this node's own monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,22 +59,29 @@ pub(crate) struct LeaderTime {
     /// The part of `nanos` that the last message did not confirm, and that this node's clock may
     /// have gained on the leader's.
     doubt: i128,
+    /// The latest range time that a message carried, nanoseconds.
+    sent_nanos: i128,
 }
 
 impl LeaderTime {
     /// Range time `clock_ms`, received from the leader of `term` at `monotonic` and sent at most a
     /// little before.
     pub(crate) fn new(term: Term, clock_ms: u64, monotonic: Duration) -> Self {
-        Self { term, nanos: i128::from(clock_ms) * 1_000_000, at: monotonic, doubt: 0 }
+        let nanos = i128::from(clock_ms) * 1_000_000;
+        Self { term, nanos, at: monotonic, doubt: 0, sent_nanos: nanos }
     }
 
     /// Returns the range time that is known after `newer` was received as well.
     ///
     /// The newer message counts, even if its time is earlier than what the older one has
     /// become: the leader's clock is slow then. But it may also have been sent long ago,
-    /// because the network or this process was stalled. So no message takes back more than
-    /// [`FALL_MAX`], and the first one after a `silence` takes back nothing: if the clock is
-    /// slow, the next message shows it again.
+    /// because the network or this process was stalled. So a message takes back at most the
+    /// greater of two amounts:
+    ///
+    /// * The drift that is possible between the sending of the two messages. This cannot wait for
+    ///   another message: this one may carry a write with a TTL, and be the leader's last.
+    /// * Up to [`FALL_MAX`] for a clock that has stopped, but nothing after a `silence`: if the
+    ///   clock has stopped, the next message shows it again.
     ///
     /// The time of a newer leader replaces this one. That leader may have started far behind, after
     /// an outage that this node was not part of, and its promises count from there.
@@ -85,9 +94,12 @@ impl LeaderTime {
             true => passed.saturating_mul(FALL_FACTOR).min(FALL_MAX),
             false => Duration::ZERO,
         };
-        let kept = newer.nanos.max(self.nanos_at(newer.at) - nanos(fall));
+        let sent_nanos = self.sent_nanos.max(newer.sent_nanos);
+        let drift = (sent_nanos - self.sent_nanos) * LOSS_PERMILLE_MAX / 1_000;
+        let kept = newer.nanos.max(self.nanos_at(newer.at) - drift.max(nanos(fall)));
         let gain_max = self.doubt + nanos(passed) * GAIN_PERMILLE_MAX / 1_000;
-        Self { nanos: kept, doubt: gain_max.min(kept - newer.nanos), ..newer }
+        let doubt = (gain_max - drift).clamp(0, kept - newer.nanos);
+        Self { nanos: kept, doubt, sent_nanos, ..newer }
     }
 
     /// Returns the safer of two times that voters reported: the newer leader's or, for the same
@@ -104,8 +116,8 @@ impl LeaderTime {
     /// Returns the time to go on from: this one, unless the voters know a newer
     /// leader's time, `reported`.
     ///
-    /// Messages that waited for a stalled process cannot show that its clock has gained on the
-    /// leader's. A voter that knows an earlier time of the same leader does show it.
+    /// Messages that waited for a stalled process cannot show what its clock has gained on the
+    /// leader's since they were sent. A voter that knows an earlier time of that leader shows it.
     pub(crate) fn or_newer(self, reported: Option<Self>) -> Self {
         match reported {
             Some(reported) if reported.term > self.term => reported,
@@ -243,9 +255,9 @@ mod tests {
         // The leader's clock shows 9 s for 11 s of this one.
         let stalled = told(100_000, 0).and_then(told(104_000, 11), SILENCE);
         let start = |reported| stalled.or_newer(reported).at_ms(seconds(11)).1;
-        assert_eq!(start(None), 111_000);
+        assert_eq!(start(None), 110_104);
         assert_eq!(start(Some(told(109_000, 11))), 109_000);
-        assert_eq!(start(Some(told(112_000, 11))), 111_000);
+        assert_eq!(start(Some(told(112_000, 11))), 110_104);
         // No difference of rates explains more.
         assert_eq!(start(Some(told(50_000, 11))), 108_998);
         let confirmed = stalled.and_then(told(112_000, 12), SILENCE);
@@ -318,17 +330,36 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_was_long_on_its_way_takes_back_nothing() {
+    fn a_ttl_that_is_set_between_two_partitions_does_not_expire_early() {
+        // The leader's clock runs 10 % slow; those of its successor and the voter run 10 % fast.
+        let own = |true_ms: u64| millis(true_ms * 11 / 10);
+        let stamp_ms = |true_ms: u64| 7_000 + true_ms * 9 / 10;
+        let message = |sent_ms, at_ms| LeaderTime::new(Term(1), stamp_ms(sent_ms), own(at_ms));
+        for set_ms in [300, 5_000, 60_000] {
+            for delay_ms in [0, 100, 4_000] {
+                let voter = message(0, 0);
+                let known = voter.and_then(message(set_ms, set_ms + delay_ms), SILENCE);
+                let (_, start_ms) = known.or_newer(Some(voter)).at_ms(own(set_ms + 6_000));
+                let passed = millis(start_ms - stamp_ms(set_ms));
+                let allowed = own(6_000 - delay_ms)..=own(6_000);
+                assert!(allowed.contains(&passed), "{set_ms} + {delay_ms} ms: {passed:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_delayed_message_takes_back_only_what_drift_explains() {
         // No message for five seconds, then all of them at once, in order or not.
         let late: Vec<_> = heartbeats(5_250, 10_000).map(|sent| (10_100, sent)).collect();
         let after = |part: &[(u64, u64)]| {
             let before = heartbeats(0, 5_000).map(|at| (at, at));
             time_at(10_100, before.chain(part.iter().copied()))
         };
-        assert_eq!(after(&late[..1]), 10_100);
-        assert_eq!(after(&late), 10_100);
+        assert_eq!(after(&late[..1]), 10_044);
+        assert_eq!(after(&[late[1], late[0], late[1]]), after(&late[..2]));
+        assert_eq!(after(&late), 10_000);
         let turned: Vec<_> = late.iter().rev().copied().collect();
-        assert_eq!(after(&turned), 10_100);
+        assert_eq!(after(&turned), 10_000);
     }
 
     #[test]
