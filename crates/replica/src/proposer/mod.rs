@@ -165,7 +165,12 @@ impl Proposer {
         if !self.leadership.is_leader() {
             return Err(ProposeError::NotLeader { leader: self.leadership.leader() });
         }
-        match self.growth.check() {
+        // The last result is as old as the range's last entry, and the disk may have filled since.
+        let growth = match self.node_budget.refuses_growth() {
+            true => self.growth.look_again(),
+            false => self.growth.check(),
+        };
+        match growth {
             Ok(0) => {}
             found if grows(command) => self.slow_down(found, deadline).await?,
             _ => {}

@@ -381,3 +381,15 @@ async fn a_stopping_leader_hands_over_and_refuses_definitely() {
     let took = cluster.clock.monotonic() - before;
     assert!(took < Duration::from_millis(500), "handing over took {took:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_range_rejects_its_first_put_after_the_disk_has_filled() {
+    let cluster = Cluster::start(1).await;
+    cluster.put("before", "v").await;
+    let leader = cluster.leader().await;
+    leader.deps.admission.refuse_growth(true);
+    let proposed = leader.replica.propose(&put("k", "v"), deadline()).await;
+    assert_eq!(proposed, Err(ProposeError::DiskFull));
+    leader.deps.admission.refuse_growth(false);
+    leader.replica.propose(&put("k", "v"), deadline()).await.unwrap();
+}
