@@ -514,6 +514,17 @@ impl Engine {
         Snapshot::new(&self.tree)
     }
 
+    /// Brings into the page cache what another engine reads when it switches to
+    /// [links](Engine::stage_links) to the files of this one.
+    ///
+    /// Waits for the disk. Cost: up to four short reads per file.
+    ///
+    /// # Errors
+    /// Environment and corruption errors.
+    pub fn prepare_links(&self) -> Result<()> {
+        links::prepare(&self.tree)
+    }
+
     /// Stages the durable state for another engine on the same disk, which then calls
     /// [`Engine::switch_to`]. `dir`, a [`staging_dir`](crate::staging_dir) of that engine, is
     /// emptied and gets hard links to all files, or verified copies if the file system has no

@@ -25,13 +25,23 @@ use crate::manifest::{LeveledTable, encode_manifest};
 use crate::memtable::{Memtable, Seal};
 use crate::replace::{Verified, create_empty};
 use crate::snapshot::PinnedFile;
-use crate::table::{missing_is_corrupt, verify_file};
+use crate::table::{Indexes, missing_is_corrupt, verify_file};
 use crate::tree::Tree;
 use crate::types::{Batch, Family, ReadPoint};
 use crate::version::Version;
 
 /// Bytes that are copied at a time on a file system without hard links.
 const COPY_BYTES: u64 = 1 << 20;
+
+/// See [`Engine::prepare_links`](crate::Engine::prepare_links).
+pub(crate) fn prepare(tree: &Tree) -> Result<()> {
+    let files = PinnedFile::all(&tree.state.load().version);
+    files.iter().try_for_each(|file| match file {
+        PinnedFile::Table(table) => table.read_metadata(),
+        // The rest of the header is in the same page.
+        PinnedFile::Blob(blob) => blob.read_raw(0, &mut [0]),
+    })
+}
 
 /// See [`Engine::stage_links`](crate::Engine::stage_links).
 pub(crate) fn stage(tree: &Tree, dir: &Path, batch: &Batch, point: ReadPoint) -> Result<Verified> {
@@ -89,7 +99,9 @@ fn fill(
     base.added
         .extend(made.tables.iter().map(|t| LeveledTable { level: 0, table: *t.descriptor() }));
     base.added_blobs.extend(blobs.iter().map(|used| *used.file.descriptor()));
-    Verified::finish(tree.home.disk.as_ref(), dir, &encode_manifest(&base, tree.entropy.u128()))
+    let manifest = encode_manifest(&base, tree.entropy.u128());
+    // The writes of both trees wait until the second one has opened the files.
+    Verified::finish(tree.home.disk.as_ref(), dir, &manifest, Indexes::Lazy)
 }
 
 fn write_batch(tree: &Tree, version: &Version, batch: &Batch, point: ReadPoint) -> Result<Made> {

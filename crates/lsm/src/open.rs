@@ -37,7 +37,7 @@ use crate::sector;
 use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
-use crate::table::{Home, Table, TableFile};
+use crate::table::{Home, Indexes, Table, TableFile};
 use crate::tree::{Durable, Tree, TreeState};
 use crate::version::Version;
 use crate::watermark::Watermarks;
@@ -57,7 +57,7 @@ pub(crate) fn open_tree(
     let number = current_generation(home.disk.as_ref(), entropy.as_ref(), dir)?;
     let generation_dir = dir.join(generation_name(number));
     sync_names(home.disk.as_ref(), &[&generation_dir, dir])?;
-    let version = load_version(&home, entropy.as_ref(), &generation_dir, number)?;
+    let version = load_version(&home, entropy.as_ref(), &generation_dir, number, Indexes::Eager)?;
     delete_orphans(home.disk.as_ref(), dir, &version)?;
     let point = version.point;
     let floor = version.floor;
@@ -119,6 +119,7 @@ pub(crate) fn load_version(
     entropy: &dyn Entropy,
     dir: &Path,
     number: u64,
+    indexes: Indexes,
 ) -> Result<Version> {
     let disk = home.disk.as_ref();
     let path = dir.join(MANIFEST_NAME);
@@ -137,11 +138,16 @@ pub(crate) fn load_version(
     let graveyard = home.graveyard.clone();
     let generation =
         Arc::new(Generation::new(number, dir.to_path_buf(), base.next_file, manifest, graveyard));
-    let tables = open_tables(home, &generation, &base)?;
+    let tables = open_tables(home, &generation, &base, indexes)?;
     Version::new(generation, &base, tables)
 }
 
-fn open_tables(home: &Home, generation: &Generation, base: &Edit) -> Result<Vec<Arc<Table>>> {
+fn open_tables(
+    home: &Home,
+    generation: &Generation,
+    base: &Edit,
+    indexes: Indexes,
+) -> Result<Vec<Arc<Table>>> {
     let mut blobs = BTreeMap::new();
     for descriptor in &base.added_blobs {
         let path = generation.blob_path(descriptor.number);
@@ -152,7 +158,7 @@ fn open_tables(home: &Home, generation: &Generation, base: &Edit) -> Result<Vec<
     let open = |t: &LeveledTable| {
         let path = generation.table_path(t.table.number);
         let file = TableFile::new(home.clone(), path, home.shared.next_opening());
-        Table::open(file, t.table, t.level, &blob).map(Arc::new)
+        Table::open(file, t.table, t.level, &blob, indexes).map(Arc::new)
     };
     base.added.iter().map(open).collect()
 }

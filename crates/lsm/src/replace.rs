@@ -16,7 +16,7 @@ use crate::manifest::{Edit, read_manifest, write_current};
 use crate::memtable::{Memtable, Seal};
 use crate::open::{free_name, gone_path, load_version, parent_of};
 use crate::snapshot::SnapshotFile;
-use crate::table::FileDescriptor;
+use crate::table::{FileDescriptor, Indexes};
 use crate::tree::{Tree, TreeState};
 use crate::types::ReadPoint;
 use crate::verdict::Verdict;
@@ -194,7 +194,8 @@ impl Staging {
         let damaged = self.files.values().filter(|f| f.verdict.lock().is_damaged());
         let damaged: Vec<String> = damaged.map(|f| f.expected.name.clone()).collect();
         if damaged.is_empty() {
-            let verified = Verified::finish(self.disk.as_ref(), &self.dir, &self.manifest)?;
+            let verified =
+                Verified::finish(self.disk.as_ref(), &self.dir, &self.manifest, Indexes::Eager)?;
             return Ok(Completed::Verified(verified));
         }
         Ok(Completed::Damaged(self, damaged))
@@ -205,11 +206,17 @@ impl Staging {
 #[derive(Debug)]
 pub struct Verified {
     dir: PathBuf,
+    indexes: Indexes,
 }
 
 impl Verified {
     /// Adds the manifest to the files in `dir`, which are durable and verified.
-    pub(crate) fn finish(disk: &dyn Disk, dir: &Path, manifest: &[u8]) -> Result<Self> {
+    pub(crate) fn finish(
+        disk: &dyn Disk,
+        dir: &Path,
+        manifest: &[u8],
+        indexes: Indexes,
+    ) -> Result<Self> {
         let path = dir.join(MANIFEST_NAME);
         open_patiently(|| disk.open(&path, OpenMode::CreateNew))
             .and_then(|file| {
@@ -218,7 +225,7 @@ impl Verified {
             })
             .and_then(|()| disk.sync_dir(dir))
             .map_err(|e| Error::unreferenced("write", &path, e))?;
-        Ok(Self { dir: dir.to_path_buf() })
+        Ok(Self { dir: dir.to_path_buf(), indexes })
     }
 
     /// Returns the directory.
@@ -253,7 +260,7 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     }
     move_into_place(disk, &staged.dir, &dir)?;
     // Opened before the switch: files that cannot be opened must not become current.
-    let opened = load_version(&tree.home, tree.entropy.as_ref(), &dir, number);
+    let opened = load_version(&tree.home, tree.entropy.as_ref(), &dir, number, staged.indexes);
     let current = tree.dir.join(CURRENT_NAME);
     let switched = opened.and_then(|v| write_current(disk, &current, number).map(|()| v));
     if switched.as_ref().is_err_and(Error::is_no_space) {

@@ -15,7 +15,8 @@ use crate::generation::Generation;
 use crate::options::{Compression, ExpiresAt};
 use crate::sink::Pace;
 use crate::table::{
-    FileDescriptor, PIECES_MAX, Stored, Table, TableFile, TableWriter, WriterOptions, Written,
+    FileDescriptor, Indexes, PIECES_MAX, Stored, Table, TableFile, TableWriter, WriterOptions,
+    Written,
 };
 use crate::tombstone::{Fragments, RangeTombstone, Stamp, successor};
 use crate::tree::Tree;
@@ -437,7 +438,7 @@ impl<'a> Output<'a> {
         let open = |(descriptor, opened_as): &(FileDescriptor, u64)| {
             let path = self.generation.table_path(descriptor.number);
             let file = TableFile::new(self.tree.home.clone(), path, *opened_as);
-            Table::open(file, *descriptor, self.level, &blob).map(Arc::new)
+            Table::open(file, *descriptor, self.level, &blob, Indexes::Eager).map(Arc::new)
         };
         let tables = self.finished.iter().map(open).collect::<Result<Vec<_>>>()?;
         let all = self.finished.iter().map(|(table, _)| table).chain(&self.finished_blobs);

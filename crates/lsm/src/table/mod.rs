@@ -67,7 +67,7 @@ pub(crate) use level_cursor::LevelSource;
 pub(crate) use partition::Partition;
 pub(crate) use parts::{missing_is_corrupt, read_block};
 pub(crate) use properties::{FamilyKey, FamilyProperties};
-pub(crate) use reader::{Cold, Fill, Lookup, Spot, Table};
+pub(crate) use reader::{Cold, Fill, Indexes, Lookup, Spot, Table};
 pub(crate) use sum::{Tally, weight};
 pub(crate) use tombstones::PIECES_MAX;
 pub(crate) use verify::{Verifier, verify_file};

@@ -52,6 +52,15 @@ impl Fill {
     }
 }
 
+/// The time at which a table below level 0 reads its index and filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Indexes {
+    /// When it is opened, if the node has memory for them.
+    Eager,
+    /// When a read needs them, so that opening takes no longer for a table with many keys.
+    Lazy,
+}
+
 /// The result of looking up a key in a table.
 pub(crate) enum Lookup {
     /// The newest record that matches; `None` inside is a tombstone.
@@ -139,7 +148,7 @@ impl fmt::Debug for Table {
 }
 
 impl Table {
-    /// Opens a file as a table of `level`, and checks everything but its data blocks.
+    /// Opens a file as a table of `level`, and checks the parts that it reads.
     ///
     /// Every read searches the tables of level 0, and they are few, so their partitions are always
     /// kept; those of other tables if the node has memory for them.
@@ -148,6 +157,7 @@ impl Table {
         descriptor: FileDescriptor,
         level: usize,
         blobs: BlobsOf<'_>,
+        indexes: Indexes,
     ) -> Result<Self> {
         let home = file.home().clone();
         let path = file.path();
@@ -158,8 +168,10 @@ impl Table {
             _ if partition_bytes(&parts.top) <= home.resident_index_bytes => IndexClaim::Preferred,
             _ => IndexClaim::Ordinary,
         };
-        let (kept, kept_bytes) =
-            keep_partitions(&home.shared, &parts, handle.as_ref(), path, claim)?;
+        let (kept, kept_bytes) = match indexes {
+            Indexes::Lazy if level > 0 => none_kept(&parts),
+            _ => keep_partitions(&home.shared, &parts, handle.as_ref(), path, claim)?,
+        };
         let sections = parts.sections().ok_or_else(|| {
             let offset = parts.footer.properties.offset;
             Error::corrupt(path, offset, "blocks of families do not add up")
@@ -205,9 +217,14 @@ impl Table {
     /// Opens the same file again as a table of `level`; its cached blocks stay in use.
     pub(crate) fn at_level(&self, level: usize) -> Result<Self> {
         let blobs = |number| self.blobs.iter().find(|b| b.number() == number).cloned();
-        let table = Self::open(self.file.clone(), self.descriptor, level, &blobs)?;
+        let table = Self::open(self.file.clone(), self.descriptor, level, &blobs, Indexes::Eager)?;
         table.counts.is_read.store(self.is_read(), Ordering::Relaxed);
         Ok(table)
+    }
+
+    /// Reads the parts of the file that every opening reads, and discards them.
+    pub(crate) fn read_metadata(&self) -> Result<()> {
+        Parts::load(self.file()?.as_ref(), self.path(), &self.descriptor).map(drop)
     }
 
     pub(crate) fn descriptor(&self) -> &FileDescriptor {
@@ -693,17 +710,20 @@ fn keep_partitions(
     path: &Path,
     claim: IndexClaim,
 ) -> Result<Kept> {
-    let empty = || (0..parts.top.len()).map(|_| OnceLock::new()).collect();
     if !shared.has_room_for_index(partition_bytes(&parts.top), claim) {
-        return Ok((empty(), AtomicU64::new(0)));
+        return Ok(none_kept(parts));
     }
     let partitions = parts.partitions(file, path)?;
     let bytes = partitions.iter().map(|p| (p.bytes().0 + p.bytes().1) as u64).sum();
     if !shared.keep_index(bytes, claim) {
-        return Ok((empty(), AtomicU64::new(0)));
+        return Ok(none_kept(parts));
     }
     let kept = partitions.into_iter().map(KeptPartition::new);
     Ok((kept.map(OnceLock::from).collect(), AtomicU64::new(bytes)))
+}
+
+fn none_kept(parts: &Parts) -> Kept {
+    ((0..parts.top.len()).map(|_| OnceLock::new()).collect(), AtomicU64::new(0))
 }
 
 /// Counts roughly: of two counts at the same moment one may be lost. An atomic addition would cost

@@ -420,3 +420,31 @@ fn sample_follows_the_stored_bytes() {
         world.flush();
     }
 }
+
+/// Returns the reads of tables during `work`: the name of the file, the offset and the length.
+fn table_reads(disk: &SimDisk, work: impl FnOnce()) -> Vec<(PathBuf, u64, usize)> {
+    let (sender, reads) = std::sync::mpsc::sync_channel(10_000);
+    disk.watch(move |_, call| {
+        if call.operation == Operation::Read && call.path.extension().is_some_and(|e| e == "tbl") {
+            let name = PathBuf::from(call.path.file_name().unwrap());
+            sender.try_send((name, call.offset, call.bytes)).unwrap();
+        }
+    });
+    work();
+    disk.unwatch();
+    reads.try_iter().collect()
+}
+
+#[test]
+fn switch_reads_only_what_was_prepared_below_level_0() {
+    let world = filled(CompactionStyle::Leveled, 3_000);
+    let prepared = table_reads(&world.disk, || world.engine.prepare_links().unwrap());
+    let (staged, child) = (stage(&world).unwrap(), open(&world, &world.disk, CHILD));
+    let mut reads = table_reads(&world.disk, || _ = child.switch_to(&staged, 0).unwrap());
+    reads.retain(|read| !prepared.contains(read));
+    reads.dedup_by_key(|(name, ..)| name.clone());
+    let levels = child.stats().level_tables;
+    assert!(levels[1..].iter().any(|tables| *tables > 4), "{levels:?}");
+    assert_eq!(reads.len() as u64, levels[0]);
+    check(&child, &seed(&world.model).1);
+}

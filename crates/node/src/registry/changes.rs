@@ -151,7 +151,7 @@ impl Registry {
             created.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()
         });
         creating.await.map_err(|_| RegistryError::Stopped)??;
-        self.flush_parents(parents).await;
+        self.prepare_parents(parents).await;
         Ok(())
     }
 

@@ -72,10 +72,10 @@ impl Registry {
         }
     }
 
-    /// Flushes the parents of children that were just created; see [`Replica::flush_ahead`].
-    pub(super) async fn flush_parents(&self, parents: Vec<GroupId>) {
+    /// Prepares the parents of children that were just created; see [`Replica::prepare_split`].
+    pub(super) async fn prepare_parents(&self, parents: Vec<GroupId>) {
         let parents: Vec<_> = parents.into_iter().filter_map(|group| self.running(group)).collect();
-        join_all(parents.iter().map(|parent| parent.replica.flush_ahead())).await;
+        join_all(parents.iter().map(|parent| parent.replica.prepare_split())).await;
     }
 
     /// Returns the leaders that apply nothing while their child is empty. Their followers may have

@@ -33,6 +33,8 @@ use crate::replica::Replica;
 
 /// Longest wait for a `Split` to be applied.
 const SPLIT_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for the reads ahead of a split.
+const READ_AHEAD_MAX: Duration = Duration::from_secs(3);
 /// Flushes ahead of a split. Each is shorter than the last: it has what was written meanwhile.
 const FLUSHES_AHEAD_MAX: usize = 3;
 /// Longest wait for all of them.
@@ -87,9 +89,17 @@ impl Replica {
         self.inner.reader.lineage().birth.is_some_and(|birth| applied > birth.index.0)
     }
 
-    /// Flushes large memtables before a split, so that writes pause only for a short flush during
-    /// it. Returns after a second or two even if the flushes take longer.
-    pub async fn flush_ahead(&self) {
+    /// Reads the metadata of the files and flushes large memtables before a split, so that writes
+    /// pause only briefly during it. Returns within five seconds even if that takes longer.
+    pub async fn prepare_split(&self) {
+        let engine = self.inner.engine.clone();
+        let read = self.inner.pool.run(move || engine.prepare_links());
+        // The seed reads the same, and handles any error.
+        let _ = Deadline::after(READ_AHEAD_MAX).limit(read).await;
+        self.flush_ahead().await;
+    }
+
+    async fn flush_ahead(&self) {
         let engine = &self.inner.engine;
         let flushes = async {
             for _ in 0..FLUSHES_AHEAD_MAX {
