@@ -186,9 +186,11 @@ impl Report {
     /// Returns the first claim that the probes contradict.
     fn check(&self, probes: &[Probe], faults: &Faults) -> Result<(), String> {
         for (id, range) in &self.assessment.ranges {
-            let of_range = || probes.iter().filter(|probe| probe.range == *id);
-            let actual =
-                [of_range().any(|probe| probe.puts), of_range().any(|probe| probe.commits)];
+            let of_range = || probes.iter().filter(|one| one.range == *id && one.puts.is_some());
+            let actual = [
+                of_range().any(|probe| probe.puts == Some(true)),
+                of_range().any(|probe| probe.commits),
+            ];
             let claimed = range.availability;
             let expected =
                 [claimed == Availability::Writable, holdfast_health::can_commit(claimed)];
@@ -221,17 +223,16 @@ impl Report {
 struct Probe {
     machine: usize,
     range: RangeId,
-    /// Whether a put was acknowledged.
-    puts: bool,
+    /// Whether a put was acknowledged. `None` outside the clients' keyspace: other keyspaces may
+    /// reject requests for reasons of their own, so their probes only count for readiness.
+    puts: Option<bool>,
     /// Whether a delete was acknowledged, and a linearizable read after it.
     commits: bool,
 }
 
-/// Probes every range of the clients' keyspace through every node.
+/// Probes every range that counts for readiness through every node.
 fn probe_all(cluster: &mut Cluster, map: &ClusterMap) -> Result<Vec<Probe>, Violation> {
-    let range_of = |key: &String| Some(map.lookup(KEYSPACE, position(key.as_bytes())).ok()?.id);
-    let keys = (0..KEYS_MAX).map(|number| format!("health/{number}"));
-    let keys: BTreeMap<_, _> = keys.filter_map(|key| Some((range_of(&key)?, key))).collect();
+    let keys = keys_by_range(map);
     let (environment, addresses) = cluster.client_parts();
     let results = Arc::new(Mutex::new(None));
     let done = results.clone();
@@ -249,14 +250,36 @@ fn probe_all(cluster: &mut Cluster, map: &ClusterMap) -> Result<Vec<Probe>, Viol
     Ok(results.lock().take().unwrap_or_default())
 }
 
-async fn probe(mut kv: KvClient<Channel>, machine: usize, range: RangeId, key: &str) -> Probe {
-    let keyspace = || KEYSPACE.to_owned();
-    let key = || key.to_owned().into();
-    let mut probe = Probe { machine, range, puts: false, commits: false };
+/// Returns a keyspace and a key for each range except the system range.
+fn keys_by_range(map: &ClusterMap) -> BTreeMap<RangeId, (String, String)> {
+    let mut keys = BTreeMap::new();
+    for keyspace in map.keyspaces.keys() {
+        for key in (0..KEYS_MAX).map(|number| format!("health/{number}")) {
+            if let Ok(range) = map.lookup(keyspace, position(key.as_bytes())) {
+                keys.insert(range.id, (keyspace.clone(), key));
+            }
+        }
+    }
+    keys.remove(&RangeId(0));
+    keys
+}
+
+async fn probe(
+    mut kv: KvClient<Channel>,
+    machine: usize,
+    range: RangeId,
+    (keyspace, key): &(String, String),
+) -> Probe {
+    let puts = (keyspace.as_str() == KEYSPACE).then_some(false);
+    let keyspace = || keyspace.clone();
+    let key = || key.clone().into();
+    let mut probe = Probe { machine, range, puts, commits: false };
     // The first request may go to a leader that the node has not heard from since the fault.
     for _ in 0..2 {
-        let put = v1::PutRequest { keyspace: keyspace(), key: key(), ..Default::default() };
-        probe.puts |= succeeds(kv.put(put)).await;
+        if let Some(puts) = &mut probe.puts {
+            let put = v1::PutRequest { keyspace: keyspace(), key: key(), ..Default::default() };
+            *puts |= succeeds(kv.put(put)).await;
+        }
         let delete = v1::DeleteRequest { keyspace: keyspace(), key: key(), ..Default::default() };
         let get = v1::GetRequest { keyspace: keyspace(), key: key(), ..Default::default() };
         probe.commits |= succeeds(kv.delete(delete)).await && succeeds(kv.get(get)).await;
@@ -266,4 +289,36 @@ async fn probe(mut kv: KvClient<Channel>, machine: usize, range: RangeId, key: &
 
 async fn succeeds<T>(request: impl Future<Output = Result<T, tonic::Status>>) -> bool {
     timeout(ATTEMPT, request).await.is_ok_and(|response| response.is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readiness_is_checked_against_the_ranges_of_all_keyspaces() {
+        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let (outcome, _) = scheduled(1, options, |cluster| {
+            found(cluster, &Trace::default(), 1)?;
+            cluster.run_for(LASTED)?;
+            let faults = Faults::default();
+            let report = Report::of(cluster, &faults);
+            let mut probes = probe_all(cluster, &report.map)?;
+            assert_eq!(probes.len(), 3 * (report.map.ranges.len() - 1));
+            assert!(probes.iter().all(|probe| probe.commits), "{probes:?}");
+
+            // The first node loses the clients' keyspace, and then all others.
+            for probe in &mut probes {
+                probe.commits = probe.machine != 0 || probe.puts.is_none();
+            }
+            assert_eq!(report.check(&probes, &faults), Ok(()));
+            for probe in &mut probes {
+                probe.commits = probe.machine != 0;
+            }
+            let violation = report.check(&probes, &faults).unwrap_err();
+            assert_eq!(violation, "n1 is ready, but serves no range");
+            Ok(())
+        });
+        assert_eq!(outcome.map_err(|violation| violation.0), Ok(()));
+    }
 }
