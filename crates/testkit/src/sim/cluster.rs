@@ -265,7 +265,9 @@ impl Cluster {
         self.trace.set_now(elapsed);
         let due: Vec<_> = self.events.extract_if(.., |(at, _)| *at <= elapsed).collect();
         due.into_iter().for_each(|(_, event)| event(self));
+        self.machines.iter().for_each(|machine| machine.meter.lock().begin_step());
         self.sim.step().map_err(|error| Violation(format!("the simulation broke: {error}")))?;
+        self.machines.iter().for_each(|machine| machine.meter.lock().end_step());
         for (number, machine) in self.machines.iter().enumerate() {
             if let MachineState::Ended(reason) = machine.state()
                 && !self.excused.contains(&number)

@@ -24,6 +24,7 @@ use super::brakes::Brakes;
 use super::clock::HostClock;
 use super::disks::DATA;
 use super::firewall::Firewall;
+use super::meter::Meter;
 use super::net::SimNet;
 use super::options::Options;
 use super::trace::Trace;
@@ -113,6 +114,8 @@ pub(super) struct Machine {
     pub(super) brakes: Arc<Brakes>,
     pub(super) audit: Arc<Audit>,
     pub(super) firewall: Arc<Firewall>,
+    /// The meter of the last process.
+    pub(super) meter: Arc<Mutex<Meter>>,
     writes: Arc<AtomicU64>,
     // Shared between the machine's tasks and the nemesis, which never run at the same time.
     state: Mutex<State>,
@@ -146,6 +149,7 @@ impl Machine {
             companion: None,
             runtime: None,
         };
+        let meter = Meter::new(state.disk.clone(), options.disk_bytes_per_second);
         Arc::new(Self {
             name,
             address,
@@ -156,6 +160,7 @@ impl Machine {
             brakes: Arc::new(Brakes::new(time.clone())),
             audit: Arc::new(Audit::new(seed, options)),
             firewall: Arc::default(),
+            meter: Arc::new(Mutex::new(meter)),
             writes: Arc::default(),
             stop: Notify::new(),
             hand_over: Notify::new(),
@@ -438,17 +443,9 @@ impl Machine {
     fn workers(&self, entropy: &SimEntropy, disk: &SimDisk) -> Workers {
         let random = entropy.fork();
         let max = self.options.disk_latency_max;
-        let bytes_per_second = self.options.disk_bytes_per_second;
-        let brakes = self.brakes.clone();
-        let disk = disk.clone();
-        let paid = AtomicU64::new(0);
-        Workers::Tasks(Arc::new(move || {
-            let counters = disk.counters();
-            let moved = counters.bytes_read + counters.bytes_written;
-            let due = moved - paid.swap(moved, Ordering::Relaxed).min(moved);
-            let transfer = Duration::from_micros(due.saturating_mul(1_000_000) / bytes_per_second);
-            brakes.latency(&random, max) + transfer
-        }))
+        let (brakes, meter) = (self.brakes.clone(), self.meter.clone());
+        *meter.lock() = Meter::new(disk.clone(), self.options.disk_bytes_per_second);
+        Workers::Tasks(Arc::new(move || brakes.latency(&random, max) + meter.lock().take()))
     }
 
     fn config(&self) -> Config {

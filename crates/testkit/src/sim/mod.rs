@@ -43,6 +43,7 @@ mod load;
 mod lost_majority;
 mod machine;
 mod members;
+mod meter;
 mod nemesis;
 mod net;
 mod offices;
