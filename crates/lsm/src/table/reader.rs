@@ -55,9 +55,9 @@ impl Fill {
 /// The time at which a table below level 0 reads its index and filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Indexes {
-    /// When it is opened, if the node has memory for them.
+    /// At its opening, if the node has memory for them.
     Eager,
-    /// When a read needs them, so that opening takes no longer for a table with many keys.
+    /// At their first use, so that opening takes no longer for a table with many keys.
     Lazy,
 }
 
