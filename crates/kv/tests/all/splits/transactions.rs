@@ -7,7 +7,7 @@ use super::*;
 /// Returns the eighth of the ring that holds [`HIGH`], and another key in it.
 fn last_eighth() -> (Span, String) {
     let eighth = Span::split_ring(8)[7];
-    (eighth, keys_in(eighth).next().unwrap())
+    (eighth, keys_in(eighth).next().expect("a key"))
 }
 
 /// Runs a transaction that puts [`HIGH`], and has `other` in the branch that is not taken.
