@@ -33,6 +33,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 const MEASURE_AGAIN: Duration = Duration::from_secs(1);
 /// Silences of [`super::TransportOptions::silent_after`] after which a stream is given up.
 const SILENCES_MAX: u32 = 4;
+/// The error of a stream that is closed for that reason.
+const TIMED_OUT: &str = "the peer has not responded for too long";
 
 /// A node this node talks to.
 #[derive(Debug)]
@@ -60,6 +62,9 @@ pub(super) struct PeerNode {
     pub(super) map_revision: AtomicU64,
     /// The number of times it fell silent; watched by calls that wait for its answer.
     pub(super) silences: watch::Sender<u64>,
+    /// Notified when the [lead stream](is_lead) times out, so that the others reconnect too. They
+    /// cannot detect that only their requests are lost, because they still receive pings.
+    pub(super) timed_out: Notify,
     /// The readings of its wall clock.
     pub(super) wall: PeerWall,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
@@ -137,9 +142,16 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>, reactor: usi
                     inner.set_present(&node, true);
                 }
                 let reading = async {
+                    let watching = async {
+                        if is_lead {
+                            return measure(&inner, &node, client).await;
+                        }
+                        node.timed_out.notified().await;
+                        TIMED_OUT.into()
+                    };
                     tokio::select! {
                         problem = read(&inner, &node, &conn, frames, is_lead) => problem,
-                        problem = measure(&inner, &node, client), if is_lead => problem,
+                        problem = watching => problem,
                     }
                 };
                 let problem = stop.or(reading).await.unwrap_or_else(|| "stopping".into());
@@ -314,7 +326,10 @@ async fn read(
                     node.silences.send_modify(|count| *count += 1);
                 }
                 if silences >= silences_max {
-                    return "the peer has not responded for too long".into();
+                    if is_lead {
+                        node.timed_out.notify_waiters();
+                    }
+                    return TIMED_OUT.into();
                 }
             }
         }

@@ -27,6 +27,8 @@ pub enum Weather {
     Fine,
     /// No bytes move, and no connection breaks.
     Frozen,
+    /// Existing connections permanently stop carrying their callers' bytes; new ones work.
+    OneWay,
     /// All existing connections are broken; new ones are refused.
     Cut,
 }
@@ -139,19 +141,23 @@ impl TestNet {
 }
 
 async fn relay(mut a: DuplexStream, mut b: DuplexStream, mut weather: watch::Receiver<Weather>) {
-    let copy = tokio::io::copy_bidirectional(&mut a, &mut b);
-    tokio::pin!(copy);
+    let mut copy = Box::pin(tokio::io::copy_bidirectional(&mut a, &mut b));
     loop {
         let now = *weather.borrow_and_update();
         tokio::select! {
-            _ = &mut copy, if now == Weather::Fine => return,
+            _ = &mut copy, if matches!(now, Weather::Fine | Weather::OneWay) => return,
             changed = weather.changed() => {
                 if changed.is_err() || *weather.borrow() == Weather::Cut {
                     return;
                 }
+                if *weather.borrow() == Weather::OneWay {
+                    break;
+                }
             }
         }
     }
+    drop(copy);
+    let _ = tokio::io::copy(&mut b, &mut a).await;
 }
 
 #[derive(Debug)]

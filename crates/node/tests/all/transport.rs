@@ -171,6 +171,22 @@ async fn a_node_that_falls_silent_is_lost_after_three_heartbeats() {
     one.until(2, true).await;
 }
 
+/// The control stream times out after about four seconds, the HTTP/2 keepalive after eight.
+#[tokio::test(start_paused = true)]
+async fn replication_reconnects_with_the_control_stream_after_one_way_loss() {
+    let net = TestNet::new();
+    let (mut one, _two) = pair(&net).await;
+    holdfast_runtime::sleep(LIMIT).await;
+    net.set(Weather::OneWay);
+    one.until(2, false).await;
+    one.until(2, true).await;
+    holdfast_runtime::sleep(LIMIT / 4).await;
+    let mut session = one.transport.open_session(&replica(1)).unwrap();
+    session.requests.send(append(5, 1)).await.unwrap();
+    let response = holdfast_runtime::timeout(LIMIT, session.responses.recv()).await;
+    assert!(matches!(response, Ok(Some(Ok(_)))), "{response:?}");
+}
+
 /// Each node has one end of six streams. Two of them show twice a second that it answers.
 #[tokio::test(start_paused = true)]
 async fn idle_streams_stay_open_with_few_frames() {

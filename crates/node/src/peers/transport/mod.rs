@@ -390,6 +390,7 @@ impl Transport {
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),
             silences: watch::Sender::new(0),
+            timed_out: Notify::new(),
             wall: PeerWall::default(),
             introduced: Notify::new(),
             tasks: self.inner.tasks.child(),
