@@ -74,6 +74,8 @@ struct JobsShared {
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,
+    /// Whether the last flush that failed did so for lack of disk space.
+    flush_lacked_space: AtomicBool,
     /// Engines whose compaction has met a bad sector, each with the time of its next attempt.
     postponed: Mutex<BTreeMap<GroupId, Duration>>,
     /// The end of the journal at the last look.
@@ -120,6 +122,7 @@ impl Jobs {
             sectors,
             corrupt: Mutex::default(),
             failing: Mutex::default(),
+            flush_lacked_space: AtomicBool::new(false),
             postponed: Mutex::default(),
             journal_end: AtomicU64::new(0),
             busy_at: AtomicU64::new(0),
@@ -161,6 +164,18 @@ impl Jobs {
     /// Returns why the work for an engine was given up, if it was.
     pub(super) fn corrupt(&self, group: GroupId) -> Option<String> {
         self.shared.corrupt.lock().get(&group).cloned()
+    }
+
+    /// Whether an engine has a sealed memtable that cannot be flushed for lack of disk space.
+    pub(super) fn has_failing_flush(&self) -> bool {
+        if !self.shared.flush_lacked_space.load(Ordering::Relaxed) {
+            return false;
+        }
+        let failing: Vec<_> = self.shared.failing.lock().keys().copied().collect();
+        let mut flushes = failing.iter().filter(|(_, kind)| *kind == JobKind::Flush);
+        // The flush may be done by now: not only these workers flush.
+        let is_unflushed = |engine: &Arc<Engine>| engine.memtable_bytes().1 > 0;
+        flushes.any(|(group, _)| self.shared.engines.lock().get(group).is_some_and(is_unflushed))
     }
 
     /// Ends the workers after their current jobs.
@@ -320,6 +335,15 @@ impl JobsShared {
 
     /// Logs only the first failure of a kind: on a full disk, two more follow every second.
     fn note_failure(&self, group: GroupId, kind: JobKind, error: &holdfast_lsm::Error) {
+        if kind == JobKind::Flush {
+            // `NoSpace` also stands for a lack of file descriptors.
+            let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+            let lacks_space = match error {
+                holdfast_lsm::Error::NoSpace { source, .. } => kinds.contains(&source.kind()),
+                _ => false,
+            };
+            self.flush_lacked_space.store(lacks_space, Ordering::Relaxed);
+        }
         let mut failing = self.failing.lock();
         let times = failing.entry((group, kind)).or_default();
         *times += 1;

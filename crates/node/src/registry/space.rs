@@ -15,6 +15,9 @@ const MOMENT: Duration = Duration::from_secs(5);
 /// Time after which a disk that writes nothing gets no more leaderships. It is shorter than a
 /// [`MOMENT`], so that of nodes whose disks hang together none takes over from another.
 const SILENCE: Duration = Duration::from_secs(2);
+/// Time for which flushes may fail before the node transfers its leaderships. Without flushes the
+/// journal fills up, and a leader with a full journal blocks its range.
+const FLUSH_FAILURE_MAX: Duration = Duration::from_secs(2);
 /// A disk takes leaderships again once it has had enough room for this long: a compaction takes
 /// some room and gives it back.
 const GOOD_FOR: Duration = Duration::from_secs(30);
@@ -34,6 +37,8 @@ pub(super) struct Space {
     logs_stand_still: Lasting,
     /// Data waits to be written to the journal, and none becomes durable.
     disk_hangs: Lasting,
+    /// A memtable cannot be flushed.
+    flushes_fail: Lasting,
     /// The durable end of the journal at the last check.
     durable: AtomicU64,
     /// The disk has enough room.
@@ -70,8 +75,11 @@ impl Lasting {
 
 impl Registry {
     /// Returns the room on the disk. A disk that hangs counts as scarce: other nodes should lead.
+    /// So does a disk that has no space for flushes although it reports some, as under a quota.
     pub fn room(&self) -> Room {
-        let least = if self.does_disk_hang() { Room::Scarce } else { Room::Unspecified };
+        let flushes_fail = self.inner.space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, self.now());
+        let is_unfit = flushes_fail || self.does_disk_hang();
+        let least = if is_unfit { Room::Scarce } else { Room::Unspecified };
         self.measured_room().max(least)
     }
 
@@ -157,6 +165,7 @@ impl Registry {
         let now = self.now();
         space.journal_refuses.note(journal.is_out_of_space(), now);
         space.logs_stand_still.note(self.inner.admission.is_waiting_for_room(), now);
+        space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);
         // The end is read first: if all of it is durable by the second read, nothing was waiting.
         let end = journal.logical_end();
         let durable = journal.durable();

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use holdfast_client::Error;
 use holdfast_env::Disk;
+use holdfast_env::sim::{Effect, Fault, Operation};
 use holdfast_gateway::api::{Call, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_model::NodeId;
@@ -114,6 +115,26 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
         cluster.run_until("it is replaced", 2 * PATIENCE, |cluster| !is_member(cluster))
     });
     assert_eq!(outcome, Ok(()));
+}
+
+#[test]
+fn a_node_whose_flushes_fail_leads_no_range_until_they_succeed() {
+    play(|cluster| {
+        let followers = followers(cluster)?;
+        let leader = (0..cluster.nodes()).find(|one| !followers.contains(one)).expect("one leads");
+        let outcomes = write(cluster, 100, Arc::new(Mutex::new(true)));
+        cluster.run_until("keys are written", PATIENCE, |_| outcomes.lock().len() > 5)?;
+        // The disk continues to report free space.
+        let is_table = |path: &Path| path.extension().is_some_and(|e| e == "tbl");
+        let fault = Fault::new(Operation::Write, Effect::Enospc).on(is_table).forever();
+        let fault = cluster.disk(leader).inject(fault);
+        replica(cluster, leader).expect("it has a replica").engine.seal();
+        let node = cluster.node(leader).expect("it is up");
+        let leads = || node.registry().hosted().values().any(|hosted| hosted.leads());
+        cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
+        cluster.disk(leader).remove_fault(fault);
+        cluster.run_until("it leads again", PATIENCE, |_| leads())
+    });
 }
 
 #[test]
