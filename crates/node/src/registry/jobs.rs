@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::{Condvar, Mutex};
+use holdfast_env::{Clock, lacks_descriptor};
 use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::{Engine, Job, JobKind, Shared};
 use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
@@ -336,10 +336,8 @@ impl JobsShared {
     /// Logs only the first failure of a kind: on a full disk, two more follow every second.
     fn note_failure(&self, group: GroupId, kind: JobKind, error: &holdfast_lsm::Error) {
         if kind == JobKind::Flush {
-            // `NoSpace` also stands for a lack of file descriptors.
-            let kinds = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
             let lacks_space = match error {
-                holdfast_lsm::Error::NoSpace { source, .. } => kinds.contains(&source.kind()),
+                holdfast_lsm::Error::NoSpace { source, .. } => !lacks_descriptor(source),
                 _ => false,
             };
             self.flush_lacked_space.store(lacks_space, Ordering::Relaxed);
