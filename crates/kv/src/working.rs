@@ -216,7 +216,7 @@ pub(crate) struct Working<'a> {
     pub clock_ms: u64,
     /// The span of the range; records outside it are foreign.
     pub span: Span,
-    /// The numbers of loose attachments.
+    /// The loose attachments and transactions.
     pub loose: Loose,
     /// The expiry index has no live entries before these times, except foreign ones.
     pub floors: Floors,

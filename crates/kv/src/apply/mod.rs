@@ -99,7 +99,7 @@ pub(crate) struct Applier<'a> {
     backup_changed: bool,
     lineage: Lineage,
     has_split: bool,
-    /// The numbers of loose attachments before these entries.
+    /// The loose attachments and transactions before these entries.
     loose_before: Loose,
     /// Whether an entry has suspended or advanced the range.
     ends_watches: bool,
@@ -255,7 +255,7 @@ impl<'a> Applier<'a> {
         })
     }
 
-    /// Stores the numbers of loose attachments if they have changed; returns whether they have.
+    /// Stores the loose attachments and transactions if they have changed, and returns that.
     fn store_loose(&mut self) -> bool {
         let has_changed = self.work.loose != self.loose_before;
         if has_changed {
