@@ -92,6 +92,8 @@ pub(crate) struct Table {
     kept: Box<[OnceLock<KeptPartition>]>,
     /// Bytes charged for the kept partitions.
     kept_bytes: AtomicU64,
+    /// The claim of partitions that are loaded after the table was opened.
+    claim: IndexClaim,
     sections: Sections,
     properties: Properties,
     tombstones: TableTombstones,
@@ -204,6 +206,7 @@ impl Table {
             top: parts.top,
             kept,
             kept_bytes,
+            claim,
             sections,
             properties: parts.properties,
             tombstones: parts.tombstones,
@@ -572,7 +575,7 @@ impl Table {
         let bytes = partition.bytes();
         let bytes = (bytes.0 + bytes.1) as u64;
         let Some(slot) = self.kept.get(part) else { return false };
-        if !self.home.shared.keep_index(bytes, IndexClaim::Ordinary) {
+        if !self.home.shared.keep_index(bytes, self.claim) {
             return false;
         }
         if slot.set(KeptPartition::new(partition.clone())).is_ok() {

@@ -187,7 +187,7 @@ pub fn open_engine(
     open_with_rows(disk, dir, durable, options, seed, 0).map(|(engine, _)| engine)
 }
 
-fn open_with_rows(
+pub fn open_with_rows(
     disk: &SimDisk,
     dir: &Path,
     durable: &Arc<AtomicU64>,

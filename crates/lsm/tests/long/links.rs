@@ -13,7 +13,7 @@ use holdfast_lsm::{
 };
 use holdfast_model::LogIndex;
 
-use crate::harness::{Model, World, check, files_of, open_engine, small_options};
+use crate::harness::{Model, World, check, files_of, open_engine, open_with_rows, small_options};
 
 const CHILD: &str = "/data/r2";
 const EVERYTHING: (Bound<Bytes>, Bound<Bytes>) = (Bound::Unbounded, Bound::Unbounded);
@@ -447,4 +447,20 @@ fn switch_reads_only_what_was_prepared_below_level_0() {
     assert!(levels[1..].iter().any(|tables| *tables > 4), "{levels:?}");
     assert_eq!(reads.len() as u64, levels[0]);
     check(&child, &seed(&world.model).1);
+}
+
+#[test]
+fn small_tables_of_a_child_may_use_the_reserve_for_indexes() {
+    // The node has four times this for all tables, and reserves an eighth of that.
+    const SMALL_BYTES: u64 = 4 << 10;
+    let world = filled(CompactionStyle::Leveled, 3_000);
+    let options = EngineOptions { resident_index_bytes: SMALL_BYTES, ..world.options.clone() };
+    let (child, shared) =
+        open_with_rows(&world.disk, Path::new(CHILD), &world.durable, &options, 7, 0).unwrap();
+    child.switch_to(&stage(&world).unwrap(), 0).unwrap();
+    let reserve = 4 * SMALL_BYTES / 8 * 7 + 1..=4 * SMALL_BYTES;
+    assert!(shared.stats().index_bytes < *reserve.start());
+    check(&child, &seed(&world.model).1);
+    let kept = shared.stats().index_bytes;
+    assert!(reserve.contains(&kept), "{kept} bytes");
 }
