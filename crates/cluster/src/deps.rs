@@ -211,6 +211,8 @@ pub struct Space {
     pub does_disk_hang: bool,
     /// Whether it has not answered for a moment. Then it keeps what is led here, and gets no more.
     pub is_disk_silent: bool,
+    /// Whether a memtable cannot be flushed, or could not until recently.
+    pub do_flushes_fail: bool,
 }
 
 /// The small files of this node: its identity, its copy of the map, its version, the plan of a
@@ -353,6 +355,9 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Whether the disk of `node` does not answer, as last reported. Nodes of an earlier release do
     /// not report it.
     fn does_disk_hang(&self, node: NodeId) -> bool;
+
+    /// Whether `node` cannot flush, as last reported. Nodes of an earlier release do not report it.
+    fn do_flushes_fail(&self, node: NodeId) -> bool;
 
     /// The nodes that this node and its peers cannot reach, as last reported.
     fn reach(&self) -> Reach;

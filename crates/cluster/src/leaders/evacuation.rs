@@ -93,6 +93,9 @@ impl Evacuation {
                     "transferred leadership because connections to other nodes are down"
                 );
             }
+            Ok(to) if self.fitness.do_flushes_fail(self.own.id()) => {
+                tracing::info!(%range, %to, "transferred leadership because flushes fail");
+            }
             Ok(to) => {
                 tracing::info!(%range, %to, "transferred leadership because disk space is low");
             }

@@ -48,7 +48,7 @@ impl Transfers {
     }
 
     /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
-    /// unless its members change, or `to` is poorly connected or has less room on its disk.
+    /// unless its members change, or `to` is poorly connected or has a worse disk.
     pub(crate) async fn hand_over(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         if let Some(hosted) = self.registry.hosted().get(&range) {
             let refused = |why| Err(ApiError::FailedPrecondition(why));
@@ -60,13 +60,15 @@ impl Transfers {
             if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
                 return refused(format!("node {} has no replica of range {}", to.0, range.0));
             }
-            if self.fitness.is_poorly_connected(to)
-                && self.fitness.strain(to) > self.fitness.strain(self.own.id())
-            {
+            let is_worse = || self.fitness.strain(to) > self.fitness.strain(self.own.id());
+            if self.fitness.is_poorly_connected(to) && is_worse() {
                 return refused(format!("node {} has lost its connection to other nodes", to.0));
             }
             if self.fitness.has_less_room(to) {
                 return refused(format!("node {} is low on disk space", to.0));
+            }
+            if self.fitness.do_flushes_fail(to) && is_worse() {
+                return refused(format!("node {} cannot flush to its disk; see its log", to.0));
             }
         }
         self.give_away(range, to).await

@@ -174,6 +174,7 @@ impl OtherNodes for Network {
         is_reached() -> bool;
         room(NodeId) -> wire::Room;
         does_disk_hang(NodeId) -> bool;
+        do_flushes_fail(NodeId) -> bool;
         sizes() -> BTreeMap<RangeId, LiveData>;
         tell_sizes(Vec<wire::RangeSize>);
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;

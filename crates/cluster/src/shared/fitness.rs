@@ -16,19 +16,22 @@ use super::voters::other_voters;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 
 /// The obstacles that keep a node from leading, the worst first. Less is better: a disk that is
-/// almost full still writes everything, a poorly connected node serves some clients, a full disk
-/// writes only removals, and one that hangs writes nothing.
+/// almost full still writes everything, a node that cannot flush does so until its journal is full,
+/// a poorly connected node serves some clients, a full disk writes only removals, and one that
+/// hangs writes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Strain {
     does_disk_hang: bool,
     is_disk_full: bool,
     is_poorly_connected: bool,
+    do_flushes_fail: bool,
     room: Room,
 }
 
 impl Strain {
     fn new(does_disk_hang: bool, is_poorly_connected: bool, room: Room) -> Self {
-        Self { does_disk_hang, is_disk_full: room == Room::None, is_poorly_connected, room }
+        let is_disk_full = room == Room::None;
+        Self { does_disk_hang, is_disk_full, is_poorly_connected, do_flushes_fail: false, room }
     }
 }
 
@@ -64,7 +67,16 @@ impl Fitness {
             true => self.registry.space().does_disk_hang,
             false => self.transport.does_disk_hang(node),
         };
-        Strain::new(hangs, self.is_poorly_connected(node), self.room(node))
+        let strain = Strain::new(hangs, self.is_poorly_connected(node), self.room(node));
+        Strain { do_flushes_fail: self.do_flushes_fail(node), ..strain }
+    }
+
+    /// Whether `node` cannot flush its memtables, as far as this node knows.
+    pub(crate) fn do_flushes_fail(&self, node: NodeId) -> bool {
+        match node == self.own.id() {
+            true => self.registry.space().do_flushes_fail,
+            false => self.transport.do_flushes_fail(node),
+        }
     }
 
     /// Whether growth is refused because the disk is full.

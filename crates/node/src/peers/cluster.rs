@@ -76,6 +76,10 @@ impl OtherNodes for Transport {
         self.does_disk_hang(node)
     }
 
+    fn do_flushes_fail(&self, node: NodeId) -> bool {
+        self.do_flushes_fail(node)
+    }
+
     fn reach(&self) -> Reach {
         self.reach()
     }

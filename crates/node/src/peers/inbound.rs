@@ -70,6 +70,11 @@ pub trait InboundHandler: Send + Sync + 'static {
         false
     }
 
+    /// Whether the node cannot flush, for the other nodes.
+    fn do_flushes_fail(&self) -> bool {
+        false
+    }
+
     /// Returns the syncs of the node's journal so far: snapshots slow down if they delay them.
     /// Cost: a look at every replica.
     fn syncs(&self) -> SyncTotals {

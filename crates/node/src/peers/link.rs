@@ -52,6 +52,8 @@ pub(super) struct PeerNode {
     pub(super) room: AtomicI32,
     /// Whether that disk does not answer, as last reported.
     pub(super) disk_hangs: AtomicBool,
+    /// Whether it cannot flush, as last reported.
+    pub(super) flushes_fail: AtomicBool,
     /// The nodes that it cannot reach, as last reported; `None` from an earlier release.
     pub(super) reach: Mutex<Option<Reach>>,
     /// Its client ports that serve other protocols, as last reported.
@@ -308,6 +310,7 @@ async fn read(
                 if is_lead {
                     node.room.store(frame.room, Ordering::Relaxed);
                     node.disk_hangs.store(frame.disk_hangs, Ordering::Relaxed);
+                    node.flushes_fail.store(frame.flushes_fail, Ordering::Relaxed);
                     *node.reach.lock() = frame.reach.take();
                 }
                 if let Some(hello) = &frame.hello {

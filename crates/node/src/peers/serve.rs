@@ -321,7 +321,8 @@ where
     fn with_disk(&self, frame: Frame) -> Frame {
         let room = self.inbound.room().into();
         let disk_hangs = self.inbound.does_disk_hang();
-        Frame { room, disk_hangs, ..frame }
+        let flushes_fail = self.inbound.do_flushes_fail();
+        Frame { room, disk_hangs, flushes_fail, ..frame }
     }
 
     fn poll_ping(&mut self, context: &mut Context<'_>, frame: &mut Filling) {

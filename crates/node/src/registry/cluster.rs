@@ -68,6 +68,7 @@ impl LocalReplicas for Registry {
             logs_stand_still_for: self.logs_stand_still_for(),
             does_disk_hang: self.does_disk_hang(),
             is_disk_silent: self.is_disk_silent(),
+            do_flushes_fail: self.do_flushes_fail(),
         }
     }
 

@@ -133,6 +133,10 @@ impl InboundHandler for Inbound {
         self.registry().is_some_and(|registry| registry.does_disk_hang())
     }
 
+    fn do_flushes_fail(&self) -> bool {
+        self.registry().is_some_and(|registry| registry.do_flushes_fail())
+    }
+
     fn syncs(&self) -> SyncTotals {
         let Some(registry) = self.registry() else { return SyncTotals::default() };
         let journal = registry.journal();

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use holdfast_env::Clock;
 use holdfast_env::lock::{Condvar, Mutex};
-use holdfast_env::{Clock, lacks_descriptor};
 use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::{Engine, Job, JobKind, Shared};
 use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
@@ -74,8 +74,6 @@ struct JobsShared {
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,
-    /// Whether the last flush that failed did so for lack of disk space.
-    flush_lacked_space: AtomicBool,
     /// Engines whose compaction has met a bad sector, each with the time of its next attempt.
     postponed: Mutex<BTreeMap<GroupId, Duration>>,
     /// The end of the journal at the last look.
@@ -122,7 +120,6 @@ impl Jobs {
             sectors,
             corrupt: Mutex::default(),
             failing: Mutex::default(),
-            flush_lacked_space: AtomicBool::new(false),
             postponed: Mutex::default(),
             journal_end: AtomicU64::new(0),
             busy_at: AtomicU64::new(0),
@@ -166,11 +163,8 @@ impl Jobs {
         self.shared.corrupt.lock().get(&group).cloned()
     }
 
-    /// Whether an engine has a sealed memtable that cannot be flushed for lack of disk space.
+    /// Whether an engine has a sealed memtable that cannot be flushed.
     pub(super) fn has_failing_flush(&self) -> bool {
-        if !self.shared.flush_lacked_space.load(Ordering::Relaxed) {
-            return false;
-        }
         let failing: Vec<_> = self.shared.failing.lock().keys().copied().collect();
         let mut flushes = failing.iter().filter(|(_, kind)| *kind == JobKind::Flush);
         // The flush may be done by now: not only these workers flush.
@@ -335,13 +329,6 @@ impl JobsShared {
 
     /// Logs only the first failure of a kind: on a full disk, two more follow every second.
     fn note_failure(&self, group: GroupId, kind: JobKind, error: &holdfast_lsm::Error) {
-        if kind == JobKind::Flush {
-            let lacks_space = match error {
-                holdfast_lsm::Error::NoSpace { source, .. } => !lacks_descriptor(source),
-                _ => false,
-            };
-            self.flush_lacked_space.store(lacks_space, Ordering::Relaxed);
-        }
         let mut failing = self.failing.lock();
         let times = failing.entry((group, kind)).or_default();
         *times += 1;

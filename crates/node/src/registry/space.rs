@@ -18,8 +18,8 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// Time for which flushes may fail before the node transfers its leaderships. Without flushes the
 /// journal fills up, and a leader with a full journal blocks its range.
 const FLUSH_FAILURE_MAX: Duration = Duration::from_secs(2);
-/// A disk takes leaderships again once it has had enough room for this long: a compaction takes
-/// some room and gives it back.
+/// A disk takes leaderships again once it has had enough room, and no failing flushes, for this
+/// long: a compaction takes some room and gives it back.
 const GOOD_FOR: Duration = Duration::from_secs(30);
 
 /// Disk space as of the last check.
@@ -39,6 +39,8 @@ pub(super) struct Space {
     disk_hangs: Lasting,
     /// A memtable cannot be flushed.
     flushes_fail: Lasting,
+    /// The monotonic time in milliseconds until which the node reports failing flushes.
+    flushes_fail_until_ms: AtomicU64,
     /// The durable end of the journal at the last check.
     durable: AtomicU64,
     /// The disk has enough room.
@@ -75,11 +77,8 @@ impl Lasting {
 
 impl Registry {
     /// Returns the room on the disk. A disk that hangs counts as scarce: other nodes should lead.
-    /// So does a disk that has no space for flushes although it reports some, as under a quota.
     pub fn room(&self) -> Room {
-        let flushes_fail = self.inner.space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, self.now());
-        let is_unfit = flushes_fail || self.does_disk_hang();
-        let least = if is_unfit { Room::Scarce } else { Room::Unspecified };
+        let least = if self.does_disk_hang() { Room::Scarce } else { Room::Unspecified };
         self.measured_room().max(least)
     }
 
@@ -130,6 +129,12 @@ impl Registry {
         self.inner.space.disk_hangs.has_lasted(SILENCE, self.now())
     }
 
+    /// Whether a memtable cannot be flushed, or could not until recently. This is independent of
+    /// [`Self::room`]: the cause may be a user quota or a lack of file descriptors.
+    pub fn do_flushes_fail(&self) -> bool {
+        millis(self.now()) < self.inner.space.flushes_fail_until_ms.load(Ordering::Relaxed)
+    }
+
     /// Monitors free space until the node stops.
     pub async fn watch_space(self, stop: Stop) {
         let interval = self.inner.options.space.check_interval;
@@ -166,6 +171,9 @@ impl Registry {
         space.journal_refuses.note(journal.is_out_of_space(), now);
         space.logs_stand_still.note(self.inner.admission.is_waiting_for_room(), now);
         space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);
+        if space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, now) {
+            space.flushes_fail_until_ms.store(millis(now + GOOD_FOR), Ordering::Relaxed);
+        }
         // The end is read first: if all of it is durable by the second read, nothing was waiting.
         let end = journal.logical_end();
         let durable = journal.durable();

@@ -15,6 +15,7 @@ use holdfast_gateway::auth::Identity;
 use holdfast_model::NodeId;
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::peer::v1::Room;
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, Violation};
@@ -64,9 +65,13 @@ fn write(
 
 /// Leaves so little space on a disk that its node counts it as full.
 pub(super) fn fill_disk(cluster: &Cluster, machine: usize) {
+    leave_space(cluster, machine, 256 << 10);
+}
+
+fn leave_space(cluster: &Cluster, machine: usize, bytes: u64) {
     let disk = cluster.disk(machine);
     let space = disk.space(Path::new(DATA)).expect("a disk knows its size");
-    disk.set_capacity(Some(space.total_bytes - space.available_bytes + (256 << 10)));
+    disk.set_capacity(Some(space.total_bytes - space.available_bytes + bytes));
 }
 
 fn node_id(cluster: &Cluster, machine: usize) -> NodeId {
@@ -117,23 +122,39 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
     assert_eq!(outcome, Ok(()));
 }
 
+/// Makes the flushes of a leader fail with `fault` for a while, on disks that all have `room`.
+fn fail_flushes(cluster: &mut Cluster, fault: Fault, room: Room) -> Result<(), Violation> {
+    let followers = followers(cluster)?;
+    let leader = (0..cluster.nodes()).find(|one| !followers.contains(one)).expect("one leads");
+    let is_on = Arc::new(Mutex::new(true));
+    let outcomes = write(cluster, 100, is_on.clone());
+    cluster.run_until("keys are written", PATIENCE, |_| outcomes.lock().len() > 5)?;
+    *is_on.lock() = false;
+    let is_table = |path: &Path| path.extension().is_some_and(|e| e == "tbl");
+    let fault = cluster.disk(leader).inject(fault.on(is_table).forever());
+    replica(cluster, leader).expect("it has a replica").engine.seal();
+    let node = cluster.node(leader).expect("it is up");
+    let leads = || node.registry().hosted().values().any(|hosted| hosted.leads());
+    cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
+    // Scarce room would release the history that incremental backups need.
+    assert_eq!(node.registry().room(), room);
+    cluster.disk(leader).remove_fault(fault);
+    cluster.run_for(Duration::from_secs(25))?;
+    assert!(!leads(), "one successful flush must not bring the leaderships back");
+    cluster.run_until("it leads again", PATIENCE, |_| leads())
+}
+
 #[test]
-fn a_node_whose_flushes_fail_leads_no_range_until_they_succeed() {
+fn a_node_whose_flushes_fail_leads_no_range_until_they_have_succeeded_for_a_while() {
+    let fault = Fault::new(Operation::Write, Effect::Enospc);
+    play(|cluster| fail_flushes(cluster, fault, Room::Unspecified));
+}
+
+#[test]
+fn a_node_without_descriptors_for_flushes_leaves_its_ranges_to_nodes_that_are_low_on_space() {
     play(|cluster| {
-        let followers = followers(cluster)?;
-        let leader = (0..cluster.nodes()).find(|one| !followers.contains(one)).expect("one leads");
-        let outcomes = write(cluster, 100, Arc::new(Mutex::new(true)));
-        cluster.run_until("keys are written", PATIENCE, |_| outcomes.lock().len() > 5)?;
-        // The disk continues to report free space.
-        let is_table = |path: &Path| path.extension().is_some_and(|e| e == "tbl");
-        let fault = Fault::new(Operation::Write, Effect::Enospc).on(is_table).forever();
-        let fault = cluster.disk(leader).inject(fault);
-        replica(cluster, leader).expect("it has a replica").engine.seal();
-        let node = cluster.node(leader).expect("it is up");
-        let leads = || node.registry().hosted().values().any(|hosted| hosted.leads());
-        cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
-        cluster.disk(leader).remove_fault(fault);
-        cluster.run_until("it leads again", PATIENCE, |_| leads())
+        (0..cluster.nodes()).for_each(|machine| leave_space(cluster, machine, 600 << 20));
+        fail_flushes(cluster, Fault::new(Operation::Create, Effect::Emfile), Room::Scarce)
     });
 }
 

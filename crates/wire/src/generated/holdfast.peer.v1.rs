@@ -889,6 +889,9 @@ pub struct Frame {
     /// Absent from nodes of earlier releases.
     #[prost(message, optional, tag = "8")]
     pub reach: ::core::option::Option<Reach>,
+    /// Whether the sender cannot flush a memtable, or could not until recently.
+    #[prost(bool, tag = "9")]
+    pub flushes_fail: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reach {

@@ -385,6 +385,7 @@ impl Transport {
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
             room: AtomicI32::default(),
             disk_hangs: AtomicBool::default(),
+            flushes_fail: AtomicBool::default(),
             reach: Mutex::default(),
             ports: Mutex::default(),
             sizes: Mutex::default(),
@@ -486,6 +487,12 @@ impl Transport {
     pub fn does_disk_hang(&self, node: NodeId) -> bool {
         let nodes = self.inner.nodes.load();
         nodes.get(&node).is_some_and(|node| node.disk_hangs.load(Ordering::Relaxed))
+    }
+
+    /// Whether `node` cannot flush, as last reported. Nodes of an earlier release do not report it.
+    pub fn do_flushes_fail(&self, node: NodeId) -> bool {
+        let nodes = self.inner.nodes.load();
+        nodes.get(&node).is_some_and(|node| node.flushes_fail.load(Ordering::Relaxed))
     }
 
     /// Returns the nodes that this one cannot reach, and what the others report about themselves.
