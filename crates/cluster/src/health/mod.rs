@@ -124,7 +124,7 @@ impl Health {
 
     fn replicas(&self) -> Vec<v1::ReplicaStatus> {
         let connected = self.transport.connected().into_iter().collect();
-        let view = self.view();
+        let view = self.fitness.view();
         let missing = self.moves.missing_voters();
         let hosted = self.registry.hosted();
         let map = self.map.load();

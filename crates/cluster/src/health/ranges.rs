@@ -1,6 +1,6 @@
 //! The availability of ranges, as this node sees it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use holdfast_health::{Availability, View, can_commit, count, voters};
 use holdfast_model::{NodeId, RangeDescriptor, RangeId};
@@ -8,7 +8,7 @@ use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Room;
 
 use super::Health;
-use crate::shared::voters::votes;
+use crate::shared::voters::{voter_nodes, votes};
 
 /// The state of a range, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,12 +28,12 @@ pub struct RangeView {
 impl Health {
     /// Returns the state of every range in the map. Cost: a look at each of them.
     pub fn ranges(&self) -> Vec<RangeView> {
-        self.ranges_in(&self.view())
+        self.ranges_in(&self.fitness.view())
     }
 
     /// Returns the requests that one range can serve; unspecified if it is not in the map.
     pub fn availability_of(&self, range: RangeId) -> Availability {
-        let (view, map) = (self.view(), self.map.load());
+        let (view, map) = (self.fitness.view(), self.map.load());
         match self.registry.hosted().get(&range).filter(|hosted| votes(hosted)) {
             Some(hosted) => self.availability(&view, hosted),
             None => {
@@ -55,20 +55,6 @@ impl Health {
     /// Returns the other nodes that this one cannot reach.
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
         self.transport.reach().unreachable
-    }
-
-    /// Returns the connections and disks of all nodes, as far as this node knows them.
-    pub(super) fn view(&self) -> View {
-        let own = self.own.id();
-        let reach = self.transport.reach();
-        let space = self.registry.space();
-        let hanging = reach.reported.keys().filter(|node| self.transport.does_disk_hang(**node));
-        let mut stalled: BTreeSet<NodeId> = hanging.copied().collect();
-        stalled.extend((space.does_disk_hang || space.do_logs_stand_still).then_some(own));
-        let reported = reach.reported.into_iter().filter_map(|(node, of)| Some((node, of?)));
-        let mut unreachable: BTreeMap<_, _> = reported.collect();
-        unreachable.insert(own, reach.unreachable);
-        View { own, unreachable, stalled }
     }
 
     fn ranges_in(&self, view: &View) -> Vec<RangeView> {
@@ -156,7 +142,7 @@ impl Health {
 
     /// Returns why clients should use other nodes, if this one is cut off from the cluster.
     pub(super) fn isolation(&self) -> Option<String> {
-        let mut view = self.view();
+        let mut view = self.fitness.view();
         // A load balancer should not drop a node because of a momentary disturbance.
         if let Some(unreachable) = view.unreachable.get_mut(&view.own) {
             unreachable.retain(|node| self.transport.is_away(*node));
@@ -168,7 +154,7 @@ impl Health {
 
     /// Describes the ranges that clients cannot write through this node, without their keyspaces.
     pub(super) fn limitations(&self) -> Vec<String> {
-        let (served, all) = self.served(&self.view());
+        let (served, all) = self.served(&self.fitness.view());
         let share = |ranges: usize, state: &str| {
             (ranges > 0).then(|| format!("{ranges} of {} {state}", count(all, "range")))
         };
@@ -183,17 +169,4 @@ impl Health {
 
 fn leader(hosted: &Hosted) -> Option<NodeId> {
     hosted.replica.leader().leader.map(|(_, node)| node)
-}
-
-/// Returns the nodes of each set of voters of a range.
-fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
-    let membership = hosted.replica.membership();
-    if membership.position.is_none() && hosted.descriptor.parent_range_id != 0 {
-        // An empty child learns its members only with its data.
-        return vec![voters(&hosted.range).collect()];
-    }
-    let nodes = |ids: &BTreeSet<_>| {
-        ids.iter().filter_map(|id| membership.members.get(id).copied()).collect()
-    };
-    membership.voters.iter().map(nodes).collect()
 }

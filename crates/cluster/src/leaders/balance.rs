@@ -87,6 +87,7 @@ impl Balancer {
             .into_iter()
             .filter(|(h, _)| records.planned_child(h.group.range).is_none())
             .filter(|(h, _)| !self.transfers.is_changing(h) && h.is_fully_replicated(&connected))
+            .filter(|(h, target)| !self.fitness.would_lose_quorum(h, *target))
             .map(|(h, target)| (h.group.range, target));
         let chosen: Vec<_> = may_go.take(count).collect();
         let transfers = &self.transfers;

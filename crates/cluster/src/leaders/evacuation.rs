@@ -63,6 +63,7 @@ impl Evacuation {
         for (range, hosted) in self.registry.hosted().iter().filter(|(_, h)| can_leave(h)) {
             let staying = self.transfers.staying_voters(hosted);
             let target = targets.get(range).copied().filter(|target| staying.contains(target));
+            let target = target.filter(|target| !self.fitness.would_lose_quorum(hosted, *target));
             let target = target.or_else(|| self.transfers.better_voter(hosted));
             leaving.extend(target.map(|target| (hosted.clone(), target)));
         }

@@ -90,6 +90,9 @@ impl Transfers {
             {
                 let why = "is unreachable, is about to stop, or is waiting for its disk";
                 ApiError::FailedPrecondition(format!("node {} {why}", to.0))
+            } else if let Some(to) = to.filter(|to| self.fitness.would_lose_quorum(&hosted, *to)) {
+                let why = "cannot reach a quorum of range";
+                ApiError::FailedPrecondition(format!("node {} {why} {}", to.0, range.0))
             } else {
                 match hosted.replica.transfer_leader(to).await {
                     Ok(leader) => {
@@ -130,6 +133,7 @@ impl Transfers {
     fn better_voter(&self, hosted: &Hosted) -> Option<NodeId> {
         let answering = self.fitness.answering();
         let others = self.staying_voters(hosted).into_iter();
+        let others = others.filter(|node| !self.fitness.would_lose_quorum(hosted, *node));
         let best =
             others.filter(|node| answering.contains(node)).min_by_key(|n| self.fitness.strain(*n));
         best.filter(|node| self.fitness.strain(*node) < self.fitness.strain(self.own.id()))

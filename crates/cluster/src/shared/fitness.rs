@@ -1,18 +1,19 @@
 //! The fitness of nodes to lead ranges and to store data: their disks and their connections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
+use holdfast_health::{Availability, View};
 use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Room;
 
 use super::links::Links;
 use super::own_node::OwnNode;
-use super::voters::other_voters;
+use super::voters::{other_voters, voter_nodes};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 
 /// The obstacles that keep a node from leading, the worst first. Less is better: a disk that is
@@ -93,6 +94,30 @@ impl Fitness {
     /// Returns the nodes that answer, this one included.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
         self.transport.connected().into_iter().chain([self.own.id()]).collect()
+    }
+
+    /// Returns the connections and disks of all nodes, as far as this node knows them.
+    pub(crate) fn view(&self) -> View {
+        let own = self.own.id();
+        let reach = self.transport.reach();
+        let space = self.registry.space();
+        let hanging = reach.reported.keys().filter(|node| self.transport.does_disk_hang(**node));
+        let mut stalled: BTreeSet<NodeId> = hanging.copied().collect();
+        stalled.extend((space.does_disk_hang || space.do_logs_stand_still).then_some(own));
+        let reported = reach.reported.into_iter().filter_map(|(node, of)| Some((node, of?)));
+        let mut unreachable: BTreeMap<_, _> = reported.collect();
+        unreachable.insert(own, reach.unreachable);
+        View { own, unreachable, stalled }
+    }
+
+    /// Whether a range that is led here has a quorum, and would have none if `successor` led it.
+    ///
+    /// Such a successor cannot win its election, so a transfer only interrupts the range. A leader
+    /// that cannot commit has nothing to lose: even a failed transfer lets a third voter campaign.
+    pub(crate) fn would_lose_quorum(&self, hosted: &Hosted, successor: NodeId) -> bool {
+        let (view, voters) = (self.view(), voter_nodes(hosted));
+        let has_quorum = |leader| view.led_by(leader, &voters) == Availability::Writable;
+        !view.stalled.contains(&view.own) && has_quorum(view.own) && !has_quorum(successor)
     }
 
     /// Checks that at least half of the nodes that answer have room.

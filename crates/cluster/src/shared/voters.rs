@@ -11,6 +11,19 @@ pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
     others(&hosted.replica.membership(), hosted.group.replica)
 }
 
+/// Returns the nodes of each set of voters of a range.
+pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
+    let membership = hosted.replica.membership();
+    if membership.position.is_none() && hosted.descriptor.parent_range_id != 0 {
+        // An empty child learns its members only with its data.
+        return vec![holdfast_health::voters(&hosted.range).collect()];
+    }
+    let nodes = |ids: &BTreeSet<_>| {
+        ids.iter().filter_map(|id| membership.members.get(id).copied()).collect()
+    };
+    membership.voters.iter().map(nodes).collect()
+}
+
 /// Whether a replica has a vote and keeps it. One that was created to bootstrap its range counts as
 /// a voter before it has heard of the bootstrap; a newcomer waits for its turn and has none.
 pub(crate) fn votes(hosted: &Hosted) -> bool {

@@ -295,6 +295,66 @@ async fn succeeds<T>(request: impl Future<Output = Result<T, tonic::Status>>) ->
 mod tests {
     use super::*;
 
+    /// Time for which a disk hangs in order to outlast [`assert_n3_keeps_leading`].
+    const HANG: Duration = Duration::from_secs(35);
+
+    /// Returns the ranges that n3 leads, each with its term.
+    fn terms_of_n3(cluster: &Cluster) -> BTreeSet<(u64, u64)> {
+        let replicas = cluster.node(2).expect("it runs").status().replicas;
+        let led = replicas.iter().filter(|replica| replica.role == "leader");
+        led.map(|replica| (replica.range_id, replica.term)).collect()
+    }
+
+    /// Fills the disk of n3, keeps n2 from connecting to the `unreachable` machines, and strikes
+    /// n1. That leaves n2 with the best disk, but only n3 can win an election.
+    fn assert_n3_keeps_leading(
+        unreachable: &'static [usize],
+        strike_n1: fn(&mut Cluster, &mut Faults),
+    ) {
+        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let (outcome, _) = scheduled(1, options, move |cluster| {
+            found(cluster, &Trace::default(), 8)?;
+            cluster.run_for(LASTED)?;
+            let mut faults = Faults { victims: (0..3).collect(), ..Faults::default() };
+            strike_n1(cluster, &mut faults);
+            faults.blocked.extend(unreachable.iter().map(|to| (1, *to)));
+            faults.blocked.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
+            faults.fill(cluster, 2);
+            cluster.run_for(LASTED)?;
+
+            let before = terms_of_n3(cluster);
+            cluster.run_for(LASTED)?;
+            let after = terms_of_n3(cluster);
+            if before.is_empty() || !before.is_subset(&after) {
+                return Err(Violation(format!("n3 led {before:?}, and then {after:?}")));
+            }
+            let report = Report::of(cluster, &faults);
+            let probes = probe_all(cluster, &report.map)?;
+            report.check(&probes, &faults).map_err(Violation)?;
+            faults.repair(cluster);
+            cluster.run_for(PROBES_MAX)
+        });
+        assert_eq!(outcome.map_err(|violation| violation.0), Ok(()));
+    }
+
+    #[test]
+    fn a_full_leader_stays_if_its_successor_reaches_no_node() {
+        assert_n3_keeps_leading(&[0, 2], |cluster, _| cluster.hang(0, HANG));
+    }
+
+    #[test]
+    fn a_full_leader_stays_if_its_successor_needs_the_vote_of_a_disk_that_hangs() {
+        assert_n3_keeps_leading(&[2], |cluster, _| cluster.hang(0, HANG));
+    }
+
+    #[test]
+    fn a_full_leader_stays_if_its_successor_needs_the_vote_of_a_node_that_is_down() {
+        assert_n3_keeps_leading(&[2], |cluster, faults| {
+            faults.killed.insert(0);
+            cluster.kill(0);
+        });
+    }
+
     #[test]
     fn readiness_is_checked_against_the_ranges_of_all_keyspaces() {
         let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
