@@ -282,7 +282,11 @@ impl Health {
 
     /// Returns the conditions that need attention but do no harm yet.
     fn warnings(&self) -> Vec<String> {
-        certificates::expiring(&(self.certificates)(), self.clock.wall())
+        let mut warnings = certificates::expiring(&(self.certificates)(), self.clock.wall());
+        if self.registry.space().do_flushes_fail {
+            warnings.push("flushes to the disk have failed recently: see the node's log".into());
+        }
+        warnings
     }
 
     /// Returns everything that the readiness check of a ready node should mention: its problems,

@@ -101,10 +101,11 @@ impl Fitness {
         self.links.lock().poor.contains(&node) && !defect!(UNREACHABLE_LEADER_STAYS)
     }
 
-    /// Whether this node has to refuse leaderships: it is poorly connected, and a node of an
-    /// earlier release, which does not know that, would transfer them back to it.
+    /// Whether this node has to refuse leaderships: it is poorly connected or cannot flush, and a
+    /// node of an earlier release, which does not know that, would transfer them back to it.
     pub(crate) fn repels_leaderships(&self) -> bool {
-        self.is_poorly_connected(self.own.id())
+        let own = self.own.id();
+        (self.is_poorly_connected(own) || self.do_flushes_fail(own))
             && self.transport.reach().reported.values().any(Option::is_none)
     }
 

@@ -138,6 +138,7 @@ fn fail_flushes(cluster: &mut Cluster, fault: Fault, room: Room) -> Result<(), V
     cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
     // Scarce room would release the history that incremental backups need.
     assert_eq!(node.registry().room(), room);
+    assert!(node.status().warnings.iter().any(|warning| warning.starts_with("flushes")));
     cluster.disk(leader).remove_fault(fault);
     cluster.run_for(Duration::from_secs(25))?;
     assert!(!leads(), "one successful flush must not bring the leaderships back");
