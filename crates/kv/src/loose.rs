@@ -7,7 +7,7 @@
 //!
 //! A transaction is loose if its positions differ in the same way. Nothing tells when a program
 //! has sent its last one, so it marks its eighth until a split divides that. The mark holds back
-//! only automatic splits, which the planner decides on.
+//! only automatic splits, including one that was planned before it was set.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.

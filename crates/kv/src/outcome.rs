@@ -479,6 +479,9 @@ pub enum SplitObstacle {
     /// The halves would be narrower than the positions of one lease.
     #[error("the range's span is too narrow to be divided")]
     TooNarrow,
+    /// An automatic split could separate the keys of a transaction that has run.
+    #[error("keys that a transaction has used without a common {{tag}} could be separated")]
+    LooseTransactions,
     /// Keys or locks could end up in another range than their lease.
     #[error(
         "keys or locks that do not share the {{tag}} of their lease could be separated from it \

@@ -238,7 +238,10 @@ impl SplitExecutor {
         match step {
             ParentStep::Rest => Ok(()),
             ParentStep::Create(nodes) => self.create(turn, child, nodes).await,
-            ParentStep::Propose => propose(turn, child, config.epoch, position).await,
+            ParentStep::Propose => {
+                let is_automatic = writes::is_automatic(&record.value);
+                propose(turn, child, config.epoch, position, is_automatic).await
+            }
             ParentStep::Fence => fence(turn, position).await,
             ParentStep::Void => self.void(turn).await,
         }
@@ -350,15 +353,19 @@ async fn propose(
     child: &v1::Range,
     epoch: RangeEpoch,
     planned_on: LogPosition,
+    is_automatic: bool,
 ) -> Result<(), String> {
     let replica = &turn.hosted.replica;
     // These have come since the plan. The range would refuse the entry.
     if let count @ 1.. = replica.reader().loose_attachments() {
         return Err(SplitWait::LooseAttachments(count).to_string());
     }
+    if is_automatic && replica.reader().has_loose_transactions() {
+        return Err(SplitWait::LooseTransactions.to_string());
+    }
     let child = RangeDescriptor::try_from(child.clone()).map_err(|error| error.to_string())?;
     stall_point("parent proposes its split").await;
-    replica.split(&child, epoch, planned_on).await.map_err(|error| match error {
+    replica.split(&child, epoch, planned_on, is_automatic).await.map_err(|error| match error {
         holdfast_replica::Error::Membership(reason) => reason,
         other => other.to_string(),
     })?;

@@ -92,6 +92,11 @@ pub(super) fn is_manual(record: &SplitRecord) -> bool {
     matches!(record.cause(), Cause::Manual | Cause::Unspecified)
 }
 
+/// Whether no operator has asked for the split, either by itself or by a number of ranges.
+pub(super) fn is_automatic(record: &SplitRecord) -> bool {
+    matches!(record.cause(), Cause::Size | Cause::Nodes | Cause::Load)
+}
+
 /// Returns the writes that put `child`, as its leader describes it, and the lower half of its
 /// parent into the map, and delete the split. `None` if there is no such split, or its keyspace is
 /// dropped.

@@ -93,6 +93,9 @@ impl Applier<'_> {
         let Some((lower, upper)) = config.span.halves() else {
             return refused(SplitObstacle::TooNarrow);
         };
+        if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
+            return refused(SplitObstacle::LooseTransactions);
+        }
         match self.work.loose.at_risk(config.span) {
             0 => Ok((lower, upper)),
             count => refused(SplitObstacle::LooseAttachments { count }),

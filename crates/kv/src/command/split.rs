@@ -33,6 +33,9 @@ pub struct Split {
     /// The membership of the child, in an encoding that only the caller understands.
     #[prost(bytes = "bytes", tag = "5")]
     pub membership: Bytes,
+    /// Whether no operator has asked for it. It must then not separate the keys of a transaction.
+    #[prost(bool, tag = "6")]
+    pub is_automatic: bool,
 }
 
 /// A replica of the child of a [`Split`].

@@ -77,8 +77,9 @@ impl Replica {
         child: &RangeDescriptor,
         epoch: RangeEpoch,
         planned_on: LogPosition,
+        is_automatic: bool,
     ) -> BoxFuture<'_, Result<()>> {
-        let split = command(child, epoch, planned_on);
+        let split = command(child, epoch, planned_on, is_automatic);
         Box::pin(async move { self.propose_split(split?, planned_on).await })
     }
 
@@ -163,7 +164,12 @@ impl Replica {
 }
 
 /// Returns the command that creates `child`.
-fn command(child: &RangeDescriptor, epoch: RangeEpoch, planned_on: LogPosition) -> Result<Split> {
+fn command(
+    child: &RangeDescriptor,
+    epoch: RangeEpoch,
+    planned_on: LogPosition,
+    is_automatic: bool,
+) -> Result<Split> {
     let replicas = child.replicas.iter();
     let nodes: BTreeMap<_, _> = replicas.clone().map(|one| (one.id, RaftNode(one.node))).collect();
     let voters: BTreeSet<_> = nodes.keys().copied().collect();
@@ -175,6 +181,7 @@ fn command(child: &RangeDescriptor, epoch: RangeEpoch, planned_on: LogPosition) 
         child_range: child.id.0,
         replicas: replicas.map(|one| SplitReplica { id: one.id.0, node: one.node.0 }).collect(),
         membership: codec::encode_membership(&membership),
+        is_automatic,
     })
 }
 

@@ -71,7 +71,7 @@ impl Range {
     /// Applies a split; the hub does not know of it yet.
     fn apply_split(&mut self) -> ReadPoint {
         let (replicas, membership) = (vec![SplitReplica { id: 2, node: 1 }], "members".into());
-        let split = Split { epoch: 1, planned_on: 0, child_range: 2, replicas, membership };
+        let split = Split { epoch: 1, child_range: 2, replicas, membership, ..Split::default() };
         let result = self.apply(Envelope::pack_split(1, None, &split));
         assert!(result.has_split);
         result.point

@@ -88,7 +88,9 @@ async fn begin_split(cluster: &Cluster) -> JoinHandle<Result<(), Error>> {
         leader: None,
         child: None,
     };
-    spawn(async move { leader.split(&child, RangeEpoch(1), membership.position.unwrap()).await })
+    spawn(
+        async move { leader.split(&child, RangeEpoch(1), membership.position.unwrap(), false).await },
+    )
 }
 
 async fn split(cluster: &Cluster) {

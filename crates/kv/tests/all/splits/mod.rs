@@ -43,6 +43,7 @@ pub fn plan(parent: &World, child_range: u64) -> Split {
         child_range,
         replicas: vec![SplitReplica { id: 70, node: 1 }, SplitReplica { id: 71, node: 2 }],
         membership: "members of the child".into(),
+        is_automatic: false,
     }
 }
 

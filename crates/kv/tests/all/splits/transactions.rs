@@ -65,3 +65,13 @@ fn mark_follows_its_eighth_until_a_split_divides_it() {
     let upper = split(&mut world, 5);
     assert!(!world.reader().has_loose_transactions() && !upper.reader().has_loose_transactions());
 }
+
+#[test]
+fn transaction_stops_an_automatic_split_that_was_planned_before_it() {
+    let (eighth, neighbor) = last_eighth();
+    let mut world = range_with(eighth);
+    let planned = Split { is_automatic: true, ..plan(&world, 2) };
+    run_with(&mut world, TxnOperation::Put(put(&neighbor)));
+    assert_eq!(obstacle(&mut world, &planned), SplitObstacle::LooseTransactions);
+    run_with(&mut world, TxnOperation::Put(put(&neighbor)));
+}
