@@ -88,9 +88,8 @@ async fn begin_split(cluster: &Cluster) -> JoinHandle<Result<(), Error>> {
         leader: None,
         child: None,
     };
-    spawn(
-        async move { leader.split(&child, RangeEpoch(1), membership.position.unwrap(), false).await },
-    )
+    let planned_on = membership.position.unwrap();
+    spawn(async move { leader.split(&child, RangeEpoch(1), planned_on, false).await })
 }
 
 async fn split(cluster: &Cluster) {
