@@ -133,6 +133,9 @@ impl Keyspaces {
             let records =
                 self.system_range.current_records(attempt > 0 || may_be_old, deadline).await?;
             replacement::check_unreserved(&records, &request.name)?;
+            // This node may have been cut off until it could read range 0. If all others still
+            // counted as silent, it would get the only replica of each range.
+            self.reporter.update_silences(&records, &mut heard);
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
             transaction.put(key, 0, &record);

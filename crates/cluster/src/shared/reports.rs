@@ -159,11 +159,16 @@ impl Reporter {
         let led = heard.reports.values().flat_map(|report| &report.led);
         let has_candidates = led.filter_map(|range| range.split.as_ref()).any(is_candidate);
         self.has_candidates.store(has_candidates, Ordering::Relaxed);
-        let silence = |node: &NodeId| Some((*node, self.transport.silence(*node)?));
-        heard.silences = nodes.iter().filter_map(silence).collect();
+        self.update_silences(records, heard);
         heard.now = self.clock.wall();
         heard.dead_after = self.dead_after;
         heard.superseded = superseded(records, heard);
+    }
+
+    /// Records which nodes are silent now, and for how long. Sends no request.
+    pub(crate) fn update_silences(&self, records: &Records, heard: &mut NodeReports) {
+        let silence = |node| Some((node, self.transport.silence(node)?));
+        heard.silences = records.nodes.keys().copied().map(NodeId).filter_map(silence).collect();
     }
 }
 

@@ -16,11 +16,13 @@ use holdfast_model::{NodeId, RangeId, Revision};
 use holdfast_node::Node;
 use holdfast_node::versions::{NEWEST, OLDEST};
 use holdfast_replica::{Hosted, Replica, ReplicationState};
-use holdfast_runtime::{Deadline, sleep};
+use holdfast_runtime::{Deadline, net, sleep};
 use holdfast_wire::peer::v1 as peer;
+use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::{self, ErrorCode, FinalizeUpgradeRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tonic::transport::Endpoint;
 
 use super::cluster::{Cluster, LinkState, Violation};
 use super::load::KEYSPACE;
@@ -136,6 +138,30 @@ fn no_node_denies_a_keyspace_that_was_created_just_before_all_were_killed() {
 fn leads_system(cluster: &Cluster, machine: usize) -> bool {
     let hosted = cluster.node(machine).map(|node| node.registry().hosted());
     hosted.is_some_and(|h| h.get(&RangeId(0)).is_some_and(|h| h.replica.is_leader()))
+}
+
+#[test]
+fn a_keyspace_has_all_replicas_although_it_was_requested_at_a_node_that_was_cut_off() {
+    play(|cluster| {
+        cluster.set_links(&[0], &[1, 2], LinkState::Cut);
+        cluster.run_for(Duration::from_secs(1))?;
+        let (environment, addresses) = cluster.client_parts();
+        cluster.run_client("creator", PATIENCE, move |_| async move {
+            let endpoint = Endpoint::from_shared(format!("http://{}", addresses[0])).unwrap();
+            let channel = net::channel(environment.net.clone(), &endpoint, PATIENCE);
+            let request = v1::CreateKeyspaceRequest { name: LATE.into(), ..<_>::default() };
+            ClusterClient::new(channel).create_keyspace(request).await.expect("it is created");
+        });
+        cluster.run_for(Duration::from_millis(200))?;
+        cluster.repair_links();
+        let node = cluster.node(1).expect("it is up");
+        let exists = |_: &Cluster| node.map().load().keyspaces.contains_key(LATE);
+        cluster.run_until("the keyspace is created", PATIENCE, exists)?;
+        for range in node.map().load().ranges.values() {
+            assert_eq!(holdfast_health::voters(range).count(), 3, "{range:?}");
+        }
+        cluster.run_for(ANSWER_MAX)
+    });
 }
 
 #[test]
