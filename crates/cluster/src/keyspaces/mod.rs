@@ -15,6 +15,7 @@ mod splitting;
 mod suspension;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
@@ -45,6 +46,13 @@ use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS, SPLITS};
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
 pub(crate) use replacement::{ReplacementProblems, cancel_replacement, is_out_of_service};
+
+/// Longest wait for silent nodes before a keyspace starts with fewer replicas than it should have.
+/// By default, a node tries to reconnect at least once per second.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of pauses into which that wait is divided. A read of range 0 follows each, so time in
+/// which this node is cut off does not count.
+const RECONNECT_PAUSES: u32 = 8;
 
 /// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
@@ -115,7 +123,10 @@ impl Keyspaces {
         if known.allows_moves() {
             self.reporter.gather(&known, &mut heard).await;
         }
-        for attempt in 0..ATTEMPTS_MAX {
+        let pause = RECONNECT_TIMEOUT.min(deadline.remaining() / 2) / RECONNECT_PAUSES;
+        let mut pauses = 0;
+        let mut attempt = 0;
+        while attempt < ATTEMPTS_MAX {
             let key = layout::keyspace_key(&request.name);
             if let Some(entry) = store.get(key.clone(), deadline).await? {
                 let name = &request.name;
@@ -138,10 +149,16 @@ impl Keyspaces {
             self.reporter.update_silences(&records, &mut heard);
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
+            if lacks_replicas(&record) && !heard.silences.is_empty() && pauses < RECONNECT_PAUSES {
+                pauses += 1;
+                holdfast_runtime::sleep(pause).await;
+                continue;
+            }
             transaction.put(key, 0, &record);
             if self.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(described(&records, record));
             }
+            attempt += 1;
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
@@ -329,6 +346,12 @@ impl Keyspaces {
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
+}
+
+/// Whether a planned range has fewer replicas than the nodes of the cluster could hold.
+fn lacks_replicas(record: &KeyspaceRecord) -> bool {
+    let possible = record.keyspace.as_ref().map_or(0, |keyspace| keyspace.replication_factor);
+    record.planned.iter().any(|range| range.replicas.len() < possible as usize)
 }
 
 /// Returns the keyspace of `record` for a response.

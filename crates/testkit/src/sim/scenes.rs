@@ -30,6 +30,7 @@ use super::machine::{Companion, MachineState, Process};
 use super::options::Options;
 use super::process::Seeded;
 use super::run::{found, on_thread};
+use super::scheduled::scheduled;
 use super::trace::Trace;
 
 /// Longest wait for any condition.
@@ -140,28 +141,53 @@ fn leads_system(cluster: &Cluster, machine: usize) -> bool {
     hosted.is_some_and(|h| h.get(&RangeId(0)).is_some_and(|h| h.replica.is_leader()))
 }
 
+/// Asks `machine` for a keyspace with a replica on every node, just before its links to `cut` are
+/// repaired.
+fn assert_keyspace_has_all_replicas(
+    cluster: &mut Cluster,
+    machine: usize,
+    cut: &[usize],
+) -> Result<(), Violation> {
+    cluster.set_links(&[machine], cut, LinkState::Cut);
+    cluster.run_for(Duration::from_secs(1))?;
+    let nodes = cluster.nodes();
+    let (environment, addresses) = cluster.client_parts();
+    cluster.run_client("creator", PATIENCE, move |_| async move {
+        let endpoint = Endpoint::from_shared(format!("http://{}", addresses[machine])).unwrap();
+        let channel = net::channel(environment.net.clone(), &endpoint, PATIENCE);
+        let request = v1::CreateKeyspaceRequest {
+            name: LATE.into(),
+            replication_factor: u32::try_from(nodes).unwrap(),
+            ..<_>::default()
+        };
+        ClusterClient::new(channel).create_keyspace(request).await.expect("it is created");
+    });
+    cluster.run_for(Duration::from_millis(200))?;
+    cluster.repair_links();
+    let node = cluster.node(machine).expect("it is up");
+    let exists = |_: &Cluster| node.map().load().keyspaces.contains_key(LATE);
+    cluster.run_until("the keyspace is created", PATIENCE, exists)?;
+    let map = node.map().load();
+    let newest = map.ranges.values().last().expect("there are ranges");
+    assert_eq!(holdfast_health::voters(newest).count(), nodes, "{newest:?}");
+    cluster.run_for(ANSWER_MAX)
+}
+
 #[test]
 fn a_keyspace_has_all_replicas_although_it_was_requested_at_a_node_that_was_cut_off() {
-    play(|cluster| {
-        cluster.set_links(&[0], &[1, 2], LinkState::Cut);
-        cluster.run_for(Duration::from_secs(1))?;
-        let (environment, addresses) = cluster.client_parts();
-        cluster.run_client("creator", PATIENCE, move |_| async move {
-            let endpoint = Endpoint::from_shared(format!("http://{}", addresses[0])).unwrap();
-            let channel = net::channel(environment.net.clone(), &endpoint, PATIENCE);
-            let request = v1::CreateKeyspaceRequest { name: LATE.into(), ..<_>::default() };
-            ClusterClient::new(channel).create_keyspace(request).await.expect("it is created");
-        });
-        cluster.run_for(Duration::from_millis(200))?;
-        cluster.repair_links();
-        let node = cluster.node(1).expect("it is up");
-        let exists = |_: &Cluster| node.map().load().keyspaces.contains_key(LATE);
-        cluster.run_until("the keyspace is created", PATIENCE, exists)?;
-        for range in node.map().load().ranges.values() {
-            assert_eq!(holdfast_health::voters(range).count(), 3, "{range:?}");
-        }
-        cluster.run_for(ANSWER_MAX)
+    play(|cluster| assert_keyspace_has_all_replicas(cluster, 0, &[1, 2]));
+}
+
+#[test]
+fn a_keyspace_has_all_replicas_although_its_node_reached_only_the_leader_of_range_0() {
+    let options = Options { nodes: 5, spares: 0, is_buggified: false, ..Options::calm(1) };
+    let (outcome, _) = scheduled(1, options, |cluster| {
+        found(cluster, &Trace::default(), 1)?;
+        cluster.run_for(2 * ANSWER_MAX)?;
+        let followers: Vec<usize> = (0..5).filter(|m| !leads_system(cluster, *m)).collect();
+        assert_keyspace_has_all_replicas(cluster, followers[0], &followers[1..])
     });
+    assert_eq!(outcome, Ok(()));
 }
 
 #[test]
