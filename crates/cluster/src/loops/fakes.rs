@@ -96,6 +96,8 @@ pub(super) struct Network {
     pub(super) nodes: Mutex<Vec<NodeId>>,
     /// The newest version of each member that answers.
     pub(super) newest: Mutex<BTreeMap<NodeId, u32>>,
+    /// The disk space of each connected node. As in earlier releases, they report no links.
+    pub(super) rooms: Mutex<BTreeMap<NodeId, wire::Room>>,
 }
 
 impl OtherNodes for Network {
@@ -129,13 +131,26 @@ impl OtherNodes for Network {
     }
 
     fn connected(&self) -> Vec<NodeId> {
-        Vec::new()
+        self.rooms.lock().keys().copied().collect()
+    }
+
+    fn room(&self, node: NodeId) -> wire::Room {
+        self.rooms.lock()[&node]
+    }
+
+    fn does_disk_hang(&self, _: NodeId) -> bool {
+        false
+    }
+
+    fn do_flushes_fail(&self, _: NodeId) -> bool {
+        false
     }
 
     fn note_address(&self, _: NodeId, _: &str) {}
 
     fn reach(&self) -> crate::Reach {
-        crate::Reach::default()
+        let reported = self.connected().into_iter().map(|node| (node, None)).collect();
+        crate::Reach { reported, ..crate::Reach::default() }
     }
 
     fn maps(&self) -> Vec<(u64, String)> {
@@ -172,9 +187,6 @@ impl OtherNodes for Network {
         free_slots() -> Slots;
         can_lead_more(NodeId) -> BoxFuture<'_, bool>;
         is_reached() -> bool;
-        room(NodeId) -> wire::Room;
-        does_disk_hang(NodeId) -> bool;
-        do_flushes_fail(NodeId) -> bool;
         sizes() -> BTreeMap<RangeId, LiveData>;
         tell_sizes(Vec<wire::RangeSize>);
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
@@ -191,7 +203,10 @@ impl OtherNodes for Network {
 }
 
 /// The replicas of a node whose loops must not need any.
-pub(super) struct NoReplicas;
+#[derive(Default)]
+pub(super) struct NoReplicas {
+    pub(super) do_flushes_fail: bool,
+}
 
 impl Loads for NoReplicas {
     fn idlest_busy_milli(&self) -> Option<u32> {
@@ -210,7 +225,11 @@ impl LocalReplicas for NoReplicas {
     }
 
     fn space(&self) -> Space {
-        Space::default()
+        Space { do_flushes_fail: self.do_flushes_fail, ..Space::default() }
+    }
+
+    fn room(&self) -> wire::Room {
+        wire::Room::Unspecified
     }
 
     never_called! {
@@ -223,7 +242,6 @@ impl LocalReplicas for NoReplicas {
         destroy(GroupId) -> BoxFuture<'_, Result<(), String>>;
         highest_removed(RangeId) -> Option<ReplicaId>;
         note_removed(GroupId) -> BoxFuture<'_, Result<(), String>>;
-        room() -> wire::Room;
         journal_bytes() -> (u64, u64);
     }
 }

@@ -18,6 +18,7 @@ use holdfast_env::sim::{SimClock, SimEntropy, SimTime};
 use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::{Pool, Tasks, timeout};
+use holdfast_wire::peer::v1::Room;
 use holdfast_wire::v1::Node;
 
 use crate::bootstrap::Joiner;
@@ -33,6 +34,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the system part of a node that has started with an empty map. None of its loops runs.
 fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
+    started_with(files, network, Arc::default())
+}
+
+/// Like [`started`], with the disk that `local` describes.
+fn started_with(files: Arc<Files>, network: Arc<Network>, local: Arc<NoReplicas>) -> Arc<System> {
     let system = System::new(SystemDeps {
         clock: Arc::new(SimClock::new(SimTime::new())),
         entropy: Arc::new(SimEntropy::new(1)),
@@ -41,9 +47,9 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         description: Node::default(),
         is_client_address_set: false,
         transport: network,
-        registry: Arc::new(NoReplicas),
-        recovering: Arc::new(NoReplicas),
-        loads: Arc::new(NoReplicas),
+        registry: local.clone(),
+        recovering: local.clone(),
+        loads: local,
         map: Arc::new(MapCache::new(ClusterMap::default())),
         pool: Pool::inline(),
         balance_leaders: false,
@@ -96,4 +102,15 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
     assert_eq!(system.deps.map.revision().0, 9);
     assert_eq!(*files.writes.lock(), ["map 9"]);
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_flush_takes_leaderships_from_old_nodes_only_if_all_are_full() {
+    let network = Arc::new(Network::default());
+    let local = Arc::new(NoReplicas { do_flushes_fail: true });
+    let system = started_with(Arc::default(), network.clone(), local);
+    for (room, refuses) in [(Room::Unspecified, true), (Room::Scarce, true), (Room::None, false)] {
+        *network.rooms.lock() = [(NodeId(1), Room::None), (NodeId(2), room)].into();
+        assert_eq!(system.shared.fitness.repels_leaderships(), refuses, "{room:?}");
+    }
 }

@@ -103,10 +103,12 @@ impl Fitness {
 
     /// Whether this node has to refuse leaderships: it is poorly connected or cannot flush, and a
     /// node of an earlier release, which does not know that, would transfer them back to it.
+    /// It accepts them if no other node is better.
     pub(crate) fn repels_leaderships(&self) -> bool {
         let own = self.own.id();
         (self.is_poorly_connected(own) || self.do_flushes_fail(own))
             && self.transport.reach().reported.values().any(Option::is_none)
+            && !self.able_to_lead().contains(&own)
     }
 
     /// Describes the broken links of this node if it is poorly connected.
