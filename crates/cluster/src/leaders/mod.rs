@@ -142,7 +142,7 @@ impl Transfers {
     /// Returns the nodes to hand a range to, in the order in which they are asked; `None` stands
     /// for the most up-to-date replica. Without a requested node (`to`) the range chooses, unless
     /// the disks of voters differ: then a node with a worse one than this node is asked only if all
-    /// others have worse ones.
+    /// others have worse ones. Nor does the range choose if a voter could not win an election.
     fn successors(&self, hosted: &Hosted, to: Option<NodeId>) -> Vec<Option<NodeId>> {
         if to.is_some() {
             return vec![to];
@@ -152,6 +152,12 @@ impl Transfers {
         let mut asked = by_room(self.fitness.strain(self.own.id()), others);
         // The most up-to-date replica may be one that goes.
         asked.retain(|to| to.is_some() || staying == other_voters(hosted));
+        // A voter that can be reached may be up to date even if it reaches no other node.
+        let mut reachable = Vec::from_iter(&staying & &self.fitness.answering());
+        if asked == [None] && reachable.iter().any(|n| self.fitness.would_lose_quorum(hosted, *n)) {
+            reachable.sort_by_key(|node| self.fitness.strain(*node));
+            return reachable.into_iter().map(Some).collect();
+        }
         asked
     }
 }

@@ -293,6 +293,8 @@ async fn succeeds<T>(request: impl Future<Output = Result<T, tonic::Status>>) ->
 
 #[cfg(test)]
 mod tests {
+    use holdfast_wire::v1::cluster_client::ClusterClient;
+
     use super::*;
 
     /// Time for which a disk hangs in order to outlast [`assert_n3_keeps_leading`].
@@ -353,6 +355,36 @@ mod tests {
             faults.killed.insert(0);
             cluster.kill(0);
         });
+    }
+
+    #[test]
+    fn a_transfer_without_a_target_skips_a_successor_that_reaches_no_quorum() {
+        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let (outcome, _) = scheduled(1, options, |cluster| {
+            found(cluster, &Trace::default(), 8)?;
+            cluster.run_for(LASTED)?;
+            cluster.kill(0);
+            cluster.block_dialing(1, 2);
+            cluster.run_for(LASTED)?;
+
+            let before = terms_of_n3(cluster);
+            let (range_id, _) = *before.last().expect("n3 leads a range");
+            let (environment, addresses) = cluster.client_parts();
+            let response = Arc::new(Mutex::new(String::new()));
+            let received = response.clone();
+            cluster.run_client("operator", LASTED, move |_| async move {
+                let endpoint = Endpoint::from_shared(format!("http://{}", addresses[2])).unwrap();
+                let channel = net::channel(environment.net.clone(), &endpoint, LASTED);
+                let request = v1::TransferLeaderRequest { range_id, to_node_id: 0 };
+                let result = ClusterClient::new(channel).transfer_leader(request).await;
+                *received.lock() = format!("{result:?}");
+            });
+            cluster.run_for(LASTED)?;
+            assert!(before.is_subset(&terms_of_n3(cluster)), "{response:?}");
+            assert!(response.lock().contains("cannot reach a quorum"), "{response:?}");
+            Ok(())
+        });
+        assert_eq!(outcome, Ok(()));
     }
 
     #[test]
