@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use holdfast_env::sim::{Random, SimDisk};
-use holdfast_lsm::{Family, Owns, Record, Scan, Snapshot};
+use holdfast_lsm::{Engine, EngineOptions, Family, Owns, Record, Scan, Snapshot};
 use holdfast_model::LogIndex;
 
 use crate::camera::{Camera, Image, KEEP_PERCENT};
 use crate::campaign::Sums;
 use crate::command::Command;
-use crate::harness::{World, check, open_engine};
+use crate::harness::{HEAD, Model, Op, World, check, open_engine};
 use crate::options::{self, pick};
 
 /// Minimum number of steps in a run; the maximum is twice as high.
@@ -25,7 +25,9 @@ const BALLAST: (u32, usize) = (800, 600);
 /// Runs one seed of the campaign.
 pub fn run(seed: u64) -> Sums {
     let mut random = Random::new(seed);
-    let engine_options = options::engine(&mut random);
+    // Only tables with heads have the sums from which keys are counted.
+    let head_bytes = (!seed.is_multiple_of(3)).then_some(HEAD);
+    let engine_options = EngineOptions { head_bytes, ..options::engine(&mut random) };
     let percent = pick(&mut random, &[100, 40]);
     let disk = SimDisk::new();
     let known = Arc::new(AtomicU64::new(0));
@@ -52,6 +54,7 @@ pub fn run(seed: u64) -> Sums {
     run.world.check();
     run.readers.drain(..).for_each(Reader::finish);
     run.world.restart();
+    run.say_span();
     run.world.check();
     run.clear();
     sums
@@ -140,7 +143,10 @@ impl Run {
     }
 
     fn write(&mut self) {
-        let command = Command::random(&mut self.random, self.is_uniform);
+        let mut command = Command::random(&mut self.random, self.is_uniform);
+        // `Engine::set_span` requires that later entries write no foreign keys.
+        let model = &self.world.model;
+        command.ops.retain(|op| !matches!(op, Op::Set(Family::Data, key, _) if !model.owns(key)));
         self.world.write_ops(&command.ops);
     }
 
@@ -199,12 +205,18 @@ impl Run {
     }
 
     fn say_span(&mut self) {
-        let Some((since, bound)) = self.world.model.moved.clone() else { return };
-        self.spans += 1;
+        self.spans += u64::from(self.world.model.moved.is_some());
+        self.set_span(&self.world.engine, &self.world.model);
+    }
+
+    /// Tells `engine` which keys have moved away, as is required after every opening.
+    fn set_span(&self, engine: &Engine, model: &Model) {
+        let moved = model.moved.clone().filter(|(since, _)| *since <= model.point.index.0);
+        let Some((since, bound)) = moved else { return };
         let owns: Owns =
             Arc::new(move |family, key| family != Family::Data || key < bound.as_ref());
         // A range that never split has epoch 1.
-        self.world.engine.set_span(1 + self.spans, LogIndex(since), owns);
+        engine.set_span(1 + self.spans, LogIndex(since), owns);
     }
 
     fn reopen(&mut self, image: SimDisk) {
@@ -235,6 +247,7 @@ impl Run {
         let mut model = self.world.model.clone();
         assert!(point.index <= model.point.index, "{}: made up", image.what);
         model.fall_back(point);
+        self.set_span(&engine, &model);
         check(&engine, &model);
     }
 }
