@@ -5,11 +5,13 @@
 //! the engine has no sums.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_env::{defect, sometimes};
 use holdfast_lsm::{Family, ReadPoint};
+use holdfast_model::Span;
 
 use super::pages::successor;
 use super::{At, Reader, View, newest};
@@ -57,8 +59,7 @@ impl Reader {
             return Ok((0, None));
         }
         if (!self.may_hide_keys(view)? || defect!(HIDDEN_KEYS_COUNTED))
-            && let Some(count) =
-                self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?
+            && let Some(count) = self.count_by_sums(view, start, end)?
         {
             sometimes!(COUNTED_BY_SUMS);
             return Ok((count, None));
@@ -80,6 +81,16 @@ impl Reader {
         }
         // Last, since apply may have removed an entry while the index was read.
         Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
+    }
+
+    /// Returns the engine's count, unless the state may have been replaced meanwhile: the engine
+    /// then lacks its span for a moment, and its sums include foreign keys.
+    fn count_by_sums(&self, view: &View, start: &Bytes, end: &Bytes) -> Result<Option<u64>> {
+        let before = self.shared.published.load_full();
+        let count = self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?;
+        let is_settled =
+            || before.config.is_some() && Arc::ptr_eq(&before, &self.shared.published.load());
+        Ok(count.filter(|_| view.config.span == Span::ALL || is_settled()))
     }
 
     fn count_by_visits(
@@ -112,5 +123,64 @@ impl Reader {
             },
         )?;
         wanted.map(|()| (count, resume))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use holdfast_env::sim::{SimDisk, SimEntropy};
+    use holdfast_lsm::{Batch, Engine, EngineOptions, Shared, SharedOptions, staging_dir};
+    use holdfast_model::{History, KeyspaceId, LogIndex, RangeEpoch, RangeId, ReplicaId, Term};
+    use prost::Message;
+
+    use super::*;
+    use crate::command::{Command, Configure, Envelope, Put};
+    use crate::{Kind, LogEntry, LogPosition, StateMachine};
+
+    fn apply(machine: &mut StateMachine, index: u64, command: Command) {
+        let envelope = Envelope { apply_version: 1, commands: vec![command], ..<_>::default() };
+        let position = LogPosition { term: Term(1), leader: ReplicaId(1), index: LogIndex(index) };
+        let kind = Kind::Normal(envelope.encode_to_vec().into());
+        machine.apply(&[LogEntry { position, kind }], 0).unwrap();
+    }
+
+    fn configure(span: Span, epoch: u64) -> Command {
+        let epoch = RangeEpoch(epoch);
+        Command::single(Configure::new(RangeId(1), KeyspaceId(1), span, epoch, History::Manual))
+    }
+
+    #[test]
+    fn a_count_skips_foreign_keys_while_the_state_is_replaced() {
+        let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
+        shared.allow_summaries();
+        let (disk, entropy) = (Arc::new(SimDisk::new()), Arc::new(SimEntropy::new(1)));
+        let (dir, durable) = (Path::new("/r1"), Arc::new(|| u64::MAX));
+        let engine = Engine::open(disk, entropy, dir, shared, durable, EngineOptions::default());
+        let engine = Arc::new(engine.unwrap());
+        let flush = || {
+            engine.seal();
+            engine.next_flush().unwrap().run().unwrap();
+        };
+        let mut machine = StateMachine::open(engine.clone()).unwrap();
+        apply(&mut machine, 1, configure(Span::ALL, 1));
+        // One key in each half of the ring.
+        for (index, key) in [(2, "a"), (3, "b")] {
+            apply(&mut machine, index, Command::single(Put { key: key.into(), ..Put::default() }));
+        }
+        flush();
+        apply(&mut machine, 4, configure(Span { start: 0, end: 1 << 63 }, 2));
+        flush();
+        let reader = machine.reader();
+        let view = reader.view(At::Revision(reader.point().revision)).unwrap();
+
+        let staged = engine.stage_links(&staging_dir(dir, 1), Batch::new(), reader.point());
+        machine.withdraw();
+        engine.switch_to(&staged.unwrap(), 0).unwrap();
+        let count = reader.count_keys(&view, &"a".into(), &Bytes::new(), usize::MAX);
+        machine.replaced().unwrap();
+
+        assert_eq!(reader.confirmed(view.config, count).unwrap(), (1, None));
     }
 }
