@@ -138,9 +138,11 @@ pub(crate) struct LiveGauge {
 
 impl LiveGauge {
     pub fn set(&self, live: Option<LiveData>) {
-        let LiveData { keys, bytes } = live.unwrap_or_default();
-        self.keys.store(keys, Ordering::Relaxed);
-        self.bytes.store(bytes, Ordering::Relaxed);
+        // `None` keeps the numbers: a reader may have seen the flag already.
+        if let Some(LiveData { keys, bytes }) = live {
+            self.keys.store(keys, Ordering::Relaxed);
+            self.bytes.store(bytes, Ordering::Relaxed);
+        }
         self.is_known.store(live.is_some(), Ordering::Release);
     }
 
@@ -259,6 +261,18 @@ mod tests {
             assert_eq!(length_of(&length_of_long(Some(7), bytes)), bytes);
         }
         assert_eq!(length_of(b"\x01 a record"), 10);
+    }
+
+    #[test]
+    fn a_reader_that_overlaps_the_end_of_counting_sees_the_last_count() {
+        let gauge = LiveGauge::default();
+        gauge.set(Some(LiveData { keys: 3, bytes: 90 }));
+        // The steps of `get`, with the writer in between.
+        assert!(gauge.is_known.load(Ordering::Acquire));
+        gauge.set(None);
+        assert_eq!(gauge.keys.load(Ordering::Relaxed), 3);
+        assert_eq!(gauge.bytes.load(Ordering::Relaxed), 90);
+        assert_eq!(gauge.get(), None);
     }
 
     #[test]
