@@ -33,7 +33,7 @@ pub enum WatchError {
         /// The range's current epoch.
         epoch: RangeEpoch,
     },
-    /// The replica is stopping or has stopped; resume elsewhere.
+    /// The replica is stopping, has stopped or is installing a snapshot; resume elsewhere.
     #[error("replica has stopped")]
     Stopped,
 }

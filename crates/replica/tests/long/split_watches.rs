@@ -173,3 +173,16 @@ async fn wait_for_a_lock_ends_at_the_split() {
     range.split();
     assert_eq!(waiter.granted().await, None);
 }
+
+#[tokio::test]
+async fn watch_from_now_is_refused_while_a_snapshot_hides_the_epoch() {
+    let mut range = Range::new();
+    range.split();
+    // The child has yet to reach this revision.
+    range.put(LOW);
+    range.machine.withdraw();
+    let opened = range.hub.watch(range.machine.reader(), Pool::inline(), everything());
+    assert_eq!(opened.err(), Some(WatchError::Stopped));
+    range.machine.replaced().unwrap();
+    assert_eq!(range.watch(None).epoch(), RangeEpoch(2));
+}

@@ -98,8 +98,9 @@ impl Hub {
         pool: Pool,
         filter: WatchFilter,
     ) -> Result<WatchStream, WatchError> {
-        let reader = for_one_span(&reader, &filter)?;
         let mut state = self.state.lock();
+        // Under the lock, so that the revision is not from a later epoch.
+        let reader = for_one_span(&reader, &filter, state.point.revision)?;
         if state.stopped {
             return Err(WatchError::Stopped);
         }
@@ -195,9 +196,17 @@ impl Hub {
     }
 }
 
-/// Returns a reader for the epoch at which a watch begins.
-fn for_one_span(reader: &Reader, filter: &WatchFilter) -> Result<Reader, WatchError> {
+/// Returns a reader for the epoch at which a watch begins, in a range at the revision `now`.
+fn for_one_span(
+    reader: &Reader,
+    filter: &WatchFilter,
+    now: Revision,
+) -> Result<Reader, WatchError> {
     let config = reader.range_config();
+    // `now` may be later than a split. The watch would then skip the child's events up to it.
+    if config.is_none() && filter.from.is_none() && now > Revision(1) {
+        return Err(WatchError::Stopped);
+    }
     // While a snapshot is installed the epoch is unknown. If it is higher, the watch ends at once.
     let current = config.map_or(RangeEpoch(1), |config| config.epoch);
     if let (Some(config), Some(key)) = (config, filter.single_key())
