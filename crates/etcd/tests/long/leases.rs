@@ -223,3 +223,32 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
     assert_eq!(list.leases.len(), ids.len());
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_that_is_revoked_during_a_request_lists_all_its_keys_or_is_not_found() {
+    const KEYS: usize = 3_000;
+    let running = Running::start().await;
+    let (leases, mut kv) = (running.leases().await, running.kv().await);
+    for id in 1..=20 {
+        soon(leases.clone().lease_grant(grant(600, id))).await.unwrap();
+        for first in (0..KEYS).step_by(100) {
+            let put = |key| super::keys::step(Step::RequestPut(bound(&format!("{key}"), id)));
+            let success = (first..first + 100).map(put).collect();
+            soon(kv.txn(TxnRequest { success, ..TxnRequest::default() })).await.unwrap();
+        }
+        let list = async || loop {
+            let request = LeaseTimeToLiveRequest { id, keys: true };
+            let lease = soon(leases.clone().lease_time_to_live(request)).await.unwrap();
+            if lease.get_ref().ttl == -1 {
+                break;
+            }
+            assert_eq!(lease.get_ref().keys.len(), KEYS);
+        };
+        let revoke = async {
+            sleep(Duration::from_millis(5)).await;
+            soon(leases.clone().lease_revoke(LeaseRevokeRequest { id })).await.unwrap();
+        };
+        tokio::join!(join_all((0..32).map(|_| list())), revoke);
+    }
+    running.stop().await;
+}

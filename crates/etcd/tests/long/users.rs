@@ -585,3 +585,28 @@ async fn over_http_a_token_is_shown_as_authorization_and_health_needs_none() {
     assert_eq!(code, 200, "{told}");
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_does_not_list_a_forbidden_key_that_is_attached_during_the_request() {
+    let (running, root, anna) = with_users(&[]).await;
+    let (mut kv, mut leases) = (running.kv().await, running.leases().await);
+    soon(leases.lease_grant(of(&root, LeaseGrantRequest { ttl: 600, id: 7 }))).await.unwrap();
+    let attach_and_detach = async {
+        for lease in [7, 0].repeat(200) {
+            let put = PutRequest { lease, ..put_request("secret", "x") };
+            soon(kv.put(of(&root, put))).await.unwrap();
+        }
+    };
+    let list = async || loop {
+        let request = of(&anna, LeaseTimeToLiveRequest { id: 7, keys: true });
+        match soon(leases.clone().lease_time_to_live(request)).await {
+            Ok(response) => assert_eq!(response.into_inner().keys.first(), None),
+            refused => is(refused, DENIED),
+        }
+    };
+    tokio::select! {
+        () = attach_and_detach => {}
+        _ = futures_util::future::join_all((0..16).map(|_| list())) => {}
+    }
+    running.stop().await;
+}

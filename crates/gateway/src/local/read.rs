@@ -123,6 +123,7 @@ impl Executor {
             };
             let now = reader.auth().map_err(engine_error)?;
             if !is_outdated(&auth, &now) {
+                self.authorizer.allow_reply(range, &auth, who, &answer.1)?;
                 return Ok(answer);
             }
         }
@@ -387,6 +388,10 @@ fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<Reply> {
         if is_last {
             break;
         }
+    }
+    // If the lease has ended meanwhile, keys are missing.
+    if keys && reader.lease(id)?.is_none() {
+        return Ok(Reply::Lease(None));
     }
     let ttl_ms = info.ttl_ms;
     let expires_at_ms = info.expires_at_ms;

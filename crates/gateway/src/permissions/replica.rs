@@ -32,7 +32,7 @@ use super::lease_owners::is_foreign;
 use crate::api::{ApiError, RequiredRole};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::{Effort, engine_error};
-use crate::query::{LEASE_KEYS_TOGETHER, Query};
+use crate::query::{LEASE_KEYS_TOGETHER, Query, Reply};
 use crate::roles::Rules;
 
 /// The caller of an operation, with the rules that judge it.
@@ -159,6 +159,28 @@ impl Authorizer {
             Query::Role(RequiredRole::Administrator) => caller.may(&AuthAccess::Admin),
             Query::Authenticate { .. } => Ok(()),
         }
+    }
+
+    /// Checks the keys of a lease in `reply`: more may have been attached since
+    /// [`Self::allow_query`].
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_reply(
+        &self,
+        range: RangeId,
+        auth: &AuthStore,
+        who: &Identity,
+        reply: &Reply,
+    ) -> Result<(), ApiError> {
+        if let Reply::Lease(Some(lease)) = reply
+            && !lease.keys.is_empty()
+            && let Some(caller) = self.checked_caller(range, auth, who)?
+            && !caller.may_all(AuthAccess::Read)?
+        {
+            return lease.keys.iter().try_for_each(|key| caller.reads_one(key));
+        }
+        Ok(())
     }
 
     /// Checks that `who` may watch the keys of `interval` at `replica`. Returns whose users have
