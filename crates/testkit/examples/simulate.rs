@@ -408,9 +408,9 @@ fn leases(schedules: u64, first: u64) -> ExitCode {
     let (bad, simulated) = (bad.into_inner(), millis as f64 / 1_000.0);
     println!(
         "{played} lease schedules, {stale} stale of {reads} lease reads, {endangered} of them by \
-         leaders that nobody heard, and of {follower_reads} follower reads; {writes} writes, \
-         {elections} terms, {asleep} began asleep, {deposed} leaders deposed unasked, {bad} bad \
-         seeds, {simulated:.0} simulated seconds, {:.1} per second on {workers} cores",
+         leaders that were isolated, and of {follower_reads} follower reads; {writes} writes, \
+         {elections} terms, {asleep} began asleep, {deposed} leaders deposed while idle, \
+         {bad} bad seeds, {simulated:.0} simulated seconds, {:.1} per second on {workers} cores",
         simulated / began.elapsed().as_secs_f64(),
     );
     code(bad == 0 && stale == 0 && played >= schedules && endangered > 0 && deposed > 0)

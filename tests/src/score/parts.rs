@@ -433,8 +433,8 @@ mod tests {
         let storage =
             "storm-storage: 5101 crash points, 25931 images 0 bad, 20141 faults 0 undetected";
         let schedules = "5000 lease schedules, 0 stale of 9000 lease reads, 7 of them by leaders \
-                         that nobody heard, and of 60 follower reads; 9 writes, 3 terms, 2 began \
-                         asleep, 1 leaders deposed unasked, 0 bad seeds";
+                         that were isolated, and of 60 follower reads; 9 writes, 3 terms, 2 began \
+                         asleep, 1 leaders deposed while idle, 0 bad seeds";
         let outcomes = [
             ("torture", tortured(|_| {}, false)),
             ("turnover", tortured(|_| {}, false)),

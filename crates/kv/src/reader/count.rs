@@ -178,6 +178,8 @@ mod tests {
         let staged = engine.stage_links(&staging_dir(dir, 1), Batch::new(), reader.point());
         machine.withdraw();
         engine.switch_to(&staged.unwrap(), 0).unwrap();
+        let all = interval(&"a".into(), &Bytes::new());
+        assert_eq!(engine.count(all, view.point, reader.is_wanted.clone()).unwrap(), Some(2));
         let count = reader.count_keys(&view, &"a".into(), &Bytes::new(), usize::MAX);
         machine.replaced().unwrap();
 
