@@ -38,7 +38,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is running but cannot serve requests; its /readyz shows the reason."
+          summary: "{{ $labels.instance }} is running but is not ready; its /readyz shows the reason."
 
       - alert: HoldfastPeerUnreachable
         # Unlike HoldfastNodeDown, this persists when service discovery drops the target.

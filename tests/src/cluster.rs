@@ -503,6 +503,7 @@ impl Cluster {
             };
             let is_serving = status.state == "serving" || Some(i) == lost;
             ensure!(is_serving, "node {i} is {}", status.state);
+            ensure!(status.unready.is_empty() || lost.is_some(), "node {i}: {}", status.unready);
             for replica in status.replicas.into_iter().filter(|r| r.role == "leader") {
                 led.insert(replica.range_id, replica.fully_replicated || lost.is_some());
             }

@@ -60,7 +60,9 @@ impl<'a> Row<'a> {
     fn cells(&self) -> Vec<String> {
         let status = self.status.as_ref().ok();
         let state = match status {
-            Some(status) if status.state == "serving" && !status.unready.is_empty() => "unready",
+            Some(status) if status.state == "serving" && !holdfast_health::is_ready(status) => {
+                "unready"
+            }
             Some(status) => &status.state,
             None if self.presence == Presence::Down => "unreachable",
             None => "unknown",
@@ -87,7 +89,7 @@ impl<'a> Row<'a> {
         json!({
             "node": self.node.id.0,
             "state": told.map_or("no answer", |status| status.state.as_str()),
-            "ready": told.map(|status| status.state == "serving" && status.unready.is_empty()),
+            "ready": told.map(|status| holdfast_health::is_ready(status)),
             "address": self.node.client_address, "zone": self.node.zone,
             "leads": told.map(|_| self.leads), "replicas": told.map(|status| status.replicas.len()),
             "data_bytes": told.map(|status| data_bytes(status)),

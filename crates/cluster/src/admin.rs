@@ -16,7 +16,11 @@ pub struct Admin(pub Arc<System>);
 
 impl ClusterAdmin for Admin {
     fn init<'a>(&'a self, call: &'a Call, request: v1::InitRequest) -> Reply<'a, v1::InitResponse> {
-        self.0.bootstrap.init(request, call.deadline)
+        Box::pin(async move {
+            let response = self.0.bootstrap.init(request, call.deadline).await?;
+            self.0.health.await_all(call.deadline).await;
+            Ok(response)
+        })
     }
 
     fn status(&self) -> v1::StatusResponse {

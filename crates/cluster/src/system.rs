@@ -154,6 +154,7 @@ impl System {
         tasks.spawn(SplitPlanner::new(deps, shared, &self.splits).run(stop()));
         tasks.spawn(SplitExecutor::new(deps, shared, &self.creator, &self.splits).run(stop()));
         tasks.spawn(KeySampler::new(deps, shared).run(stop()));
+        tasks.spawn_until_stop(self.health.settling.clone().run());
         if !deps.founders.is_empty() {
             tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
         }

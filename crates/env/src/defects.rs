@@ -203,6 +203,8 @@ table! {
     Node {
         WIPED_FOUNDER_FOUNDS_AGAIN = "wiped-founder-founds-again":
             "An empty node bootstraps a cluster although its seeds belong to one.";
+        READY_WITHOUT_DATA = "ready-without-data":
+            "A node is ready once its voters hear a leader, even if it is empty or far behind.";
         REPLICA_DELETED_ON_NEGATIVE_EVIDENCE = "replica-deleted-on-negative-evidence":
             "A node destroys replicas that its copy of range 0 does not name.";
         NODE_ID_REUSED = "node-id-reused":

@@ -9,6 +9,7 @@ use crate::assessment::{Assessment, Observation, Observations, Presence};
 use crate::backups::describe_backups;
 use crate::links;
 use crate::ranges::voters;
+use crate::readiness::is_growth_warning;
 use crate::words::{self, count, of_ranges};
 
 /// The kinds of findings, the most severe first.
@@ -53,8 +54,10 @@ pub(crate) fn of(
     add(Kind::Quota, quotas(map, assessment));
     for (id, observation) in observations {
         add(Kind::Node, of_node(map, assessment, *id, observation));
-        let warnings = observation.status.iter().flat_map(|status| &status.warnings);
-        add(Kind::Warning, warnings.map(|text| format!("node {}: {text}", id.0)).collect());
+        for text in observation.status.iter().flat_map(|status| &status.warnings) {
+            let kind = if is_growth_warning(text) { Kind::Growth } else { Kind::Warning };
+            add(kind, vec![format!("node {}: {text}", id.0)]);
+        }
     }
     add(Kind::Link, links::describe(&assessment.nodes));
     add(Kind::Behind, behind(assessment));

@@ -16,6 +16,7 @@ mod backups;
 mod findings;
 mod links;
 mod ranges;
+mod readiness;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -28,5 +29,6 @@ pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
 pub use ranges::{RangeHealth, can_commit, voters};
+pub use readiness::{growth_warning, is_ready};
 pub use view::View;
 pub use words::{count, named};

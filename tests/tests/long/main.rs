@@ -34,6 +34,7 @@ mod one_way;
 mod overheard;
 mod panics;
 mod pauses;
+mod readiness;
 mod recovery;
 mod released;
 mod released_fcd813d4;

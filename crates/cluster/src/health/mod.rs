@@ -3,21 +3,24 @@
 mod certificates;
 mod halves;
 mod ranges;
+mod settling;
+mod vacancies;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::roles::Roles;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, timeout};
+use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
+use self::settling::{Settling, verdict};
 use crate::backups::describe_all;
 use crate::consistency::Verdicts;
 use crate::deps::{CertificateExpiry, LocalReplicas, OtherNodes, SystemDeps};
@@ -29,14 +32,13 @@ use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::voters::votes;
 use crate::splits::SplitStatus;
-use crate::system_range::SystemRange;
+use crate::system_range::{OTHERS_MAX, POLL, SystemRange};
 use crate::versions::{VERSION, Versions};
 
 pub use ranges::RangeView;
 
-/// Longest wait after a start for all replicas to be open and have a leader; then the node counts
-/// as settled.
-const SETTLING_MAX: Duration = Duration::from_secs(60);
+/// The name of the check that waits for ranges to gain voters.
+const GROWTH: &str = "growth";
 /// Longest wait for the status of another node.
 const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
 
@@ -59,8 +61,7 @@ pub struct Health {
     certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
     /// The time at which the node started.
     started: Duration,
-    /// Whether all replicas were opened and all voters have heard a leader since the start.
-    has_settled: AtomicBool,
+    pub(crate) settling: Arc<Settling>,
 }
 
 impl Health {
@@ -90,7 +91,7 @@ impl Health {
             quotas: quotas.clone(),
             certificates: deps.certificates.clone(),
             started: deps.clock.monotonic(),
-            has_settled: AtomicBool::new(false),
+            settling: Arc::new(Settling::new(deps, shared)),
         }
     }
 
@@ -99,6 +100,15 @@ impl Health {
         let membership = self.own.membership();
         let uptime = self.clock.monotonic().saturating_sub(self.started);
         let current = self.versions.current();
+        let mut warnings = self.warnings();
+        let unready = match self.failed_check() {
+            // Growth is no fault, and older clients take any `unready` for one.
+            Some((GROWTH, reason)) => {
+                warnings.push(holdfast_health::growth_warning(&reason));
+                String::new()
+            }
+            failed => failed.map(|(_, reason)| reason).unwrap_or_default(),
+        };
         v1::StatusResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id: membership.map_or(0, |(_, node)| node.0),
@@ -115,8 +125,8 @@ impl Health {
             format_version: current,
             cluster_version: current,
             newest_version: self.versions.newest(),
-            unready: self.readiness().err().unwrap_or_default(),
-            warnings: self.warnings(),
+            unready,
+            warnings,
             map_revision: self.map.peek().revision.0,
             ..v1::StatusResponse::default()
         }
@@ -172,15 +182,35 @@ impl Health {
         }
     }
 
-    /// Whether the node can be used: it belongs to a cluster, knows the map, and its voters hear a
-    /// leader and can follow it. After a start this must be true of all voters, also of those that
-    /// have yet to be opened, so that a rolling restart continues only then. Once the node has
-    /// settled, it is enough that it is not [isolated](holdfast_health::View::isolation).
+    /// Waits briefly until all nodes are ready, so that a status request after a bootstrap finds a
+    /// healthy cluster.
+    pub(crate) async fn await_all(&self, deadline: Deadline) {
+        let is_ready = async |node| match node == self.own.id() {
+            true => self.readiness().is_ok(),
+            false => !self.peer_status(node, deadline).await.is_ok_and(|s| !s.unready.is_empty()),
+        };
+        let nodes: Vec<NodeId> = self.map.peek().nodes.keys().copied().collect();
+        let waits = nodes.into_iter().map(async |node| {
+            while !is_ready(node).await {
+                sleep(POLL).await;
+            }
+        });
+        // A node that takes longer is no error.
+        let _ = timeout(OTHERS_MAX.min(deadline.remaining() / 2), join_all(waits)).await;
+    }
+
+    /// Whether the node can be used: it belongs to a cluster, knows the map, and is not
+    /// [isolated](holdfast_health::View::isolation). After a start, it must also be safe to stop
+    /// the next node.
     ///
     /// # Errors
     /// The problem of the first check that fails.
     pub fn readiness(&self) -> Result<(), String> {
-        self.checks().into_iter().try_for_each(|(_, found)| found)
+        self.failed_check().map_or(Ok(()), |(_, reason)| Err(reason))
+    }
+
+    fn failed_check(&self) -> Option<(&'static str, String)> {
+        self.checks().into_iter().find_map(|(name, found)| Some((name, found.err()?)))
     }
 
     /// Returns the checks behind [`Health::readiness`] by name, each with its problem if it fails;
@@ -203,10 +233,12 @@ impl Health {
             }
             _ => Ok(()),
         };
-        let leaders = match state.is_ok() && map.is_ok() {
-            true => self.deafness().or_else(|| self.isolation()).map_or(Ok(()), Err),
-            // A node without replicas would count as settled.
-            false => Err("not checked yet".to_owned()),
+        let [leaders, replicas, repairs, growth] = if state.is_ok() && map.is_ok() {
+            let leaders = self.deafness().or_else(|| self.isolation()).map_or(Ok(()), Err);
+            let waits = self.settling.waits();
+            [leaders, verdict(&waits.replicas), verdict(&waits.repairs), verdict(&waits.growth)]
+        } else {
+            std::array::from_fn(|_| Err("not checked yet".to_owned()))
         };
         let logs = self.standstill().map_or(Ok(()), Err);
         let mut checks = vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)];
@@ -216,44 +248,15 @@ impl Health {
                 certificates::expired(&presented, certificates::CLIENTS, self.clock.wall());
             checks.push(("certificates", expired.map_or(Ok(()), Err)));
         }
+        checks.extend([("replicas", replicas), ("repairs", repairs), (GROWTH, growth)]);
         checks
     }
 
-    /// Describes the replicas that hear no leader, if that makes the node useless. Until the node
-    /// has settled, a single one does, even if it is not open yet.
+    /// Describes the replicas that hear no leader, if that makes the node useless.
     fn deafness(&self) -> Option<String> {
-        if !self.has_settled() {
-            return self.unrest();
-        }
         let voters = self.voters();
         let is_deaf = !voters.is_empty() && voters.iter().all(|h| !h.replica.is_led());
         if is_deaf { self.silence() } else { None }
-    }
-
-    /// Whether every replica was opened and every voter has heard a leader since the start, or the
-    /// wait for that is over.
-    fn has_settled(&self) -> bool {
-        if !self.has_settled.load(Ordering::Relaxed) {
-            let uptime = self.clock.monotonic().saturating_sub(self.started);
-            let has_settled = self.unrest().is_none() || uptime > SETTLING_MAX;
-            self.has_settled.store(has_settled, Ordering::Relaxed);
-        }
-        self.has_settled.load(Ordering::Relaxed)
-    }
-
-    /// Describes what a node that has just started waits for.
-    fn unrest(&self) -> Option<String> {
-        self.unopened().or_else(|| self.silence())
-    }
-
-    /// Describes an intact replica that could not be opened yet. Retired ones are never opened, and
-    /// nothing waits for them.
-    fn unopened(&self) -> Option<String> {
-        let closed = self.registry.not_running();
-        let retired = self.registry.retired();
-        let (group, why) = closed.into_iter().find(|(group, _)| !retired.contains(group))?;
-        let (range, replica) = (group.range.0, group.replica.0);
-        Some(format!("replica {replica} of range {range} is not open yet: {why}"))
     }
 
     /// Returns the problems that keep the node from doing all of its work, a sentence each. A node

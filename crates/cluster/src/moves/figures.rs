@@ -187,7 +187,7 @@ fn stuck(records: &Records, reasons: &BTreeMap<RangeId, Reason>) -> u64 {
 
 /// Returns the number of replicas that the ranges of each keyspace should have. That of range 0
 /// follows from the number of nodes, so it has none.
-fn wanted(records: &Records) -> BTreeMap<u64, usize> {
+pub(crate) fn wanted(records: &Records) -> BTreeMap<u64, usize> {
     let keyspaces = records.keyspaces.values().map(|record| &record.value);
     let wanted = keyspaces.filter_map(|record| {
         let id = record.keyspace.as_ref()?.id;
@@ -208,7 +208,7 @@ fn takers(records: &Records) -> usize {
 
 /// Returns how many of the `wanted` voters a range that has `voters` can have on `takers` nodes.
 /// One voter gets no second without a third.
-fn possible(voters: usize, wanted: usize, takers: usize) -> usize {
+pub(crate) fn possible(voters: usize, wanted: usize, takers: usize) -> usize {
     match wanted.min(takers) {
         2 if voters == 1 => 1,
         most => most,

@@ -153,7 +153,7 @@ impl<'a> Node<'a> {
 
 impl<'a> Status<'a> {
     fn of(status: &'a StatusResponse, leads: usize) -> Self {
-        let is_unready = status.state == "serving" && !status.unready.is_empty();
+        let is_unready = status.state == "serving" && !holdfast_health::is_ready(status);
         Self {
             version: &status.version,
             state: if is_unready { "unready" } else { &status.state },

@@ -1,0 +1,262 @@
+//! The wait after a start, until stopping the next node is safe.
+//!
+//! Automation stops one node after another, each as soon as all are ready. So a node that has
+//! started must not be ready while any range still lacks what its stop took away.
+//!
+//! Invariants:
+//! * A voter counts as caught up only after a linearizable read of its own: it then holds
+//!   everything that was committed before the start.
+//! * No wait for data has a time limit. A range that stays without a leader is left out, but only
+//!   while it has none: its outage must not take the node's other ranges out of service.
+//! * A node settles once. Afterwards no failure of another node can make it wait again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join;
+use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, defect};
+use holdfast_gateway::MapCache;
+use holdfast_health::{Availability, count, voters};
+use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, ReplicaId, ReplicaRole};
+use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
+use holdfast_runtime::{Deadline, sleep, timeout};
+
+use super::vacancies::Vacancies;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::fitness::Fitness;
+use crate::shared::own_node::OwnNode;
+use crate::shared::voters::votes;
+use crate::system_range::follow::Follower;
+use crate::system_range::{POLL, SystemRange};
+
+/// Time without a leader after which a range no longer keeps the node from being ready.
+const LEADERLESS_MAX: Duration = Duration::from_secs(60);
+/// Deadline of a read, and so the greatest lag of a replica that counts as caught up.
+const READ_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of reads in flight.
+const READS_MAX: usize = 256;
+/// Longest pause between two rounds.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The state of this node's wait.
+pub(crate) struct Settling {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    fitness: Arc<Fitness>,
+    /// Whether the node started without data.
+    was_empty: bool,
+    /// Written by the loop and read by probes; `None` once the node has settled.
+    progress: Mutex<Option<Progress>>,
+}
+
+/// The reasons why a node has not settled, one sentence for each range.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// Its own voters have not caught up.
+    pub(super) replicas: Vec<String>,
+    /// Ranges have lost a voter that has not been replaced yet.
+    pub(super) repairs: Vec<String>,
+    /// Ranges have yet to gain the voters with which they survive a stop.
+    pub(super) growth: Vec<String>,
+    /// Whether a range without a leader was left out.
+    has_outage: bool,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// Whether the map was confirmed by range 0 since the start.
+    is_map_current: bool,
+    caught_up: BTreeSet<ReplicaId>,
+    /// The time since which each range has had no leader that this node knows of.
+    leaderless: BTreeMap<RangeId, Duration>,
+}
+
+impl Settling {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            fitness: shared.fitness.clone(),
+            was_empty: shared.own.membership().is_none(),
+            progress: Mutex::new(Some(Progress::default())),
+        }
+    }
+
+    /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
+    /// a look at every range.
+    pub(super) fn waits(&self) -> Waits {
+        let mut guard = self.progress.lock();
+        let Some(progress) = guard.as_ref() else { return Waits::default() };
+        let waits = self.waits_with(progress);
+        let Waits { replicas, repairs, growth, has_outage } = &waits;
+        if !has_outage && [replicas, repairs, growth].iter().all(|reasons| reasons.is_empty()) {
+            *guard = None;
+        }
+        waits
+    }
+
+    /// Collects the evidence until the node has settled.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut maps = self.map.watch();
+        // It fails only without a sender, which the cache holds.
+        let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
+        let began = self.clock.monotonic();
+        while self.progress.lock().is_some() {
+            self.note_leaders();
+            join(self.confirm_map(), self.confirm_voters()).await;
+            self.waits();
+            sleep(POLL).await;
+            let waited = self.clock.monotonic().saturating_sub(began);
+            // A timeout only starts the next round.
+            let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
+        }
+    }
+
+    fn waits_with(&self, progress: &Progress) -> Waits {
+        let map = self.map.load();
+        let mut waits = Waits::default();
+        if !progress.is_map_current {
+            waits.has_outage = self.is_out(progress, &map, RangeId(0));
+            let reason = "range 0 has not confirmed the cluster map yet";
+            waits.replicas.extend((!waits.has_outage).then(|| reason.to_owned()));
+        }
+        let closed = self.registry.not_running();
+        let retired = self.registry.retired();
+        let mut unopened = Vec::new();
+        let own_voters = self.own_voters(&map);
+        for (range, group) in &own_voters {
+            let name = || format!("replica {} of range {}", group.replica.0, range.id.0);
+            if retired.contains(group) {
+                // Nothing can replace an only voter.
+                let reason = || format!("{} is damaged, and has not been replaced yet", name());
+                waits.repairs.extend((voters(range).count() > 1).then(reason));
+            } else if let Some(why) = closed.get(group) {
+                unopened.push(format!("{} is not open yet: {why}", name()));
+            } else if progress.caught_up.contains(&group.replica) {
+                continue;
+            } else if self.is_led(range.id) {
+                waits.replicas.push(format!("{} has not caught up yet", name()));
+            } else if self.is_out(progress, &map, range.id) {
+                waits.has_outage = true;
+            } else {
+                waits.replicas.push(format!("range {} has no known leader", range.id.0));
+            }
+        }
+        waits.replicas.splice(..0, unopened);
+        if !defect!(READY_WITHOUT_DATA) {
+            let records = self.system_range.load();
+            let connected = self.transport.connected();
+            let vacancies =
+                Vacancies::new(&map, &records, self.own.id(), &connected, self.was_empty);
+            waits.repairs.extend(map.ranges.values().filter_map(|range| vacancies.lost(range)));
+            waits.growth.extend(map.ranges.values().filter_map(|range| vacancies.missing(range)));
+        }
+        waits
+    }
+
+    /// Returns this node's voters, including those that it has yet to create or open, and those
+    /// whose vote is not published yet.
+    fn own_voters<'a>(&self, map: &'a ClusterMap) -> Vec<(&'a RangeDescriptor, GroupId)> {
+        let own = self.own.id();
+        let hosted = self.registry.hosted();
+        let found = map.ranges.values().filter_map(|range| {
+            let published = range.replica_on(own).filter(|one| one.role == ReplicaRole::Voter);
+            let published = published.map(|one| GroupId { range: range.id, replica: one.id });
+            let running = || hosted.get(&range.id).filter(|one| votes(one)).map(|one| one.group);
+            Some((range, published.or_else(running)?))
+        });
+        found.collect()
+    }
+
+    fn is_led(&self, range: RangeId) -> bool {
+        self.registry.hosted().get(&range).is_some_and(|hosted| hosted.replica.is_led())
+    }
+
+    /// Whether a range has had no leader for long, and does not just have one that this node cannot
+    /// reach.
+    fn is_out(&self, progress: &Progress, map: &ClusterMap, range: RangeId) -> bool {
+        let is_long =
+            |since: &Duration| self.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX;
+        if self.is_led(range) || !progress.leaderless.get(&range).is_some_and(is_long) {
+            return false;
+        }
+        let view = self.fitness.view();
+        let nodes: BTreeSet<_> = map.ranges.get(&range).into_iter().flat_map(voters).collect();
+        nodes.iter().all(|node| view.reaches(*node))
+            || view.elsewhere(nodes) != Availability::Writable
+    }
+
+    fn note_leaders(&self) {
+        let now = self.clock.monotonic();
+        let map = self.map.load();
+        let own = self.own_voters(&map).into_iter().map(|(range, _)| range.id);
+        let leaderless = own.chain([RangeId(0)]).filter(|range| !self.is_led(*range));
+        self.update(|progress| {
+            let since = |range| progress.leaderless.get(&range).copied().unwrap_or(now);
+            progress.leaderless = leaderless.map(|range| (range, since(range))).collect();
+        });
+    }
+
+    /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
+    async fn confirm_map(&self) {
+        if self.update(|progress| progress.is_map_current) == Some(false)
+            && self.follower.catch_up(Deadline::after(READ_MAX)).await.is_ok()
+            && self.system_range.peek().cluster.is_some()
+        {
+            self.update(|progress| progress.is_map_current = true);
+        }
+    }
+
+    async fn confirm_voters(&self) {
+        let hosted = self.registry.hosted();
+        let due = self.update(|progress| {
+            let open = hosted.values().filter(|h| !progress.caught_up.contains(&h.group.replica));
+            open.filter(|h| votes(h) && h.replica.is_led()).cloned().collect::<Vec<_>>()
+        });
+        let due = futures_util::stream::iter(due.unwrap_or_default());
+        due.for_each_concurrent(READS_MAX, |hosted| self.confirm(hosted)).await;
+    }
+
+    async fn confirm(&self, hosted: Arc<Hosted>) {
+        let level =
+            if defect!(READY_WITHOUT_DATA) { ReadLevel::Follower } else { ReadLevel::Linearizable };
+        let request = ReadRequest::new(level, Deadline::after(READ_MAX));
+        let Ok(view) = hosted.replica.read(&request).await else { return };
+        let map = self.map.load();
+        // After a split that the map lacks, half of the data is in a range that nothing waits for.
+        let is_whole = map.ranges.get(&hosted.group.range).is_some_and(|r| r.epoch >= view.epoch);
+        self.update(|progress| {
+            if is_whole || !progress.is_map_current && self.is_out(progress, &map, RangeId(0)) {
+                progress.caught_up.insert(hosted.group.replica);
+            }
+        });
+    }
+
+    /// Calls `change`, unless the node has settled.
+    fn update<T>(&self, change: impl FnOnce(&mut Progress) -> T) -> Option<T> {
+        self.progress.lock().as_mut().map(change)
+    }
+}
+
+/// Returns the result of a check that fails for these `reasons`.
+pub(super) fn verdict(reasons: &[String]) -> Result<(), String> {
+    match reasons {
+        [] => Ok(()),
+        [one] => Err(one.clone()),
+        [first, rest @ ..] => Err(format!("{first} (and {})", count(rest.len(), "more reason"))),
+    }
+}

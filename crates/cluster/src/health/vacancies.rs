@@ -1,0 +1,94 @@
+//! The voters that ranges lack, as far as a node that has just started must wait for them.
+//!
+//! A node that is merely down is no reason to wait: its own probe fails. But no probe fails for a
+//! node whose volume was replaced, so the node that takes its place has to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_health::voters;
+use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId};
+use holdfast_placement::{Cause, NodeState};
+
+use crate::moves::{possible, wanted};
+use crate::system_range::convert;
+use crate::system_range::layout::Records;
+
+/// The number of voters with which a range survives the stop of one node.
+const VOTERS_SAFE: usize = 3;
+
+/// One node's view of the vacancies.
+pub(super) struct Vacancies {
+    own: NodeId,
+    /// The earlier nodes at this node's peer address.
+    predecessors: BTreeSet<NodeId>,
+    /// The unreachable nodes, if this one is new: it may replace one of them at another address.
+    unreachable: BTreeSet<NodeId>,
+    /// The reachable nodes that accept replicas.
+    takers: BTreeSet<NodeId>,
+    /// The replication factors, by keyspace.
+    wanted: BTreeMap<u64, usize>,
+}
+
+impl Vacancies {
+    /// Returns the view of node `own`, which `was_empty` at its start or not.
+    pub(super) fn new(
+        map: &ClusterMap,
+        records: &Records,
+        own: NodeId,
+        connected: &[NodeId],
+        was_empty: bool,
+    ) -> Self {
+        let is_reached = |node: &NodeId| *node == own || connected.contains(node);
+        let away = || map.nodes.keys().copied().filter(|node| !is_reached(node));
+        let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
+        let has_joined = records.nodes.get(&own.0).is_some_and(|one| one.value.joined_at_ms != 0);
+        let is_new = has_joined && (was_empty || is_being_filled(map, records, own));
+        let takes = |node: &NodeId| {
+            let state = records.nodes.get(&node.0).map(|one| convert::node_state(&one.value));
+            records.allows_moves() && matches!(state, Some(NodeState::Joining | NodeState::Active))
+        };
+        let weighted = map.nodes.values().filter(|node| node.weight_milli > 0).map(|node| node.id);
+        Self {
+            own,
+            predecessors: away().filter(|n| *n < own && address(*n) == address(own)).collect(),
+            unreachable: away().filter(|_| is_new).collect(),
+            takers: weighted.filter(is_reached).filter(takes).collect(),
+            wanted: wanted(records),
+        }
+    }
+
+    /// Describes a voter of `range` on a node that this one replaces.
+    pub(super) fn lost(&self, range: &RangeDescriptor) -> Option<String> {
+        let NodeId(node) = voters(range).find(|node| {
+            self.predecessors.contains(node)
+                || self.unreachable.contains(node) && !self.votes_in(range)
+        })?;
+        Some(format!("range {} has not replaced its replica on node {node} yet", range.id.0))
+    }
+
+    /// Describes the voters that `range` can gain and needs to survive a stop, unless it has one on
+    /// this node.
+    pub(super) fn missing(&self, range: &RangeDescriptor) -> Option<String> {
+        let wanted = match range.id {
+            RangeId(0) => VOTERS_SAFE,
+            _ => VOTERS_SAFE.min(*self.wanted.get(&range.keyspace.0)?),
+        };
+        let present = voters(range).count();
+        let due = possible(present, wanted, self.takers.len());
+        (present < due && !self.votes_in(range))
+            .then(|| format!("range {} has {present} of {due} voters", range.id.0))
+    }
+
+    fn votes_in(&self, range: &RangeDescriptor) -> bool {
+        voters(range).any(|node| node == self.own)
+    }
+}
+
+/// Whether `node` is the newest one, and has no voter yet or receives the replicas of a lost node.
+/// It is then still new after a restart.
+fn is_being_filled(map: &ClusterMap, records: &Records, node: NodeId) -> bool {
+    let mut moves = records.moves.values().map(|record| convert::planned_move(&record.value));
+    map.nodes.keys().next_back() == Some(&node)
+        && (map.ranges.values().flat_map(voters).all(|voter| voter != node)
+            || moves.any(|one| one.cause == Cause::Lost && one.add.values().any(|to| *to == node)))
+}
