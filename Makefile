@@ -40,7 +40,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
-        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits
+        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -186,6 +186,10 @@ steps: ### kill the driver, leader, source or target at each step of a move (RUN
 splits: ### kill or pause any party at each step of a split (RUNS=200 SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate splits $(or $(RUNS),200) $(SEED)
+
+operator: ### restart, replace and drain nodes whenever all are ready (RUNS=200 SEED=first)
+	@$(PROGRAMS)
+	@$(PROGRAM)/simulate operators $(or $(RUNS),200) $(SEED)
 
 determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=first)
 	@$(PROGRAMS)

@@ -10,6 +10,8 @@
 //! * `simulate step SEED` prints the trace of one such run.
 //! * `simulate splits RUNS [FIRST]` strikes a party of a split at a step, once in each run.
 //! * `simulate split SEED` prints the trace of one such run.
+//! * `simulate operators RUNS [FIRST]` lets an automated operator work on the nodes in each run.
+//! * `simulate operator SEED` prints the trace of one such run.
 //! * `simulate hash SEED` prints a hash of the run, down to the last byte on the network.
 //! * `simulate same SEEDS [FIRST]` compares the hashes of two processes for every seed.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr)]
@@ -52,6 +54,7 @@ const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FI
                      simulate coverage | simulate leases SCHEDULES [FIRST] | \
                      simulate steps RUNS [FIRST] | simulate step SEED | \
                      simulate splits RUNS [FIRST] | simulate split SEED | \
+                     simulate operators RUNS [FIRST] | simulate operator SEED | \
                      simulate hash SEED | simulate same SEEDS [FIRST]";
 
 /// Returns the path of `name` in the directory for failed runs.
@@ -88,6 +91,10 @@ fn main() -> ExitCode {
         }
         (Some("splits"), Some([runs, rest @ ..])) => {
             splits(rest.first().copied().unwrap_or(1), *runs)
+        }
+        (Some("operator"), Some([seed])) => replay(*seed, Options::operated(*seed)),
+        (Some("operators"), Some([runs, rest @ ..])) => {
+            operators(rest.first().copied().unwrap_or(1), *runs)
         }
         (Some("run"), Some([seed, rest @ ..])) => run_apart_of(*seed, rest.first().copied()),
         (Some("hash"), Some([seed])) => hash(*seed),
@@ -318,6 +325,13 @@ fn splits(first: u64, runs: u64) -> ExitCode {
     let (faults, cases) = (good.len(), BTreeSet::from_iter(&good).len());
     let bad = runs - faults as u64;
     println!("splits: {faults} faults survived, {cases} cases of step, party and fault, {bad} bad");
+    code(bad == 0 && runs > 0)
+}
+
+/// Runs the automated operator.
+fn operators(first: u64, runs: u64) -> ExitCode {
+    let bad = runs - survivors("operator", first, runs).len() as u64;
+    println!("operator: {runs} runs, {bad} bad");
     code(bad == 0 && runs > 0)
 }
 

@@ -57,7 +57,7 @@ pub(super) fn recover(cluster: &mut Cluster) -> Result<(), Violation> {
         return Ok(());
     }
     cluster.run_until("all nodes are ready after the bootstrap", HEALING_MAX, |cluster| {
-        let is_ready = |machine| cluster.node(machine).is_some_and(|node| node.readiness().is_ok());
+        let is_ready = |machine| cluster.unready(machine, |check| check != "growth").is_none();
         let mut machines = (0..cluster.nodes()).filter(|machine| cluster.belongs(*machine));
         !cluster.has_events() && machines.all(is_ready)
     })

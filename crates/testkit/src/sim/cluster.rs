@@ -199,6 +199,14 @@ impl Cluster {
         self.machines[machine].node()
     }
 
+    /// Returns why a machine is down, or fails one of the readiness checks that `counts` selects.
+    pub(super) fn unready(&self, machine: usize, counts: fn(&str) -> bool) -> Option<String> {
+        let name = &self.machines[machine].name;
+        let Some(node) = self.node(machine) else { return Some(format!("{name} is down")) };
+        let mut checks = node.checks().into_iter().filter(|(check, _)| counts(check));
+        checks.find_map(|(_, found)| Some(format!("{name}: {}", found.err()?)))
+    }
+
     /// Returns the activity of a machine's process so far.
     pub(super) fn activity(&self, machine: usize) -> Activity {
         self.machines[machine].activity()

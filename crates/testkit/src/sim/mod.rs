@@ -49,6 +49,7 @@ mod net;
 mod offices;
 #[cfg(test)]
 mod one_way;
+mod operator;
 mod options;
 mod panics;
 mod process;

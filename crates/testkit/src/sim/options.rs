@@ -70,6 +70,8 @@ pub struct Options {
     pub spares: usize,
     /// The only fault of the run, in place of a storm, if it is a kill in a move.
     pub kill_in_move: Option<KillInMove>,
+    /// Whether an automated operator works on the nodes, in place of a storm.
+    pub has_operator: bool,
     /// Ranges of the keyspace, a power of two, 1 to 16.
     pub ranges: u32,
     /// The cause of splits; without one, no keyspace may split.
@@ -356,6 +358,7 @@ impl Options {
             nodes,
             spares: 0,
             kill_in_move: None,
+            has_operator: false,
             ranges: 1 << random.below(5),
             splits: None,
             aims_at_splits: false,

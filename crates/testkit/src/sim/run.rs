@@ -25,7 +25,7 @@ use super::process::Seeded;
 use super::splits::{self, Splitter, Splitting, Stage};
 use super::trace::Trace;
 use super::turnover::Turnover;
-use super::verdict;
+use super::{operator, verdict};
 use crate::check;
 use crate::history::{Fault, History, Record};
 
@@ -130,6 +130,7 @@ impl Storm {
         let nemesis = if options.waits_for_all { nemesis.waiting_for_all() } else { nemesis };
         let script: Option<Script> = match options.splits {
             Some(Splitting::Under(fault)) => Some(Box::new(move |stage| fault.play(stage, seed))),
+            _ if options.has_operator => Some(Box::new(move |stage| operator::play(stage, seed))),
             _ => None,
         };
         Self {
@@ -273,6 +274,7 @@ impl Storm {
         self.backups
             .as_ref()
             .map_or(Ok(()), |backups| backups.finish(cluster, 20 * HEALING_MAX))?;
+        self.await_checks(cluster, 3 * HEALING_MAX, |_| true)?;
         let out = self.out(cluster);
         super::remains::settle(cluster, &out)?;
         // Replicas that were behind have applied their splits only now.
@@ -333,16 +335,24 @@ impl Storm {
     fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.say("everything is healed");
         self.nemesis.end(cluster)?;
+        // Replicas are replaced and added while the run continues.
+        self.await_checks(cluster, HEALING_MAX, |check| !matches!(check, "repairs" | "growth"))
+    }
+
+    /// Waits until all nodes pass the readiness checks that `counts` selects.
+    fn await_checks(
+        &self,
+        cluster: &mut Cluster,
+        limit: Duration,
+        counts: fn(&str) -> bool,
+    ) -> Result<(), Violation> {
         let out = self.out(cluster);
         let problem = |cluster: &Cluster| {
             let mut needed = (0..cluster.nodes()).filter(|machine| !out[*machine]);
-            needed.find_map(|machine| match cluster.node(machine) {
-                Some(node) => Some(format!("n{}: {}", machine + 1, node.readiness().err()?)),
-                None => Some(format!("n{} is down", machine + 1)),
-            })
+            needed.find_map(|machine| cluster.unready(machine, counts))
         };
         let is_ready = |cluster: &Cluster| problem(cluster).is_none();
-        let healed = cluster.run_until("all nodes are up and ready", HEALING_MAX, is_ready);
+        let healed = cluster.run_until("all nodes are up and ready", limit, is_ready);
         healed.map_err(|Violation(text)| match problem(cluster) {
             Some(problem) => Violation(format!("{text}: {problem}")),
             None => Violation(text),

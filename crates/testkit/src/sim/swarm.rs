@@ -67,6 +67,9 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 impl Options {
     /// Returns the configuration of `seed` for undirected runs, such as those of a campaign.
     pub fn swarm(seed: u64) -> Self {
+        if super::operator::is_in_swarm(seed) {
+            return Self::operated(seed);
+        }
         Self::without_splits(seed).with_random_splits(seed)
     }
 

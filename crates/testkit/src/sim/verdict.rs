@@ -48,8 +48,9 @@ pub(super) fn judge_run(history: &History, options: &Options) -> Report {
         checkers.push(Box::new(Cuts));
     }
     let put_max_ms = if options.splits.is_some() { PUT_IN_SPLIT_MAX_MS } else { PUT_CALM_MAX_MS };
+    let keeps_majority = options.is_enduring || options.has_operator;
     checkers.push(Box::new(Service {
-        silence_max_ms: if options.is_enduring { SILENCE_MAX_MS } else { u64::MAX },
+        silence_max_ms: if keeps_majority { SILENCE_MAX_MS } else { u64::MAX },
         put_max_ms: if is_calm && options.spares == 0 { put_max_ms } else { u64::MAX },
         event_late_max_ms: if options.is_enduring { LATE_MS } else { u64::MAX },
         had_full_disk: options.faults.contains(&FaultKind::DiskFull),

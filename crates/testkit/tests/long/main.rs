@@ -8,6 +8,7 @@ mod health;
 mod lost_majority;
 mod names;
 mod public_histories;
+mod readiness;
 mod runs;
 mod scheduled;
 mod sectors;

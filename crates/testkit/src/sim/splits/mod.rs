@@ -193,6 +193,7 @@ mod tests {
         for (number, case) in cases.iter().enumerate() {
             assert!(split.iter().any(case), "case {number}");
         }
-        assert!((0..100).chain(1_000..1_100).all(|seed| Options::swarm(seed).splits.is_none()));
+        let mut replayed = (0..100).chain(1_000..1_100).map(Options::swarm);
+        assert!(replayed.all(|options| options.splits.is_none() || options.has_operator));
     }
 }

@@ -1,0 +1,85 @@
+//! Readiness after a start: automation can trust it, and it does not deadlock.
+
+use std::time::Duration;
+
+use holdfast_testkit::sim::{
+    Cluster, FaultKind, LinkState, Options, Stage, Violation, run_scripted, run_with,
+};
+
+use crate::runs::{assert_good, for_each};
+
+/// Longer than a node waits for a range without a leader.
+const LONG: Duration = Duration::from_secs(70);
+
+fn is_ready(cluster: &Cluster, machine: usize) -> bool {
+    cluster.node(machine).is_some_and(|node| node.readiness().is_ok())
+}
+
+/// Runs `script` on a cluster under a light load.
+fn play(options: Options, script: fn(&mut Stage<'_>) -> Result<(), Violation>) {
+    let options = Options {
+        has_operator: false,
+        spares: 0,
+        splits: None,
+        dead_after: None,
+        pause_max: Duration::from_secs(1),
+        value_bytes: 16,
+        faults: vec![FaultKind::Kill],
+        ..options
+    };
+    assert_good(&run_scripted(1, options, script));
+}
+
+/// `make operator` runs more seeds.
+#[test]
+fn an_operator_that_sees_only_readiness_never_takes_away_a_quorum() {
+    for_each(1..=4, |seed| assert_good(&run_with(seed, Options::operated(seed))));
+}
+
+#[test]
+fn nodes_are_ready_soon_after_a_restart_of_all_although_one_stays_down() {
+    play(Options { nodes: 3, ..Options::operated(1) }, |stage| {
+        (0..3).for_each(|machine| stage.cluster.kill(machine));
+        (0..2).for_each(|machine| stage.cluster.start(machine));
+        stage.wait(Duration::from_secs(15))?;
+        assert!((0..2).all(|machine| is_ready(stage.cluster, machine)));
+        Ok(())
+    });
+}
+
+#[test]
+fn ranges_without_a_quorum_do_not_keep_the_other_ranges_out_of_service() {
+    play(Options { nodes: 5, ranges: 8, ..Options::operated(1) }, |stage| {
+        stage.wait(Duration::from_secs(5))?;
+        (0..5).for_each(|machine| stage.cluster.kill(machine));
+        (0..3).for_each(|machine| stage.cluster.start(machine));
+        stage.wait(Duration::from_secs(20))?;
+        assert!(!(0..3).all(|machine| is_ready(stage.cluster, machine)), "no quorum was lost");
+        stage.until("all three are ready", |c| (0..3).all(|machine| is_ready(c, machine)))
+    });
+}
+
+#[test]
+fn a_node_waits_for_its_snapshot_without_a_time_limit_also_after_a_partition() {
+    let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
+    play(slow, |stage| {
+        stage.cluster.kill(2);
+        stage.ask(async |client| {
+            let mut random = holdfast_env::sim::Random::new(1);
+            for number in 0..200 {
+                let value: Vec<u8> = (0..2_048).flat_map(|_| random.u64().to_le_bytes()).collect();
+                client.put(format!("{{large}}/{number}"), value).await.expect("a majority is up");
+            }
+        })?;
+        stage.cluster.set_links(&[2], &[0, 1], LinkState::Cut);
+        stage.cluster.start(2);
+        stage.wait(LONG)?;
+        stage.cluster.repair_links();
+        let healed = stage.cluster.elapsed();
+        stage.until("it is ready, or has waited long", |c| {
+            is_ready(c, 2) || c.elapsed() > healed + LONG
+        })?;
+        assert!(!is_ready(stage.cluster, 2), "ready after {:?}", stage.cluster.elapsed() - healed);
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
