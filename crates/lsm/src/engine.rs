@@ -13,7 +13,7 @@ use holdfast_model::{LogIndex, Revision};
 use crate::early::restore_weights;
 use crate::error::{Error, Result};
 use crate::held::HeldState;
-use crate::jobs::{Job, next_compaction, next_flush, next_job};
+use crate::jobs::{Defragmentation, Job, next_compaction, next_flush, next_job};
 use crate::links;
 use crate::open::open_tree;
 use crate::options::EngineOptions;
@@ -458,6 +458,23 @@ impl Engine {
             claims.wants_space = is_wanted;
             (claims.idle_at, claims.free_at) = (None, None);
         }
+    }
+
+    /// Makes the next jobs free the space of all data that is dead at the current watermark. Only
+    /// blob files that are less than 1/32 dead stay as they are. Never waits for a disk.
+    ///
+    /// Cost: a flush, and compactions of up to all files.
+    pub fn defragment(&self) -> Defragmentation {
+        Defragmentation::begin(&self.tree)
+    }
+
+    /// Returns the estimated bytes in files that no reader at the watermark or later needs. Jobs
+    /// keep the estimate current. Cost: a walk over the list of blob files.
+    pub fn dead_bytes(&self) -> u64 {
+        let version = &self.tree.state.load().version;
+        let stored: u64 = version.blobs().iter().map(|used| used.file.value_bytes()).sum();
+        let surveyed = version.generation.claims.lock().surveys.dead.bytes;
+        surveyed + stored.saturating_sub(version.blobs().live_bytes())
     }
 
     /// Whether a sealed memtable waits for its flush, or one should be sealed to free memory.

@@ -13,7 +13,7 @@ use holdfast_model::LogIndex;
 
 use crate::error::{Error, Result};
 use crate::graveyard::{Grave, Graveyard};
-use crate::jobs::{Limit, Split};
+use crate::jobs::{Goal, Limit, Split, Surveys};
 use crate::manifest::ManifestLog;
 
 /// Name of the manifest in a generation's directory.
@@ -33,8 +33,11 @@ pub(crate) struct Claims {
     pub(crate) tables: BTreeSet<u64>,
     /// Compactions that have begun and not ended.
     pub(crate) splits: Vec<Arc<Split>>,
-    /// Set while compactions must fit into the room there is, because a long one has found none.
+    /// Set while compactions must fit into the room there is, because one has found none.
     pub(crate) merge_limit: Option<Limit>,
+    /// The watermark at which a compaction ran out of space although its survivors were estimated
+    /// to fit. At that watermark, all that a compaction reads has to fit.
+    pub(crate) misjudged_at: Option<u64>,
     /// Version, watermark, epoch of the span and whether level 0 was due, when there was nothing to
     /// compact. Jobs are requested often, from hundreds of trees, so the answer is kept: it stays
     /// true until one of the four changes or a job releases its claims.
@@ -54,6 +57,18 @@ pub(crate) struct Claims {
     /// Whether compactions may write sums, as of the last pick; see
     /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
     pub(crate) allows_summaries: bool,
+    /// Whether disk space was low at the last pick; see
+    /// [`Shared::set_disk_low`](crate::Shared::set_disk_low).
+    pub(crate) is_disk_low: bool,
+    pub(crate) surveys: Surveys,
+    pub(crate) defragmenting: Option<Goal>,
+}
+
+impl Claims {
+    /// Whether a quota or the disk makes dead data worth much rewriting.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.wants_space || self.is_disk_low
+    }
 }
 
 impl fmt::Debug for Claims {

@@ -5,8 +5,9 @@
 //! wait for the unlink of a large file; it only leaves the name here. Nor must it wait until a
 //! memtable of a million records is freed: the memtable is held here until nothing else holds it.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_env::Disk;
@@ -71,6 +72,10 @@ struct Inner {
     retired: Vec<Arc<Memtable>>,
     /// Whether the next files are the input of a rewrite after a split.
     follows_rewrite: bool,
+    /// The number of files that have become obsolete, and those that still exist, each with the
+    /// number of files before it.
+    obsolete_files: u64,
+    undeleted: BTreeMap<PathBuf, u64>,
     filter_checks: u64,
     filter_useful: u64,
 }
@@ -79,6 +84,29 @@ impl Graveyard {
     /// Adds something to be deleted. At most two per table or generation the engine ever had.
     pub(crate) fn bury(&self, grave: Grave) {
         self.inner.lock().graves.push(grave);
+    }
+
+    /// Notes a file that will be buried after its last reader.
+    pub(crate) fn note_obsolete(&self, path: &Path) {
+        let inner = &mut *self.inner.lock();
+        inner.undeleted.insert(path.to_path_buf(), inner.obsolete_files);
+        inner.obsolete_files += 1;
+    }
+
+    pub(crate) fn note_cleared(&self, grave: &Grave) {
+        if let Grave::File(path) = grave {
+            self.inner.lock().undeleted.remove(path);
+        }
+    }
+
+    /// Returns the number of files that have become obsolete so far.
+    pub(crate) fn obsolete_files(&self) -> u64 {
+        self.inner.lock().obsolete_files
+    }
+
+    /// Whether the first `files` of them are deleted.
+    pub(crate) fn has_deleted(&self, files: u64) -> bool {
+        self.inner.lock().undeleted.values().all(|before| *before >= files)
     }
 
     /// Adds what could not be deleted. It is taken again later, so that neither other graves nor

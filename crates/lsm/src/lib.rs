@@ -68,7 +68,7 @@ pub use engine::Engine;
 pub use error::{Error, Result};
 pub use formats::check_formats;
 pub use held::HeldState;
-pub use jobs::{Job, JobKind};
+pub use jobs::{DefragmentState, Defragmentation, Job, JobKind};
 pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt, HeadBytes};
 pub use read::{IsWanted, Scan, VersionCursor, VersionPosition, VersionQuery};
 pub use remains::Remains;

@@ -215,6 +215,7 @@ pub struct Shared {
     /// Hits are not counted: one counter for all cores would cost more than a hit.
     blocks_read: AtomicU64,
     allows_summaries: AtomicBool,
+    is_disk_low: AtomicBool,
 }
 
 impl fmt::Debug for Shared {
@@ -294,6 +295,7 @@ impl Shared {
             openings: AtomicU64::new(0),
             blocks_read: AtomicU64::new(0),
             allows_summaries: AtomicBool::new(false),
+            is_disk_low: AtomicBool::new(false),
         })
     }
 
@@ -327,6 +329,16 @@ impl Shared {
     /// Whether [`Shared::allow_summaries`] was called.
     pub fn allows_summaries(&self) -> bool {
         self.allows_summaries.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether disk space is low. All engines then free dead data sooner and rewrite more for
+    /// it, and do not repeat a compaction that has run out of space until it fits.
+    pub fn set_disk_low(&self, is_low: bool) {
+        self.is_disk_low.store(is_low, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.is_disk_low.load(Ordering::Relaxed)
     }
 
     /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless it

@@ -15,10 +15,10 @@ use crate::table::{FileDescriptor, Handle, store_block};
 
 /// Bytes collected before they are written, and the most that the device gets at a time, because a
 /// sync of the journal has to wait for them.
-const WRITE_BYTES: usize = 256 << 10;
+pub(crate) const WRITE_BYTES: usize = 256 << 10;
 /// Space is reserved in steps of this size, so that a full disk is noticed here and not at
 /// the sync.
-const RESERVE_BYTES: u64 = 8 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 8 << 20;
 
 /// A file being written.
 pub(crate) struct Sink {

@@ -263,9 +263,11 @@ impl Tree {
         let kept: Vec<_> = proposal.added.iter().map(|(_, t)| t.number()).collect();
         for table in proposal.removed.iter().filter(|t| !kept.contains(&t.number())) {
             table.mark_obsolete();
+            self.home.graveyard.note_obsolete(table.path());
         }
         for blob in go {
             blob.mark_obsolete();
+            self.home.graveyard.note_obsolete(blob.path());
         }
         self.install(next.clone(), proposal.flushed.as_ref());
         if manifest.grown_bytes() > self.options.manifest_bytes_max {
@@ -304,6 +306,11 @@ impl Tree {
             }
         }
         Ok(())
+    }
+
+    /// Returns the watermark that tables will have once all that is published has been flushed.
+    pub(crate) fn newest_watermark(&self) -> u64 {
+        self.watermarks.newest().min(self.published.load().revision.0)
     }
 
     /// Returns the span that tables ending at `point` may be written with.

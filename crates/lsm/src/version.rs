@@ -297,6 +297,17 @@ impl Version {
         Ok(())
     }
 
+    /// Returns the tables of `level` and above that may have a change of a data key, oldest first.
+    pub(crate) fn upward_from(
+        &self,
+        level: usize,
+        key: &[u8],
+    ) -> impl Iterator<Item = &Arc<Table>> {
+        let sorted = self.sorted.iter().rev().filter(move |(number, _)| *number <= level);
+        let sorted = sorted.filter_map(move |level| self.table_of(level, Family::Data, key));
+        sorted.chain(self.levels[0].iter().rev())
+    }
+
     /// Whether a table below `level` may hold `key`.
     pub(crate) fn has_below(&self, level: usize, family: Family, key: &[u8]) -> bool {
         let below = self.sorted.iter().filter(|(number, _)| *number > level);

@@ -8,7 +8,6 @@ use crate::error::Result;
 use crate::jobs::output::Output;
 use crate::jobs::pick::Plan;
 use crate::jobs::retain::Retain;
-use crate::jobs::room::Limit;
 use crate::jobs::split::{Done, KeyInterval};
 use crate::jobs::{CompactWork, room};
 use crate::read::{Direction, KeyRange, Merge, Source};
@@ -29,12 +28,8 @@ pub(crate) fn run(tree: &Tree, work: &CompactWork) -> Result<()> {
         }),
     };
     outcome.inspect_err(|error| {
-        let bytes = work.split.plan.bytes();
-        let part_bytes = tree.options.compaction_part_bytes;
-        if error.is_no_space()
-            && let Some(limit) = Limit::after(bytes, part_bytes)
-        {
-            work.generation.claims.lock().merge_limit = Some(limit);
+        if error.is_no_space() {
+            room::note_failure(tree, &work.generation, &work.split.plan);
         }
         work.split.fail();
     })

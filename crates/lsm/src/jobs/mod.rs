@@ -10,20 +10,25 @@
 //! Source: O'Neil et al.; RocksDB's dynamic level sizes (Dong et al., CIDR 2017).
 
 mod compact;
+mod defragment;
 mod flush;
 mod output;
 mod pick;
 mod retain;
 mod room;
 mod split;
+mod survey;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub(crate) use defragment::Goal;
+pub use defragment::{DefragmentState, Defragmentation};
 pub(crate) use flush::write_aside;
 pub(crate) use output::Made;
 pub(crate) use pick::{debt_bytes, level0_merge_bytes};
+pub(crate) use survey::Surveys;
 
 use crate::early::is_level0_due;
 use crate::error::{Error, Result};
@@ -53,7 +58,8 @@ const MEMTABLE_LEFT_MAX: u64 = 1 << 20;
 pub enum JobKind {
     /// Writes a sealed memtable as a table: frees memory and journal.
     Flush,
-    /// Merges tables, or a part of them: a large compaction is several jobs.
+    /// Merges tables, or a part of them: a large compaction is several jobs. Or estimates what
+    /// merges would free.
     Compaction,
     /// Deletes files that nothing reads any more.
     Cleaning,
@@ -69,6 +75,7 @@ pub struct Job {
 enum Work {
     Flush(FlushWork),
     Compact(CompactWork),
+    Survey(Arc<Generation>),
     Clean(Vec<Grave>),
     /// Like `Clean`, in small steps and at the rate of rewrites.
     Free(Vec<Grave>),
@@ -95,7 +102,7 @@ pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
     // writing there is always something to compact.
     let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, true));
     let work = work.or_else(|| if seal_for_space(tree) { claim(tree, true) } else { None });
-    work.map(|work| Job::new(tree, work))
+    work.or_else(|| surveying(tree)).map(|work| Job::new(tree, work))
 }
 
 /// Like `next_job`, but without compactions.
@@ -118,7 +125,7 @@ pub(crate) fn next_compaction(tree: &Arc<Tree>) -> Option<Job> {
         return None;
     }
     let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, false));
-    work.map(|work| Job::new(tree, work))
+    work.or_else(|| surveying(tree)).map(|work| Job::new(tree, work))
 }
 
 fn cleaning(tree: &Tree) -> Option<Work> {
@@ -128,6 +135,20 @@ fn cleaning(tree: &Tree) -> Option<Work> {
 /// It takes seconds, so a worker that only flushes is not given this work.
 fn freeing(tree: &Tree) -> Option<Work> {
     Some(tree.home.graveyard.take_rewritten()).filter(|graves| !graves.is_empty()).map(Work::Free)
+}
+
+fn surveying(tree: &Tree) -> Option<Work> {
+    let state = tree.state.load();
+    let generation = &state.version.generation;
+    let is_due = survey::claim(tree, &state, &mut generation.claims.lock());
+    is_due.then(|| Work::Survey(generation.clone()))
+}
+
+/// Counts a look that has found `now`. Returns how many looks in a row have found it before.
+fn count_look<T: PartialEq>(seen: &mut (T, u32), now: T) -> u32 {
+    let looks = if seen.0 == now { seen.1.saturating_add(1) } else { 0 };
+    *seen = (now, looks);
+    looks
 }
 
 /// Seals the active memtable if dead data can be dropped only after its flush, because it holds the
@@ -140,6 +161,8 @@ fn seal_for_space(tree: &Tree) -> bool {
     let is_due = state.sealed.is_empty()
         && (state.active.is_worth_reclaiming(tree.watermarks.newest(), record_bytes)
             || holds_split(tree, &state)
+            || defragment::awaits_flush(tree, &state)
+            || survey::awaits_flush(tree, &state)
             || keeps_wanted_space(tree, &state)
             || is_held_back(tree, &state));
     if is_due {
@@ -167,10 +190,7 @@ fn keeps_wanted_space(tree: &Tree, state: &TreeState) -> bool {
     if !claims.wants_space || state.active.is_empty() {
         return false;
     }
-    claims.unflushed = match claims.unflushed {
-        (number, looks) if number == version.number() => (number, looks.saturating_add(1)),
-        _ => (version.number(), 0),
-    };
+    count_look(&mut claims.unflushed, version.number());
     let is_held_back = tree.watermarks.newest() > tree.watermarks.at(version.point);
     let bytes = state.active.bytes();
     let may_be_worth = is_held_back && bytes.saturating_mul(WANTED_SHARE) >= version.bytes();
@@ -190,14 +210,8 @@ fn is_held_back(tree: &Tree, state: &TreeState) -> bool {
     }
     let mut claims = version.generation.claims.lock();
     let last = state.active.seal().point.index;
-    claims.quiet = match claims.quiet {
-        (index, looks) if index == last => (index, looks.saturating_add(1)),
-        _ => (last, 0),
-    };
-    claims.held_back = match claims.held_back {
-        (number, looks) if number == version.number() => (number, looks.saturating_add(1)),
-        _ => (version.number(), 0),
-    };
+    count_look(&mut claims.quiet, last);
+    count_look(&mut claims.held_back, version.number());
     let is_quiet = claims.quiet.1 >= QUIET_LOOKS;
     let looked_at = Some((version.number(), newest));
     if !is_quiet && claims.held_back.1 < HELD_BACK_LOOKS || claims.free_at == looked_at {
@@ -260,11 +274,16 @@ fn claim(tree: &Arc<Tree>, with_flush: bool) -> Option<Work> {
     if !claims.allows_summaries && tree.home.shared.allows_summaries() {
         (claims.allows_summaries, claims.idle_at) = (true, None);
     }
+    if claims.is_disk_low != tree.home.shared.is_disk_low() {
+        (claims.is_disk_low, claims.idle_at) = (!claims.is_disk_low, None);
+    }
+    defragment::finish_if_reached(tree, &state.version, &mut claims);
     if claims.idle_at == looked_at {
         return None;
     }
     let Some(plan) = pick(&state.version, &tree.options, watermark, span, &claims) else {
         claims.idle_at = looked_at;
+        defragment::note_idle(tree, &mut claims);
         return None;
     };
     plan.claim(&mut claims);
@@ -302,18 +321,18 @@ impl Job {
     pub fn kind(&self) -> JobKind {
         match &self.work {
             Work::Flush(_) => JobKind::Flush,
-            Work::Compact(_) => JobKind::Compaction,
+            Work::Compact(_) | Work::Survey(_) => JobKind::Compaction,
             Work::Clean(_) | Work::Free(_) => JobKind::Cleaning,
         }
     }
 
-    /// Returns roughly how many bytes it has to read or write; 0 for cleaning and moves.
+    /// Returns roughly how many bytes it has to read or write; 0 for cleaning, moves and estimates.
     pub fn bytes(&self) -> u64 {
         match &self.work {
             Work::Flush(work) => work.memtable.bytes(),
             Work::Compact(work) if work.split.plan.is_move => 0,
             Work::Compact(work) => work.split.part_bytes(),
-            Work::Clean(_) | Work::Free(_) => 0,
+            Work::Survey(_) | Work::Clean(_) | Work::Free(_) => 0,
         }
     }
 
@@ -330,11 +349,15 @@ impl Job {
                 work.was_run = true;
                 compact::run(&self.tree, work)
             }
+            Work::Survey(generation) => survey::run(&self.tree, generation),
             Work::Clean(graves) => clean(&self.tree, graves),
             Work::Free(graves) => {
                 shorten(&self.tree, graves).and_then(|()| clean(&self.tree, graves))
             }
         };
+        if let (Err(error), Some(generation)) = (&outcome, self.generation()) {
+            defragment::note_failure(&self.tree, &mut generation.claims.lock(), error);
+        }
         // Its files may have been moved or deleted meanwhile, which looks like a failing disk;
         // nothing depends on them any more.
         outcome.map_err(|error| {
@@ -347,10 +370,15 @@ impl Job {
     }
 
     fn is_void(&self) -> bool {
+        self.generation().map_or_else(|| self.tree.home.is_destroyed(), Generation::is_void)
+    }
+
+    fn generation(&self) -> Option<&Generation> {
         match &self.work {
-            Work::Flush(work) => work.generation.is_void(),
-            Work::Compact(work) => work.generation.is_void(),
-            Work::Clean(_) | Work::Free(_) => self.tree.home.is_destroyed(),
+            Work::Flush(work) => Some(&work.generation),
+            Work::Compact(work) => Some(&work.generation),
+            Work::Survey(generation) => Some(generation),
+            Work::Clean(_) | Work::Free(_) => None,
         }
     }
 }
@@ -379,6 +407,9 @@ fn clean(tree: &Tree, graves: &mut Vec<Grave>) -> Result<()> {
     graves.retain(|grave| {
         let cleared = grave.clear(tree.home.disk.as_ref(), &tree.home.shared);
         let is_left = cleared.is_err();
+        if !is_left {
+            tree.home.graveyard.note_cleared(grave);
+        }
         // No other error may hide one after which the process must stop.
         if is_left && !outcome.as_ref().is_err_and(Error::is_fatal) {
             outcome = cleared;
@@ -399,6 +430,7 @@ impl Drop for Job {
             Work::Compact(CompactWork { generation, split, part, was_run }) => {
                 split.leave(*part, *was_run, generation);
             }
+            Work::Survey(generation) => generation.claims.lock().surveys.is_running = false,
             Work::Clean(graves) | Work::Free(graves) => {
                 for grave in graves.drain(..) {
                     self.tree.home.graveyard.bury(grave);

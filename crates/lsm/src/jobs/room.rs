@@ -5,11 +5,16 @@
 //! room to flushes and the journal. Once a long one has found too little, merges must fit by all
 //! that they read. Shorter ones go on, and a tiered tree leaves its longest runs out. After a while
 //! every merge may be tried again, because much of what it reads may be dead by then.
+//!
+//! While disk space is low, the limit covers short merges too, which would otherwise fill the disk
+//! twice a second. Data that a survey has found dead does not count, unless that has proved wrong.
 
 use std::sync::Arc;
 
 use crate::generation::Generation;
+use crate::jobs::pick::Plan;
 use crate::shared::Shared;
+use crate::sink::{RESERVE_BYTES, WRITE_BYTES};
 use crate::tree::Tree;
 
 /// A merge that reads fewer parts takes little room, and is tried at any time: it may free some.
@@ -23,7 +28,7 @@ const LOOKS_MAX: u64 = 2_048;
 /// amount, none would be done on a disk that has less, and some data is never freed without one.
 const SPARED_SHARE: u64 = 8;
 
-/// The limit on merges after a long one has found no room.
+/// The limit on merges after one has found no room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit {
     /// Maximum number of bytes that a merge may read.
@@ -33,7 +38,7 @@ pub(crate) struct Limit {
 
 impl Limit {
     /// Returns the limit after a merge of `bytes` has found no room; `None` if it was not long.
-    pub(crate) fn after(bytes: u64, part_bytes: u64) -> Option<Self> {
+    fn after(bytes: u64, part_bytes: u64) -> Option<Self> {
         let looks_left = (bytes / part_bytes.max(1)).saturating_mul(LOOKS_PER_PART).min(LOOKS_MAX);
         // The next look finds out how much room there is.
         is_long(bytes, part_bytes).then_some(Self { bytes_max: u64::MAX, looks_left })
@@ -48,6 +53,19 @@ impl Limit {
 
 fn is_long(bytes: u64, part_bytes: u64) -> bool {
     bytes / part_bytes.max(1) >= LONG_PARTS
+}
+
+/// Limits further merges after `plan` has run out of disk space.
+pub(crate) fn note_failure(tree: &Tree, generation: &Generation, plan: &Plan) {
+    let limit = match tree.home.shared.is_disk_low() {
+        true => Some(Limit { bytes_max: u64::MAX, looks_left: LOOKS_MAX }),
+        false => Limit::after(plan.bytes(), tree.options.compaction_part_bytes),
+    };
+    let mut claims = generation.claims.lock();
+    claims.merge_limit = limit.or(claims.merge_limit);
+    if plan.fits_by_estimate {
+        claims.misjudged_at = Some(plan.watermark);
+    }
 }
 
 /// Counts a look for a merge, and measures the room for it, if there is a limit.
@@ -68,8 +86,12 @@ pub(crate) fn look(tree: &Tree, generation: &Generation) {
 /// Returns the most bytes that a merge may read and still be sure of its room.
 fn most_read(tree: &Tree) -> u64 {
     let room = free_bytes(tree).saturating_sub(tree.home.shared.merging_bytes());
-    let long = tree.options.compaction_part_bytes.saturating_mul(LONG_PARTS);
-    (room - room / SPARED_SHARE).max(long)
+    let room = room - room / SPARED_SHARE;
+    if !tree.home.shared.is_disk_low() {
+        return room.max(tree.options.compaction_part_bytes.saturating_mul(LONG_PARTS));
+    }
+    // A table and a blob file each reserve space ahead, unless they are written in one piece.
+    room.saturating_sub(2 * RESERVE_BYTES).max(room.min(WRITE_BYTES as u64))
 }
 
 /// Returns the free space that a merge of `bytes`, which is about to begin, leaves on the disk.

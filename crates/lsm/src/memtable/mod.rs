@@ -293,6 +293,15 @@ impl Memtable {
         found
     }
 
+    /// Returns the revision of the last change of a data key up to `seq_max`. It does not count as
+    /// a read.
+    pub(crate) fn last_change(&self, key: &[u8], seq_max: u64) -> Option<u64> {
+        let hash = list_hash(key_hash(Family::Data, key));
+        let list = self.lists[Family::Data.index()].get();
+        let record = list.and_then(|list| list.get(key, hash, seq_max)).map(|entry| entry.seq);
+        record.max(self.covering(Family::Data, key, seq_max).map(|(seq, _)| seq))
+    }
+
     /// Returns the list of `family`, or an empty one if there is none: the read point of the caller
     /// covers no record that is inserted later.
     fn list(&self, family: Family) -> &Arc<SkipList> {

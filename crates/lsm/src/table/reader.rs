@@ -18,7 +18,7 @@ use crate::shared::{BlockKey, IndexClaim, Shared};
 use crate::sink::Pace;
 use crate::table::block::{Block, BlockSearch, Parsed, Stored};
 use crate::table::file::{Home, TableFile};
-use crate::table::filter::Filter;
+use crate::table::filter::{Filter, key_hash};
 use crate::table::format::{Handle, load_block};
 use crate::table::leftover::Leftover;
 use crate::table::partition::{KeptPartition, PartRef, Partition};
@@ -413,6 +413,18 @@ impl Table {
     /// Whether `key` is within the bounds of `family`.
     pub(crate) fn may_hold(&self, family: Family, key: &[u8]) -> bool {
         self.family(family).is_some_and(|f| f.key_min.as_ref() <= key && key <= f.key_max.as_ref())
+    }
+
+    /// Whether bounds and filter allow that the table has a data key. Waits for the disk.
+    pub(super) fn passes_filter(self: &Arc<Self>, key: &[u8]) -> Result<bool> {
+        let hash = key_hash(Family::Data, key);
+        let Some((section, part)) = self.spot(Family::Data, key, hash).place else {
+            return Ok(false);
+        };
+        if !self.may_hold(Family::Data, key) || part >= section.parts.end {
+            return Ok(false);
+        }
+        Ok(self.partition(part, Fill::FromDisk)?.is_some_and(|p| p.filter().may_contain(hash)))
     }
 
     /// Whether the table may have a record or a range tombstone for `key`.

@@ -6,6 +6,7 @@ mod compaction;
 mod concurrent;
 mod crash;
 mod damage;
+mod dead;
 mod ended;
 mod golden;
 mod harness;

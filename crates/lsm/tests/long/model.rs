@@ -5,7 +5,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use holdfast_lsm::{
-    CompactionStyle, Completed, Compression, EngineOptions, ExpiresAt, Family, Staging, inspect,
+    CompactionStyle, Completed, Compression, DefragmentState, EngineOptions, ExpiresAt, Family,
+    Staging, inspect,
 };
 use proptest::prelude::*;
 
@@ -23,6 +24,8 @@ enum Step {
     Crash { keep_percent: u8, seed: u64 },
     Transfer,
     AllowSummaries,
+    DiskLow(bool),
+    Defragment,
     Check,
 }
 
@@ -87,6 +90,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => crash(),
         1 => Just(Step::Transfer),
         1 => Just(Step::AllowSummaries),
+        1 => any::<bool>().prop_map(Step::DiskLow),
+        1 => Just(Step::Defragment),
         3 => Just(Step::Check),
     ]
 }
@@ -154,6 +159,12 @@ fn run(world: &mut World, step: &Step) {
         }
         Step::Transfer => transfer(world),
         Step::AllowSummaries => world.shared.allow_summaries(),
+        Step::DiskLow(is_low) => world.shared.set_disk_low(*is_low),
+        Step::Defragment => {
+            let begun = world.engine.defragment();
+            world.work().unwrap();
+            assert_eq!(begun.state(), DefragmentState::Done);
+        }
         Step::Check => world.check(),
     }
 }

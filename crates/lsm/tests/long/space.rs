@@ -13,17 +13,17 @@ use holdfast_lsm::{
 use crate::harness::{World, files_of, small_options};
 
 /// Bytes of all tables and blob files.
-fn file_bytes(world: &World) -> u64 {
+pub fn file_bytes(world: &World) -> u64 {
     let stats = world.engine.stats();
     stats.level_bytes.iter().sum::<u64>() + stats.blob_bytes
 }
 
-fn key(n: usize) -> Bytes {
+pub fn key(n: usize) -> Bytes {
     Bytes::from(format!("key-{n:05}"))
 }
 
 /// Returns bytes that cannot be compressed.
-fn noise(n: usize, bytes: usize) -> Bytes {
+pub fn noise(n: usize, bytes: usize) -> Bytes {
     let mut state = n as u64 + 1;
     let mut next = || {
         state ^= state << 13;
@@ -35,7 +35,7 @@ fn noise(n: usize, bytes: usize) -> Bytes {
 }
 
 /// Writes `count` values, in batches of 50 scattered over the keys, and flushes them.
-fn fill(world: &mut World, count: usize, bytes: usize) {
+pub fn fill(world: &mut World, count: usize, bytes: usize) {
     put_all(world, count, bytes, 0);
     world.flush();
 }
@@ -50,7 +50,7 @@ fn put_all(world: &mut World, count: usize, bytes: usize, round: usize) {
 }
 
 /// Deletes these keys, `batch` of them with each revision.
-fn delete(world: &mut World, keys: impl Iterator<Item = usize>, batch: usize) {
+pub fn delete(world: &mut World, keys: impl Iterator<Item = usize>, batch: usize) {
     let keys: Vec<_> = keys.map(|n| (Family::Data, key(n), None)).collect();
     keys.chunks(batch).for_each(|part| world.write(part));
 }
@@ -386,7 +386,7 @@ fn due_tiers() -> (World, u64) {
 }
 
 /// Leaves this much free space.
-fn leave(disk: &SimDisk, bytes: u64) {
+pub fn leave(disk: &SimDisk, bytes: u64) {
     let space = disk.space(Path::new("/")).unwrap();
     disk.set_capacity(Some(space.total_bytes - space.available_bytes + bytes));
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use crate::blob_map::UsedBlob;
 use crate::early::{is_level0_due, level0_milli};
 use crate::generation::Claims;
-use crate::jobs::pick::overlap::{Hull, overlapping, overlapping_bytes};
+use crate::jobs::pick::overlap::{Hull, is_bottommost, overlapping, overlapping_bytes};
 use crate::limits::LEVELS;
 use crate::options::{CompactionStyle, EngineOptions};
 use crate::span::SpanFilter;
@@ -24,8 +24,11 @@ use crate::table::{FamilyProperties, Table};
 use crate::types::Family;
 use crate::version::Version;
 
+mod dead;
 mod foreign;
 mod overlap;
+
+pub(crate) use dead::{dead_bytes_min, dead_share, is_merged};
 
 /// A table is compacted for its own sake if at least one in this many of its records is dead.
 const GARBAGE_SHARE: u64 = 4;
@@ -68,6 +71,8 @@ pub(crate) struct Plan {
     pub(crate) is_move: bool,
     /// Whether it was picked only to drop foreign records.
     pub(crate) is_for_span: bool,
+    /// Whether the disk has space only for the estimated survivors, not for all that it reads.
+    pub(crate) fits_by_estimate: bool,
     pub(crate) watermark: u64,
     pub(crate) span: Option<Arc<SpanFilter>>,
     /// Blob files that are mostly dead; the values in them that the tables refer to are moved.
@@ -187,9 +192,13 @@ pub(crate) fn pick(
     claims: &Claims,
 ) -> Option<Plan> {
     let targets = Targets::of(version, options);
-    let dead_blobs = collected_blobs(version, options, claims.wants_space);
+    let dead_blobs = collected_blobs(version, options, claims);
     let picker = Picker { version, options, watermark, span, claims, targets, dead_blobs };
-    picker.overdue().or_else(|| picker.garbage()).or_else(|| picker.foreign())
+    picker
+        .overdue()
+        .or_else(|| picker.defragmenting())
+        .or_else(|| picker.garbage())
+        .or_else(|| picker.foreign())
 }
 
 struct Picker<'a> {
@@ -209,15 +218,32 @@ struct Picker<'a> {
 fn collected_blobs(
     version: &Version,
     options: &EngineOptions,
-    wants_space: bool,
+    claims: &Claims,
 ) -> BTreeMap<u64, usize> {
+    // A defragmentation moves values last, when it knows which of them survive.
+    let below = claims.defragmenting.as_ref().and_then(|goal| goal.blobs_below).unwrap_or(0);
     let is_dead = |used: &&UsedBlob| {
-        let live = used.live_bytes;
-        let all = used.file.value_bytes();
-        live.saturating_mul(BLOB_LIVE_SHARE) < all
-            || wants_space && all.saturating_sub(live).saturating_mul(WANTED_SHARE) >= all.max(1)
+        used.live_bytes.saturating_mul(BLOB_LIVE_SHARE) < used.file.value_bytes()
+            || (claims.lacks_space() || used.file.number() < below) && is_partly_dead(used)
     };
-    in_order(version, options, version.blobs().iter().filter(is_dead).collect())
+    let fits = |used: &&UsedBlob| used.live_bytes <= room_for_values(claims);
+    in_order(version, options, version.blobs().iter().filter(is_dead).filter(fits).collect())
+}
+
+/// Whether a blob file is worth collecting if space is wanted.
+fn is_partly_dead(used: &UsedBlob) -> bool {
+    let all = used.file.value_bytes();
+    all.saturating_sub(used.live_bytes).saturating_mul(WANTED_SHARE) >= all.max(1)
+}
+
+/// Whether `version` has such a file with a number less than `below`.
+pub(crate) fn has_dead_blobs(version: &Version, below: u64) -> bool {
+    version.blobs().iter().any(|used| used.file.number() < below && is_partly_dead(used))
+}
+
+/// Returns the disk space for the values that a compaction moves. A quarter is left to its tables.
+fn room_for_values(claims: &Claims) -> u64 {
+    claims.merge_limit.map_or(u64::MAX, |limit| limit.bytes_max - limit.bytes_max / 4)
 }
 
 /// Returns the first of the `dead` blob files of `version` in the order of [`collected_blobs`].
@@ -308,6 +334,7 @@ impl Picker<'_> {
             output_level,
             is_move,
             is_for_span: false,
+            fits_by_estimate: false,
             watermark,
             span,
             collected_blobs,
@@ -315,7 +342,10 @@ impl Picker<'_> {
             summarizes: self.summarizes(),
             below,
         };
-        (is_move || self.has_room(plan.bytes())).then_some(plan)
+        if is_move || self.has_room(plan.bytes()) {
+            return Some(plan);
+        }
+        self.has_room_for_survivors(&plan).then_some(Plan { fits_by_estimate: true, ..plan })
     }
 
     /// Whether compactions write sums. A range tombstone hides records without a weight, so sums
@@ -338,8 +368,8 @@ impl Picker<'_> {
             }
         }
         let files = live.iter().map(|((_, number), bytes)| (*number, *bytes));
-        let collected: BTreeSet<u64> =
-            within(files.clone(), moved_bytes_max(self.options)).into_iter().collect();
+        let bytes_max = moved_bytes_max(self.options).min(room_for_values(self.claims));
+        let collected: BTreeSet<u64> = within(files.clone(), bytes_max).into_iter().collect();
         let moved = files.filter(|(number, _)| collected.contains(number)).map(|f| f.1).sum();
         (collected, moved)
     }
@@ -441,6 +471,7 @@ impl Picker<'_> {
             .or_else(|| self.merge_down_where(|level, t| self.hides_much(level, t)))
             .or_else(|| self.spent_ranges())
             .or_else(|| self.merge_down_where(|level, t| self.frees_much(level, t)))
+            .or_else(|| self.surveyed())
             // A mostly dead blob file keeps its space.
             .or_else(|| self.rewrite_where(|t| self.refers_to_dead(t)))
             .or_else(|| self.tombstones_of_level0())
@@ -642,8 +673,7 @@ impl Picker<'_> {
     }
 
     fn is_bottommost(&self, level: usize, table: &Arc<Table>) -> bool {
-        let hull = Hull::of_one(table);
-        (level + 1..LEVELS).all(|below| overlapping(self.version.level(below), &hull).is_empty())
+        is_bottommost(self.version, level, table)
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::limits::LEVELS;
 use crate::table::{FamilyKey, Table};
+use crate::version::Version;
 
 /// The range from the smallest to the largest key of some tables, both included.
 pub(crate) struct Hull<'a> {
@@ -28,6 +30,12 @@ pub(crate) fn overlapping<'a>(level: &'a [Arc<Table>], hull: &Hull<'_>) -> &'a [
     let start = level.partition_point(|t| t.largest() < hull.smallest);
     let end = level.partition_point(|t| t.smallest() <= hull.largest);
     level.get(start..end).unwrap_or_default()
+}
+
+/// Whether no table below `level` shares keys with `table`.
+pub(crate) fn is_bottommost(version: &Version, level: usize, table: &Arc<Table>) -> bool {
+    let hull = Hull::of_one(table);
+    (level + 1..LEVELS).all(|below| overlapping(version.level(below), &hull).is_empty())
 }
 
 /// Bytes of the tables of a sorted level that share keys with `hull`.

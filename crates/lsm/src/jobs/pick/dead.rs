@@ -1,0 +1,120 @@
+//! Picks the compactions that free the dead bytes of a survey, and those of a defragmentation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::generation::Claims;
+use crate::jobs::pick::overlap::{Hull, is_bottommost, overlapping_bytes};
+use crate::jobs::pick::{GARBAGE_SHARE, Input, Picker, Plan, WANTED_SHARE};
+use crate::limits::LEVELS;
+use crate::options::EngineOptions;
+use crate::table::Table;
+use crate::types::Family;
+use crate::version::Version;
+
+/// A job is assumed to cost at least as much as rewriting one in this many bytes of a full table.
+const JOB_COST_SHARE: u64 = 8;
+
+/// Returns the number of bytes that may be rewritten to free one.
+pub(crate) fn dead_share(claims: &Claims) -> u64 {
+    if claims.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
+}
+
+/// Returns the fewest dead bytes that are worth a job.
+pub(crate) fn dead_bytes_min(options: &EngineOptions, claims: &Claims) -> u64 {
+    options.table_bytes / JOB_COST_SHARE / dead_share(claims)
+}
+
+/// Whether no table holds a version that a change up to `watermark` has replaced.
+pub(crate) fn is_merged(version: &Version, watermark: u64) -> bool {
+    (0..LEVELS).all(|level| {
+        let is_left =
+            |t| may_hide_below(version, level, t, watermark) || may_hide_own(t, watermark);
+        !version.level(level).iter().any(is_left)
+    })
+}
+
+fn may_hide_below(version: &Version, level: usize, table: &Arc<Table>, watermark: u64) -> bool {
+    has_changes(table, watermark) && (level == 0 || !is_bottommost(version, level, table))
+}
+
+fn may_hide_own(table: &Table, watermark: u64) -> bool {
+    let properties = table.properties();
+    properties.garbage + properties.ranges > 0
+        && properties.floor < watermark
+        && has_changes(table, watermark)
+}
+
+fn has_changes(table: &Table, watermark: u64) -> bool {
+    let mut ranges = table.tombstones(Family::Data).into_iter().flat_map(|all| all.pieces());
+    table.family(Family::Data).is_some_and(|data| data.seq_min <= watermark)
+        || ranges.any(|range| range.seq <= watermark)
+}
+
+impl Picker<'_> {
+    /// Plans the next step towards [`is_merged`]. It goes from the top down, so that the large
+    /// levels are rewritten once.
+    pub(super) fn defragmenting(&self) -> Option<Plan> {
+        let goal = self.claims.defragmenting.as_ref()?.watermark;
+        if self.watermark < goal {
+            return None;
+        }
+        let descends = |level, table: &Arc<Table>| may_hide_below(self.version, level, table, goal);
+        let tables = |level| self.version.level(level).iter();
+        match (0..LEVELS).find(|level| tables(*level).any(|t| descends(*level, t))) {
+            Some(0) => self.level0(),
+            Some(level) => tables(level)
+                .filter(|t| self.is_free(t) && descends(level, t))
+                .find_map(|t| self.merge_down(level, t)),
+            None => self.rewrite_where(|t| may_hide_own(t, goal)),
+        }
+    }
+
+    /// Plans a compaction that frees enough dead bytes, or brings their later changes closer.
+    pub(super) fn surveyed(&self) -> Option<Plan> {
+        if self.claims.surveys.dead.bytes == 0 {
+            return None;
+        }
+        self.deepest(LEVELS - 1, |level, table| self.surveyed_table(level, table)).or_else(|| {
+            let level0 = self.version.level(0);
+            let hidden = level0.iter().map(|t| self.hidden(t, |_| true)).sum();
+            let base = self.version.level(self.targets.base_level);
+            let read = self.version.level_bytes(0) + overlapping_bytes(base, &Hull::of(level0)?);
+            self.pays(hidden, read).then(|| self.level0()).flatten()
+        })
+    }
+
+    fn surveyed_table(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
+        let own = self.hidden(table, |number| number == table.number());
+        let below = self.hidden(table, |number| number != table.number());
+        let met = overlapping_bytes(self.version.level(level + 1), &Hull::of_one(table));
+        let descends = below > 0
+            && self.pays(own + below, table.bytes() + met)
+            && !self.is_bottommost(level, table);
+        descends.then(|| self.merge_down(level, table)).flatten().or_else(|| {
+            let input = Input { level, tables: vec![table.clone()] };
+            self.pays(own, table.bytes()).then(|| self.plan(vec![input], level, false)).flatten()
+        })
+    }
+
+    /// Returns the bytes that `table` hides in the tables whose numbers `is_in` accepts.
+    fn hidden(&self, table: &Table, is_in: impl Fn(u64) -> bool) -> u64 {
+        let hidden = self.claims.surveys.dead.hidden_by(table, self.watermark);
+        hidden.filter(|dead| is_in(dead.table)).map(|dead| dead.bytes).sum()
+    }
+
+    fn pays(&self, dead_bytes: u64, read_bytes: u64) -> bool {
+        dead_bytes >= dead_bytes_min(self.options, self.claims)
+            && dead_bytes.saturating_mul(dead_share(self.claims)) >= read_bytes
+    }
+
+    /// Whether `plan` has enough disk space if it drops what the last survey has found dead.
+    pub(super) fn has_room_for_survivors(&self, plan: &Plan) -> bool {
+        let numbers: BTreeSet<u64> = plan.tables().map(|table| table.number()).collect();
+        let dead = &self.claims.surveys.dead;
+        let hidden = plan.tables().flat_map(|table| dead.hidden_by(table, self.watermark));
+        let dropped = hidden.filter(|dead| !dead.is_blob && numbers.contains(&dead.table));
+        self.claims.misjudged_at != Some(self.watermark)
+            && self.has_room(plan.bytes().saturating_sub(dropped.map(|dead| dead.bytes).sum()))
+    }
+}

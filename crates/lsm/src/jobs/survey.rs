@@ -1,0 +1,254 @@
+//! Estimates how many bytes are dead, and which tables have to be merged to free them.
+//!
+//! Counts of records cannot show that: one tombstone or short value may hide a megabyte among
+//! thousands of small keys. So a *survey* takes samples of each table, weighted by bytes, and looks
+//! for a later change of each that the watermark has reached. It needs nothing from writers or from
+//! the format, and so works alike after a restart and for the files of any version.
+//!
+//! Invariants:
+//! * A table is sampled once per opening, and surveys stop while tables and watermark are the same.
+//! * A sample that is reported as dead is dead. Merging it with its later change drops it, so the
+//!   compactions that surveys cause are finite.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::error::Result;
+use crate::generation::{Claims, Generation};
+use crate::jobs::pick::{WANTED_SHARE, dead_bytes_min, dead_share};
+use crate::jobs::{HELD_BACK_LOOKS, QUIET_LOOKS, count_look};
+use crate::limits::LEVELS;
+use crate::sink::Pace;
+use crate::table::{Sample, SeqRange, Table};
+use crate::tree::{Tree, TreeState};
+use crate::types::Family;
+
+/// Looks for work between two surveys: a few seconds. While space is short, an eighth of the pause.
+const PAUSE_LOOKS: usize = 24;
+const SHORT_PAUSE_SHARE: usize = 8;
+/// The pause is one look longer for this many samples, which bounds the share of CPU time.
+const SAMPLES_PER_LOOK: usize = 128;
+/// A sample represents at least this many blocks.
+const STRIDE_BLOCKS_MIN: u64 = 2;
+
+/// The surveys of a generation.
+#[derive(Default)]
+pub(crate) struct Surveys {
+    /// The result of the last one.
+    pub(crate) dead: DeadData,
+    pub(super) is_running: bool,
+    /// The samples of each table, by its number. A running survey has taken them.
+    probes: BTreeMap<u64, Vec<Probe>>,
+    /// Version and watermark of the last one, if it covered all tables.
+    complete_at: Option<(u64, u64)>,
+    /// Looks for work since the last one, and the number of its samples.
+    looks: usize,
+    samples: usize,
+    /// The last applied and the last durable entry, each with the number of looks that found it
+    /// while dead data waited for a flush.
+    applied: (u64, u32),
+    durable: (u64, u32),
+}
+
+/// The dead samples of a survey.
+#[derive(Default)]
+pub(crate) struct DeadData {
+    /// By the number of the table that has the later change.
+    by_table: BTreeMap<u64, Vec<Dead>>,
+    /// Bytes of all of them, including those whose later change is in a memtable.
+    pub(crate) bytes: u64,
+    /// Bytes that can be dropped only after a flush, and the watermark that they need.
+    unflushed_bytes: u64,
+    unflushed_seq: u64,
+}
+
+/// A dead sample.
+pub(crate) struct Dead {
+    /// Number of the table that has it.
+    pub(crate) table: u64,
+    pub(crate) bytes: u64,
+    pub(crate) is_blob: bool,
+    /// The revision of the later change.
+    since: u64,
+}
+
+/// A sample, and what earlier surveys have found out about it.
+struct Probe {
+    sample: Sample,
+    /// Its key has no later change up to this revision.
+    live_at: u64,
+    change: Option<Change>,
+}
+
+/// A later change of the key of a sample.
+#[derive(Clone, Copy)]
+struct Change {
+    seq: u64,
+    /// Number of its table; `None` in a memtable.
+    table: Option<u64>,
+}
+
+impl DeadData {
+    /// Returns the samples that changes in `table` hide from all readers at `watermark` or later.
+    pub(crate) fn hidden_by(&self, table: &Table, watermark: u64) -> impl Iterator<Item = &Dead> {
+        let all = self.by_table.get(&table.number()).into_iter().flatten();
+        all.filter(move |dead| dead.since <= watermark)
+    }
+
+    /// Adds a sample of `table`. Compactions can use the watermark `durable` so far.
+    fn add(&mut self, table: u64, sample: &Sample, change: Change, durable: u64) {
+        let Sample { bytes, is_blob, .. } = *sample;
+        self.bytes += bytes;
+        if change.seq > durable {
+            self.unflushed_bytes += bytes;
+            self.unflushed_seq = self.unflushed_seq.max(change.seq);
+        }
+        if let Some(hiding) = change.table {
+            let dead = Dead { table, bytes, is_blob, since: change.seq };
+            self.by_table.entry(hiding).or_default().push(dead);
+        }
+    }
+}
+
+/// Counts a look for work, and claims a survey if one is due.
+pub(super) fn claim(tree: &Tree, state: &TreeState, claims: &mut Claims) -> bool {
+    let watermark = tree.newest_watermark();
+    if watermark == 0 || state.version.data_bytes() < dead_bytes_min(&tree.options, claims) {
+        claims.surveys.dead = DeadData::default();
+        return false;
+    }
+    let share = if claims.lacks_space() { SHORT_PAUSE_SHARE } else { 1 };
+    let surveys = &mut claims.surveys;
+    surveys.looks = surveys.looks.saturating_add(1);
+    let is_due = !surveys.is_running
+        && surveys.complete_at != Some((state.version.number(), watermark))
+        && surveys.looks >= (PAUSE_LOOKS + surveys.samples / SAMPLES_PER_LOOK) / share;
+    surveys.is_running |= is_due;
+    is_due
+}
+
+/// Whether so much dead data waits for the flush of the active memtable that it should be sealed.
+/// With enough space, one that is written to gets some time to fill up by itself.
+pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
+    let point = state.version.point;
+    let mut claims = state.version.generation.claims.lock();
+    let DeadData { unflushed_bytes, unflushed_seq, .. } = claims.surveys.dead;
+    // A few scattered changes make a table that overlaps all others, and may be merged with them.
+    let notable = (state.version.bytes() / WANTED_SHARE).min(tree.options.compaction_part_bytes);
+    let is_worth = unflushed_bytes >= dead_bytes_min(&tree.options, &claims).max(notable)
+        && (tree.watermarks.at(point) + 1..=tree.watermarks.newest()).contains(&unflushed_seq)
+        && unflushed_bytes.saturating_mul(dead_share(&claims)) >= state.active.bytes();
+    is_worth
+        && (claims.lacks_space()
+            || count_look(&mut claims.surveys.applied, tree.published.load().index.0)
+                >= QUIET_LOOKS
+            || count_look(&mut claims.surveys.durable, point.index.0) >= HELD_BACK_LOOKS)
+}
+
+/// Runs a survey that was claimed.
+pub(super) fn run(tree: &Tree, generation: &Arc<Generation>) -> Result<()> {
+    // In this order, the state has all changes up to the watermark.
+    let watermark = tree.newest_watermark();
+    let state = tree.state.load_full();
+    generation.check()?;
+    let mut probes = std::mem::take(&mut generation.claims.lock().surveys.probes);
+    let tables: BTreeSet<u64> = state.version.tables().map(|table| table.number()).collect();
+    probes.retain(|number, _| tables.contains(number));
+    let survey = Survey { tree, state: &state, watermark, tables };
+    let outcome = survey.sample(&mut probes).and_then(|all| Ok((all, survey.judge(&mut probes)?)));
+    let mut claims = generation.claims.lock();
+    (claims.idle_at, claims.free_at) = (None, None);
+    let surveys = &mut claims.surveys;
+    surveys.samples = probes.values().map(Vec::len).sum();
+    (surveys.probes, surveys.looks) = (probes, 0);
+    let (is_complete, dead) = outcome?;
+    surveys.dead = dead;
+    surveys.complete_at = is_complete.then_some((state.version.number(), watermark));
+    Ok(())
+}
+
+struct Survey<'a> {
+    tree: &'a Tree,
+    state: &'a TreeState,
+    watermark: u64,
+    /// The numbers of all tables.
+    tables: BTreeSet<u64>,
+}
+
+impl Survey<'_> {
+    /// Samples the tables that have records below the watermark and no samples yet. Returns false
+    /// if some are left, because it has read as much as a part of a compaction.
+    fn sample(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<bool> {
+        let options = &self.tree.options;
+        let shared = self.tree.home.shared.clone();
+        let generation = self.state.version.generation.clone();
+        let pace = Pace { shared, generation, can_wait: true, rewrite: None };
+        let mut read_bytes = 0;
+        for table in self.state.version.tables() {
+            let is_old = table.family(Family::Data).is_some_and(|f| f.seq_min < self.watermark);
+            if !is_old || probes.contains_key(&table.number()) {
+                continue;
+            }
+            if read_bytes >= options.compaction_part_bytes {
+                return Ok(false);
+            }
+            let stride_min = options.block_bytes as u64 * STRIDE_BLOCKS_MIN;
+            let (samples, bytes) = table.samples(stride_min, &pace)?;
+            read_bytes += bytes;
+            let probe = |sample: Sample| Probe { live_at: sample.seq, sample, change: None };
+            probes.insert(table.number(), samples.into_iter().map(probe).collect());
+        }
+        Ok(true)
+    }
+
+    /// Finds the samples that are dead.
+    fn judge(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<DeadData> {
+        let version = &self.state.version;
+        let durable = self.tree.watermarks.at(version.point);
+        let mut dead = DeadData::default();
+        for (level, table) in (0..LEVELS).flat_map(|l| version.level(l).iter().map(move |t| (l, t)))
+        {
+            version.generation.check()?;
+            for probe in probes.get_mut(&table.number()).into_iter().flatten() {
+                self.update(level, table, probe)?;
+                if let Some(change) = probe.change {
+                    dead.add(table.number(), &probe.sample, change, durable);
+                }
+            }
+        }
+        Ok(dead)
+    }
+
+    /// Looks for a later change of a sample of `table`, unless its place is known.
+    fn update(&self, level: usize, table: &Table, probe: &mut Probe) -> Result<()> {
+        let place = probe.change.and_then(|change| change.table);
+        if place.is_some_and(|t| self.tables.contains(&t)) || probe.live_at >= self.watermark {
+            return Ok(());
+        }
+        let seqs = SeqRange { min: probe.live_at + 1, max: self.watermark };
+        probe.change = self.nearest_change(level, table, &probe.sample.key, seqs)?;
+        if probe.change.is_none() {
+            probe.live_at = self.watermark;
+        }
+        Ok(())
+    }
+
+    /// Returns the change of `key` in `seqs` that the fewest merges bring into the table `own`.
+    fn nearest_change(
+        &self,
+        level: usize,
+        own: &Table,
+        key: &[u8],
+        seqs: SeqRange,
+    ) -> Result<Option<Change>> {
+        let has_history = own.properties().garbage + own.properties().ranges > 0;
+        let tables = self.state.version.upward_from(level, key);
+        for table in tables.filter(|table| has_history || table.number() != own.number()) {
+            if let Some(seq) = table.change_of(key, seqs)? {
+                return Ok(Some(Change { seq, table: Some(table.number()) }));
+            }
+        }
+        let changes = self.state.memtables().filter_map(|m| m.last_change(key, seqs.max));
+        Ok(changes.filter(|seq| *seq >= seqs.min).min().map(|seq| Change { seq, table: None }))
+    }
+}
