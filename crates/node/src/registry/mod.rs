@@ -12,6 +12,7 @@
 mod changes;
 mod cluster;
 mod freeing;
+mod headroom;
 mod heartbeats;
 mod inbound;
 mod jobs;

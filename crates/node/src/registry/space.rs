@@ -1,5 +1,5 @@
 //! Monitors free disk space: leaderships are handed over before the disk is full, growth is refused
-//! when it is, and both end without a restart.
+//! when it is, and both end without a restart. Meanwhile the engines free dead data eagerly.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::Room;
 
+use super::headroom::{Headroom, freeable_bytes};
 use super::{Registry, SpaceOptions};
 
 /// Time that a problem must last to count. Under load the journal is briefly out of room and a disk
@@ -150,8 +151,10 @@ impl Registry {
         // Separate, because a disk that hangs does not answer the query for its space.
         let space = async {
             let mut beat = holdfast_runtime::interval(interval);
+            let mut headroom = None;
             loop {
                 let looked = stop.or(self.look_at_space()).await;
+                stop.or(self.adjust_headroom(&mut headroom)).await;
                 if looked.is_none() || stop.or(beat.tick()).await.is_none() {
                     return;
                 }
@@ -179,6 +182,19 @@ impl Registry {
         let durable = journal.durable();
         let stands = space.durable.swap(durable, Ordering::Relaxed) == durable;
         space.disk_hangs.note(stands && durable < end, now);
+    }
+
+    /// Creates or deletes the headroom file if that is due after the change `before`.
+    async fn adjust_headroom(&self, before: &mut Option<Headroom>) {
+        let (deps, options) = (&self.inner.deps, &self.inner.options);
+        let data = || self.hosted().values().map(|one| one.engine.stats().held_bytes()).sum();
+        let dead = || self.hosted().values().map(|one| freeable_bytes(&one.engine)).sum();
+        let next = Headroom::next(*before, self.available_bytes(), &options.space, data, dead);
+        let Some(next) = next else { return };
+        let (disk, dir) = (deps.environment.disk.clone(), options.data_dir.clone());
+        let Ok(done) = deps.pool.run(move || next.apply(disk.as_ref(), &dir)).await else { return };
+        let done = done.inspect_err(|error| tracing::debug!(%error, "cannot adjust the headroom"));
+        *before = done.ok().map(|()| next);
     }
 
     async fn look_at_space(&self) {
@@ -211,6 +227,7 @@ impl Registry {
         let now = self.now();
         space.is_good.note(available >= options.space.recover_above_bytes, now);
         let room = room(before, available, &options.space, space.is_good.has_lasted(GOOD_FOR, now));
+        self.memory().set_disk_low(room != Room::Unspecified);
         if room == before {
             return;
         }

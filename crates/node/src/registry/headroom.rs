@@ -1,0 +1,70 @@
+//! A file that holds disk space for the jobs that free disk space.
+//!
+//! Deleted data leaves the disk only through a flush and a compaction, which write before they
+//! delete. The node rejects writes early enough for that, but other programs can take the last
+//! byte. The file is deleted only once there is dead data, or they would take its space too.
+
+use std::io;
+use std::path::Path;
+
+use holdfast_env::{Disk, OpenMode};
+use holdfast_lsm::Engine;
+
+use super::SpaceOptions;
+
+const NAME: &str = "HEADROOM";
+/// Maximum size of the file: a full memtable, and the output of a short compaction.
+const BYTES_MAX: u64 = 128 << 20;
+/// A node with less data could not free enough by deleting it, and creates no file.
+const DATA_BYTES_MIN: u64 = 32 << 20;
+/// The file is created if the free space exceeds `disk.recover_above_bytes` by less than this, and
+/// deleted at twice as much.
+const NEAR_BYTES: u64 = 8 << 30;
+/// Even on a full disk, one in this many bytes of an engine can stay dead.
+const KEPT_DEAD_SHARE: u64 = 32;
+
+/// Returns the dead bytes of `engine` beyond those that may not be worth a compaction.
+pub(super) fn freeable_bytes(engine: &Engine) -> u64 {
+    engine.dead_bytes().saturating_sub(engine.stats().held_bytes() / KEPT_DEAD_SHARE)
+}
+
+/// Whether the file exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Headroom {
+    /// It has this many bytes.
+    Held(u64),
+    Released,
+}
+
+impl Headroom {
+    /// Returns the state to change to with `available` free bytes, if any. `before` is the last
+    /// change. The functions return the bytes of all engines, and their [`freeable_bytes`].
+    pub(super) fn next(
+        before: Option<Self>,
+        available: u64,
+        options: &SpaceOptions,
+        data_bytes: impl FnOnce() -> u64,
+        dead_bytes: impl FnOnce() -> u64,
+    ) -> Option<Self> {
+        let bytes = options.read_only_below_bytes.min(BYTES_MAX);
+        let spare = available.saturating_sub(options.recover_above_bytes);
+        if bytes > 0 && (2 * bytes..NEAR_BYTES).contains(&spare) {
+            let held = Some(Self::Held(bytes));
+            return held.filter(|_| before != held && data_bytes() >= DATA_BYTES_MIN);
+        }
+        let is_due = before != Some(Self::Released)
+            && (spare >= 2 * NEAR_BYTES || available < bytes && dead_bytes() >= bytes / 2);
+        is_due.then_some(Self::Released)
+    }
+
+    /// Creates or deletes the file in `data_dir`. Blocks. Nothing is synced, because the next start
+    /// repeats the decision.
+    pub(super) fn apply(self, disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
+        let path = data_dir.join(NAME);
+        match self {
+            Self::Held(bytes) => disk.open(&path, OpenMode::CreateOrOpen)?.allocate(bytes),
+            Self::Released if disk.exists(&path)? => disk.remove_file(&path),
+            Self::Released => Ok(()),
+        }
+    }
+}
