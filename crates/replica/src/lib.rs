@@ -14,6 +14,7 @@
 
 mod admission;
 mod capture;
+mod defragment;
 mod deps;
 mod elections;
 mod error;
@@ -51,6 +52,7 @@ pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{Force, highest_term};
 pub use health::Failure;
 pub use holdfast_journal::GroupId;
+pub use holdfast_lsm::DefragmentState;
 pub use holdfast_watch::{HubItem, LockWaiter, WatchError, WatchFilter, WatchHistory, WatchStream};
 pub use hosted::{Hosted, role_name};
 pub use inbound::SnapshotReceiver;

@@ -35,6 +35,7 @@ mod overheard;
 mod panics;
 mod pauses;
 mod readiness;
+mod reclaim;
 mod recovery;
 mod released;
 mod released_fcd813d4;

@@ -10,12 +10,15 @@ mod snapshot;
 mod state;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{APPLIED_MEANWHILE, Answer, ApiError, Operation, RequiredRole, Write};
+use holdfast_grpc::timeout;
 use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
 use holdfast_model::Revision;
+use holdfast_runtime::Deadline;
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use holdfast_wire::etcd::etcdserverpb::{
@@ -33,6 +36,8 @@ use crate::call::{Failure, KeyspaceCall, Service, unexpected};
 /// Maximum number of attempts at a hash of the whole state. Each reads everything, and fails if
 /// entries are applied meanwhile.
 const HASH_ATTEMPTS_MAX: usize = 17;
+/// Longest wait for a defragmentation. It may rewrite all data, so the usual limit is too short.
+const DEFRAGMENT_MAX: Duration = Duration::from_secs(3_600);
 /// Value that stands for "nothing was compacted".
 const NEVER_COMPACTED: i64 = -1;
 /// Answer to a client that wants to begin a downgrade.
@@ -65,8 +70,10 @@ impl maintenance_server::Maintenance for Service {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        self.asked_by(RequiredRole::Administrator, &request).await?;
-        // Compaction reclaims space: there is nothing to do or to wait for.
+        let mut asked = self.asked_by(RequiredRole::Administrator, &request).await?;
+        let time = timeout(request.metadata()).map_err(Failure::from)?;
+        asked.call.deadline = Deadline::after(time.unwrap_or(DEFRAGMENT_MAX).min(DEFRAGMENT_MAX));
+        self.gateway.defragment(&asked.call, &asked.keyspace).await.map_err(Failure::from)?;
         Ok(Response::new(DefragmentResponse::default()))
     }
 

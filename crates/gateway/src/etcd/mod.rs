@@ -3,10 +3,11 @@
 mod login;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_model::Revision;
-use holdfast_replica::Replica;
+use holdfast_replica::{DefragmentState, Replica};
 
 use crate::admission::Admission;
 use crate::api::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
@@ -17,6 +18,9 @@ use crate::query::{Query, Reply};
 use crate::router::Router;
 use crate::topology::{Topology, not_hosted};
 use crate::validation::{Validator, check_options};
+
+/// Interval at which a request checks whether its defragmentation has finished.
+const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Serves the requests that only keyspaces of etcd's kind have.
 pub(crate) struct EtcdService {
@@ -95,6 +99,32 @@ impl EtcdService {
         let value =
             self.disk.read_disk(Effort::Everything, call.deadline, replica.reader(), hash).await?;
         Ok(Answer { header: self.own_header(&replica), value })
+    }
+
+    /// Serves [`crate::api::Gateway::defragment`].
+    pub(crate) async fn defragment(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+        self.admission.require(call, keyspace, RequiredRole::Administrator).await?;
+        let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
+        let Some(replica) = self.topology.local.replica(range) else { return Ok(()) };
+        let begun = replica.defragment().await;
+        drop(replica);
+        while !call.deadline.has_passed() {
+            let reason = match begun.state() {
+                DefragmentState::Done => return Ok(()),
+                DefragmentState::Running => {
+                    // A node that is shutting down must not wait for this request.
+                    self.topology.local.admit()?;
+                    holdfast_runtime::sleep(DEFRAGMENT_POLL).await;
+                    continue;
+                }
+                DefragmentState::NoSpace => "not enough disk space to rewrite the remaining data; \
+                                             delete and compact more, or enlarge the volume"
+                    .to_owned(),
+                DefragmentState::Failed(reason) => reason,
+            };
+            return Err(ApiError::FailedPrecondition(format!("cannot defragment: {reason}")));
+        }
+        Err(ApiError::Deadline("the defragmentation continues in the background".into()))
     }
 
     /// The current header of a keyspace of one range, at no revision older than one that this node

@@ -50,6 +50,17 @@ impl Gateway {
         self.services.etcd.history_hash(call, keyspace, revision).recorded(noted, done_at)
     }
 
+    /// Frees the disk space of the compacted history of an etcd keyspace on this node, and returns
+    /// when it is free. A node without a replica has none to free.
+    ///
+    /// # Errors
+    /// [`ApiError::Deadline`]: the work continues. [`ApiError::FailedPrecondition`]: it has failed.
+    pub fn defragment<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, ()> {
+        let steps = || Steps::Whole(Class::Admin, "defragment", String::new());
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.etcd.defragment(call, keyspace).recorded(noted, done)
+    }
+
     /// Issues a token for the user called `name` of an etcd keyspace, if `password` is right. If
     /// the keyspace has no users of its own, those of the cluster can log in.
     ///

@@ -1,0 +1,185 @@
+//! Large values among many small keys free their disk space when they are deleted or replaced.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use holdfast_tests::{Options, eventually, scenario};
+use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
+use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
+use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
+use holdfast_wire::etcd::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
+    RequestOp, TxnRequest,
+};
+use tonic::Code;
+use tonic::transport::Channel;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use crate::support::etcd::{channel, kv, one, put};
+
+type Kv = KvClient<Channel>;
+
+const MIB: u64 = 1 << 20;
+const LIMIT: Duration = Duration::from_secs(60);
+/// A busy machine can take longer than the default deadline for a large request.
+const PATIENT: &str = "limits.deadline_default_ms=60000";
+
+async fn put_small_keys(client: &mut Kv) -> Result<()> {
+    for batch in 0..200 {
+        let put = |n| Step::RequestPut(put(&format!("small/{batch}/{n}"), "x"));
+        let success = (0..100).map(|n| RequestOp { request: Some(put(n)) }).collect();
+        client.txn(TxnRequest { success, ..Default::default() }).await?;
+    }
+    Ok(())
+}
+
+/// Returns a put of 1 MiB that cannot be compressed.
+fn large(n: u64) -> PutRequest {
+    let words = (0..MIB / 16).map(|i| xxh3_128_with_seed(&i.to_le_bytes(), n).to_le_bytes());
+    let value = Bytes::from(words.collect::<Vec<_>>().into_flattened());
+    PutRequest { value, ..put(&format!("large/{n}"), "") }
+}
+
+async fn delete_large(client: &mut Kv) -> Result<()> {
+    let (key, range_end) = ("large/".into(), "large0".into());
+    client.delete_range(DeleteRangeRequest { key, range_end, ..Default::default() }).await?;
+    Ok(())
+}
+
+async fn revision(client: &mut Kv) -> Result<i64> {
+    Ok(client.range(one("any")).await?.into_inner().header.context("no header")?.revision)
+}
+
+/// Compacts the whole history, and returns the revision.
+async fn compact(client: &mut Kv) -> Result<i64> {
+    let revision = revision(client).await?;
+    client.compact(CompactionRequest { revision, physical: false }).await?;
+    Ok(revision)
+}
+
+/// Returns the bytes of all files under `path`. Files may be deleted meanwhile.
+fn bytes_under(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_under(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
+#[test]
+fn space_is_free_on_each_member_when_its_defragmentation_returns() {
+    scenario(Options::nodes(3).set(PATIENT), async |cluster| {
+        let mut client = kv(&cluster.node(1).client).await?;
+        put_small_keys(&mut client).await?;
+        for n in 0..40 {
+            client.put(large(n)).await?;
+        }
+        for n in 0..40 {
+            client.put(put(&format!("large/{n}"), "short")).await?;
+        }
+        compact(&mut client).await?;
+        for node in [3, 2, 1].map(|i| cluster.node(i)) {
+            let mut maintenance = MaintenanceClient::new(channel(&node.client).await?);
+            maintenance.defragment(DefragmentRequest {}).await?;
+            let left = bytes_under(&node.data().join("ranges"));
+            ensure!(left < 2 * MIB, "{left} bytes are left");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn expired_values_free_their_space_after_a_restart_without_a_request() {
+    scenario(Options::single().set(PATIENT), async |cluster| {
+        let address = cluster.node(1).client.clone();
+        let mut client = kv(&address).await?;
+        let mut leases = LeaseClient::new(channel(&address).await?);
+        put_small_keys(&mut client).await?;
+        for n in 0..30 {
+            let grant = || LeaseGrantRequest { ttl: 2, id: 0 };
+            eventually(LIMIT, async || {
+                let lease = leases.lease_grant(grant()).await?.into_inner().id;
+                Ok(client.put(PutRequest { lease, ..large(n) }).await?)
+            })
+            .await?;
+        }
+        cluster.node_mut(1).stop().await?;
+        let ranges = cluster.node(1).data().join("ranges");
+        ensure!(bytes_under(&ranges) > 16 * MIB, "the values are in files");
+        cluster.node_mut(1).start()?;
+        let mut compacted = 0;
+        eventually(LIMIT, async || {
+            // Only if more keys have expired: a range that is written to takes longer.
+            let mut client = kv(&address).await?;
+            if revision(&mut client).await? > compacted {
+                compacted = compact(&mut client).await?;
+            }
+            let left = bytes_under(&ranges);
+            ensure!(left < 2 * MIB, "{left} bytes are left");
+            Ok(())
+        })
+        .await
+    });
+}
+
+/// Writes until the disk is full, and checks that deleting and compacting makes it writable. If it
+/// `is_taken`, another program has used the rest of the disk before that.
+#[allow(clippy::print_stdout)] // It is the body of two tests.
+fn recovers_by_deleting(is_taken: bool) {
+    let options = Options::single()
+        .set(PATIENT)
+        .small_disk(1, 1_536 * MIB)
+        .set(format!("disk.read_only_below_bytes={}", 64 * MIB))
+        .set(format!("disk.recover_above_bytes={}", 96 * MIB))
+        .set("disk.check_interval_ms=50");
+    scenario(options, async |cluster| {
+        let Some(disk) = cluster.node(1).small_disk() else {
+            println!("skipped: no disk can be mounted here");
+            return Ok(());
+        };
+        let mut client = kv(&cluster.node(1).client).await?;
+        put_small_keys(&mut client).await?;
+        for n in 0..200 {
+            eventually(LIMIT, async || Ok(client.put(large(n)).await?)).await?;
+        }
+        let mut next = 200;
+        // The node allocates space at the same time, so an attempt can fail.
+        eventually(LIMIT, async || disk.fill(70 * MIB)).await?;
+        eventually(LIMIT, async || {
+            next += 1;
+            let refused = client.put(large(next)).await.err().context("the disk is not full")?;
+            ensure!(refused.code() == Code::ResourceExhausted, "{refused}");
+            ensure!(cluster.status(1).await?.disk_full, "{refused}");
+            Ok(())
+        })
+        .await?;
+        if is_taken {
+            eventually(LIMIT, async || disk.fill(0)).await?;
+        }
+        let (free, begun) = (disk.free()?, Instant::now());
+        delete_large(&mut client).await?;
+        compact(&mut client).await?;
+        eventually(LIMIT, async || {
+            client.put(put("again", "x")).await?;
+            let left = bytes_under(&cluster.node(1).data().join("ranges"));
+            ensure!(left < 2 * MIB, "{left} bytes are left");
+            Ok(())
+        })
+        .await?;
+        println!("with {free} bytes free, writes were back after {:?}", begun.elapsed());
+        ensure!(client.range(one("small/7/7")).await?.into_inner().count == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn disk_that_writes_have_filled_accepts_them_again_after_deletes() {
+    recovers_by_deleting(false);
+}
+
+#[test]
+fn disk_without_a_free_byte_accepts_writes_again_after_deletes() {
+    recovers_by_deleting(true);
+}
