@@ -30,6 +30,7 @@ use crate::stats::{Stats, overload_milli};
 use crate::table::{Fill, Lookup, SeqRange, key_hash};
 use crate::tree::{Durable, Tree, TreeState};
 use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
+use crate::view::StateView;
 
 /// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
 ///
@@ -84,6 +85,11 @@ impl Engine {
     /// Returns the newest published read point.
     pub fn read_point(&self) -> ReadPoint {
         self.tree.published.load()
+    }
+
+    /// Returns the newest state, for several reads that must agree. Cost: a short lock.
+    pub fn view(&self) -> StateView {
+        StateView::new(&self.tree)
     }
 
     /// Returns the read point that survives a crash: its state is in tables that a durable
@@ -659,7 +665,7 @@ fn cached(found: Lookup) -> Cached<Option<Record>> {
 
 /// Searches memtables and tables for the newest record of `key` up to `seq_max`.
 #[inline]
-fn search(
+pub(crate) fn search(
     state: &TreeState,
     family: Family,
     key: &[u8],

@@ -62,6 +62,7 @@ mod tree;
 mod types;
 mod verdict;
 mod version;
+mod view;
 mod watermark;
 
 pub use engine::Engine;
@@ -84,3 +85,4 @@ pub use tree::Durable;
 pub use types::{
     Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn,
 };
+pub use view::StateView;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_kv as kv;
 use holdfast_kv::command::EtcdOperation;
-use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
+use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
@@ -18,7 +18,7 @@ use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
 use crate::memory::too_large;
 use crate::permissions::is_outdated;
-use crate::query::{LEASE_KEYS_TOGETHER, Page, Query, ReadAnswer, ReadSpec, Reply, refused};
+use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, refused};
 use crate::topology::not_hosted;
 use crate::users::Caller;
 
@@ -373,25 +373,14 @@ fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
 }
 
 fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<Reply> {
-    let Some(info) = reader.lease(id)? else { return Ok(Reply::Lease(None)) };
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    while keys && found.len() < RANGE_DELETE_KEYS_MAX {
-        let after = found.last().cloned().unwrap_or_default();
-        let page = reader.lease_keys(id, &after, LEASE_KEYS_TOGETHER)?;
-        bytes += page.iter().map(Bytes::len).sum::<usize>();
-        if bytes > REQUEST_BYTES_MAX {
-            let limit = REQUEST_BYTES_MAX as u64;
-            return Ok(Reply::Etcd(Err(kv::Refusal::ResultTooLarge { limit })));
-        }
-        let is_last = page.len() < LEASE_KEYS_TOGETHER;
-        found.extend(page);
-        if is_last {
-            break;
-        }
-    }
-    // If the lease has ended meanwhile, keys are missing.
-    if keys && reader.lease(id)?.is_none() {
-        return Ok(Reply::Lease(None));
+    let lease = match keys {
+        true => reader.lease_with_keys(id, REQUEST_BYTES_MAX)?,
+        false => reader.lease(id)?.map(|info| (info, Vec::new())),
+    };
+    let Some((info, found)) = lease else { return Ok(Reply::Lease(None)) };
+    if found.iter().map(Bytes::len).sum::<usize>() > REQUEST_BYTES_MAX {
+        let limit = REQUEST_BYTES_MAX as u64;
+        return Ok(Reply::Etcd(Err(kv::Refusal::ResultTooLarge { limit })));
     }
     let ttl_ms = info.ttl_ms;
     let expires_at_ms = info.expires_at_ms;

@@ -254,9 +254,12 @@ impl Reader {
     ) -> Result<Option<Vec<u8>>> {
         let id = |bytes: Bytes| bytes[..].try_into().map(u64::from_be_bytes);
         let mut last = LeaseId(position.map_or(Ok(0), id).map_err(|_| BAD_CURSOR)?);
+        let view = self.engine.view();
         for examined in 1..=LEASES_EXAMINED_MAX {
             self.check_wanted(examined)?;
-            let Some((id, record)) = self.lease_after(last, page.span)? else { return Ok(None) };
+            let Some((id, record)) = Self::lease_after(&view, last, page.span)? else {
+                return Ok(None);
+            };
             last = id;
             // A copy, which does not keep the block in memory.
             let owner = Bytes::copy_from_slice(&record.owner);

@@ -1,9 +1,11 @@
 //! Reads of leases and locks.
+//!
+//! Their families keep no versions, so a query that reads several records holds one [`StateView`].
 
 use std::ops::Bound;
 
 use bytes::Bytes;
-use holdfast_lsm::{Cached, Family};
+use holdfast_lsm::{Cached, Family, StateView};
 use holdfast_model::limits::SPAN_WIDTH_MIN;
 use holdfast_model::{LeaseId, Span};
 
@@ -35,7 +37,24 @@ impl Reader {
     /// [`Error::WrongSpan`] if the lease is in another range; engine errors;
     /// [`Error::MalformedRecord`].
     pub fn lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
-        self.of_own_lease(id, || self.read_lease(id))
+        self.of_own_lease(id, || self.read_lease(&self.engine.view(), id))
+    }
+
+    /// Returns a lease and its keys, as of one moment. The list ends early once it exceeds
+    /// `bytes_max`.
+    ///
+    /// # Errors
+    /// As [`Reader::lease`].
+    pub fn lease_with_keys(
+        &self,
+        id: LeaseId,
+        bytes_max: usize,
+    ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>> {
+        self.of_own_lease(id, || {
+            let view = self.engine.view();
+            let Some(lease) = self.read_lease(&view, id)? else { return Ok(None) };
+            Ok(Some((lease, attached_keys(&view, id, &Bytes::new(), usize::MAX, bytes_max)?)))
+        })
     }
 
     /// Runs a read about a lease, if it is in the range's span.
@@ -55,8 +74,8 @@ impl Reader {
         })
     }
 
-    fn read_lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
-        let record = self.engine.get(Family::Lease, &lease_key(id), newest())?;
+    fn read_lease(&self, view: &StateView, id: LeaseId) -> Result<Option<LeaseInfo>> {
+        let record = view.get(Family::Lease, &lease_key(id))?;
         record.map(|record| self.decode_lease(id, record.value)).transpose()
     }
 
@@ -103,10 +122,11 @@ impl Reader {
     }
 
     fn read_leases(&self, span: Span, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
+        let view = self.engine.view();
         let mut leases = Vec::new();
         let mut last = after;
         while leases.len() < limit {
-            let Some((id, record)) = self.lease_after(last, span)? else { break };
+            let Some((id, record)) = Self::lease_after(&view, last, span)? else { break };
             leases.push(self.lease_info(id, &record));
             last = id;
         }
@@ -116,7 +136,7 @@ impl Reader {
     /// Returns the first lease of `span` after `after`, without reading through the attachments
     /// in between. Leases are ordered by position, so it reads at most one outside the span.
     pub(super) fn lease_after(
-        &self,
+        view: &StateView,
         after: LeaseId,
         span: Span,
     ) -> Result<Option<(LeaseId, LeaseRecord)>> {
@@ -124,7 +144,7 @@ impl Reader {
         let mut next = after.0.checked_add(1).zip(first).map(|(next, first)| next.max(first));
         while let Some(from) = next {
             let bounds = (Bound::Included(lease_key(LeaseId(from))), Bound::Unbounded);
-            let mut scan = self.engine.scan(Family::Lease, bounds, newest(), false)?;
+            let mut scan = view.scan(Family::Lease, bounds)?;
             let Some((key, record)) = scan.next().transpose()? else { break };
             let bytes = key.first_chunk::<8>();
             let id = LeaseId(bytes.map_or(u64::MAX, |bytes| u64::from_be_bytes(*bytes)));
@@ -156,21 +176,9 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_keys(&self, id: LeaseId, after: &Bytes, limit: usize) -> Result<Vec<Bytes>> {
-        self.detail_of_lease(id, || self.read_lease_keys(id, after, limit))
-    }
-
-    fn read_lease_keys(&self, id: LeaseId, after: &Bytes, limit: usize) -> Result<Vec<Bytes>> {
-        let (_, end) = attachments_of(id);
-        let from = attachment_key(id, &Attachment::Key(after.clone()));
-        let bounds = (Bound::Excluded(from), Bound::Excluded(end));
-        let mut keys = Vec::new();
-        for found in self.engine.scan(Family::Lease, bounds, newest(), false)? {
-            match attachment_from_key(&found?.0)? {
-                Attachment::Key(key) if keys.len() < limit => keys.push(key),
-                Attachment::Key(_) | Attachment::Lock(_) => break,
-            }
-        }
-        Ok(keys)
+        self.detail_of_lease(id, || {
+            attached_keys(&self.engine.view(), id, after, limit, usize::MAX)
+        })
     }
 
     /// Returns a lock as of the newest read point. An expired holder is not shown; a holder that
@@ -179,7 +187,7 @@ impl Reader {
     /// # Errors
     /// [`Error::WrongSpan`]; otherwise as [`Reader::lease`].
     pub fn lock(&self, name: &Bytes) -> Result<LockState> {
-        self.in_span(|config| self.read_lock(config, name))
+        self.in_span(|config| self.read_lock(&self.engine.view(), config, name))
     }
 
     /// Returns at most `limit` held locks by name: those whose names start with `prefix` and come
@@ -207,7 +215,8 @@ impl Reader {
             true => Bound::Excluded(after.clone()),
             false => Bound::Included(prefix.clone()),
         };
-        let scan = self.engine.scan(Family::Lock, (first, Bound::Unbounded), newest(), false)?;
+        let view = self.engine.view();
+        let scan = view.scan(Family::Lock, (first, Bound::Unbounded))?;
         let mut locks = Vec::new();
         for found in scan.while_wanted(self.is_wanted.clone()) {
             let (name, _) = found?;
@@ -217,7 +226,7 @@ impl Reader {
             if !config.owns(&name) {
                 continue;
             }
-            let state = self.read_lock(config, &name)?;
+            let state = self.read_lock(&view, config, &name)?;
             if state.is_held() {
                 locks.push((name, state));
             }
@@ -225,18 +234,18 @@ impl Reader {
         Ok(locks)
     }
 
-    fn read_lock(&self, config: RangeConfig, name: &Bytes) -> Result<LockState> {
+    fn read_lock(&self, view: &StateView, config: RangeConfig, name: &Bytes) -> Result<LockState> {
         if !config.owns(name) {
             return Err(Error::WrongSpan { epoch: config.epoch });
         }
-        let clock_ms = self.point().clock_ms;
-        let Some(record) = self.engine.get(Family::Lock, name, newest())? else {
+        let clock_ms = view.point().clock_ms;
+        let Some(record) = view.get(Family::Lock, name)? else {
             return Ok(LockState::default());
         };
         let mut lock: LockRecord = unseal("lock", record.value)?;
         if let Some(holder) = &mut lock.holder {
             if holder.lease != 0 {
-                let lease = self.read_lease(LeaseId(holder.lease))?;
+                let lease = self.read_lease(view, LeaseId(holder.lease))?;
                 holder.expires_at_ms = lease.map_or(0, |lease| lease.expires_at_ms);
             }
             if holder.expires_at_ms <= clock_ms {
@@ -245,4 +254,28 @@ impl Reader {
         }
         Ok(state_of(&lock))
     }
+}
+
+/// Returns the keys of a lease after `after`, until there are `limit` or they exceed `bytes_max`.
+fn attached_keys(
+    view: &StateView,
+    id: LeaseId,
+    after: &Bytes,
+    limit: usize,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>> {
+    let (_, end) = attachments_of(id);
+    let from = attachment_key(id, &Attachment::Key(after.clone()));
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    for found in view.scan(Family::Lease, (Bound::Excluded(from), Bound::Excluded(end)))? {
+        match attachment_from_key(&found?.0)? {
+            Attachment::Key(key) if keys.len() < limit && bytes <= bytes_max => {
+                bytes += key.len();
+                keys.push(key);
+            }
+            Attachment::Key(_) | Attachment::Lock(_) => break,
+        }
+    }
+    Ok(keys)
 }

@@ -16,6 +16,7 @@ mod limits;
 mod live;
 mod model;
 mod prefetch;
+mod races;
 mod readers;
 mod recovery;
 mod script;

@@ -1,0 +1,59 @@
+//! Several reads of one state, also in the families that keep no versions.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::engine::search;
+use crate::error::Result;
+use crate::read::{Direction, KeyRange, Scan};
+use crate::table::{Fill, Lookup, SeqRange, key_hash};
+use crate::tree::{Tree, TreeState};
+use crate::types::{Family, ReadPoint, Record};
+
+/// The state that was the newest one when [`Engine::view`](crate::Engine::view) was called.
+///
+/// It keeps its memtables and tables, so drop it at the end of the request. Memtables have every
+/// record that was written to them, and the read point hides the later ones.
+pub struct StateView {
+    state: Arc<TreeState>,
+    point: ReadPoint,
+}
+
+impl StateView {
+    pub(crate) fn new(tree: &Tree) -> Self {
+        // Otherwise the point could cover a memtable that the state lacks, or precede its tables.
+        let _swap = tree.swap.lock();
+        Self { state: tree.state.load_full(), point: tree.published.load() }
+    }
+
+    /// Returns the read point of the state.
+    pub fn point(&self) -> ReadPoint {
+        self.point
+    }
+
+    /// Returns the record of `key`; `None` if it is missing or deleted.
+    ///
+    /// # Errors
+    /// Environment and corruption errors.
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Record>> {
+        let seq_max = self.point.seq_max(family);
+        match search(&self.state, family, key, key_hash(family, key), seq_max, Fill::FromDisk)? {
+            Lookup::Found(record) => Ok(record),
+            Lookup::Absent | Lookup::NeedsIo(_) => Ok(None),
+        }
+    }
+
+    /// Returns the live records of `range` in key order.
+    ///
+    /// # Errors
+    /// Environment and corruption errors; also from the iterator.
+    pub fn scan(&self, family: Family, range: (Bound<Bytes>, Bound<Bytes>)) -> Result<Scan> {
+        let range = KeyRange::new(range);
+        let seqs = SeqRange::to(self.point.seq_max(family));
+        let sources = self.state.sources(family, &range, Direction::Forward, seqs)?;
+        let ranges = self.state.ranges(family, &range, seqs.max);
+        Ok(Scan::new(self.state.clone(), sources, ranges, range, Direction::Forward))
+    }
+}
