@@ -53,6 +53,8 @@ pub(crate) const AGREEMENTS: u32 = 5;
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
+/// The first version in which ranges have apply behaviour 4.
+const SPLIT_LIMITS: u32 = 6;
 /// The first apply behaviour with which a range can split.
 pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
@@ -129,7 +131,8 @@ impl Versions {
         match self.common() {
             ..2 => 1,
             2..SPLITS => 2,
-            SPLITS.. => APPLY_SPLITS,
+            SPLITS..SPLIT_LIMITS => APPLY_SPLITS,
+            SPLIT_LIMITS.. => holdfast_kv::command::SPLIT_LIMITS_APPLY_VERSION,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The range's own replicated configuration; cluster maps only cache it.
 
+use holdfast_model::limits::SPLITTABLE_FACTOR;
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
 
 /// A range's span, epoch, keyspace and settings, as set by its own log.
@@ -23,6 +24,19 @@ pub struct RangeConfig {
 }
 
 impl RangeConfig {
+    /// Returns the factor on the range's limits for sessions, watches and waiting requests. It does
+    /// not shrink with the span: either half of a split may inherit all of them.
+    pub fn limit_factor(&self) -> usize {
+        if self.may_split { SPLITTABLE_FACTOR } else { 1 }
+    }
+
+    /// Returns the share of [`Self::limit_factor`] that belongs to the span, at least 1. It is for
+    /// limits that keep a range from using up a budget of its node.
+    pub fn budget_factor(&self) -> u64 {
+        let share = self.limit_factor() as u128 * self.span.width() / Span::ALL.width();
+        u64::try_from(share).map_or(1, |share| share.max(1))
+    }
+
     /// Whether `key` is in the range's span. Cost: one hash; none if the span is the whole ring.
     pub fn owns(&self, key: &[u8]) -> bool {
         self.owns_position(|| holdfast_model::position(key))

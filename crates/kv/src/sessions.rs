@@ -9,7 +9,7 @@
 //! Invariants:
 //! * A session that has ended, or was never opened, remembers nothing and admits nothing.
 //! * The id of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
-//! * The table never exceeds [`SESSION_TABLE_BYTES_MAX`].
+//! * The table never grows beyond [`SESSION_TABLE_BYTES_MAX`], times the factor of its range.
 //! * The table after loading equals the table that was written.
 //! Source: Raft thesis §6.3.
 
@@ -27,13 +27,13 @@ use holdfast_model::{ClientId, LeaseId, RangeId};
 use smallvec::SmallVec;
 
 use crate::arena::Arena;
-use crate::command::SPLITS_APPLY_VERSION;
+use crate::command::{SPLIT_LIMITS_APPLY_VERSION, SPLITS_APPLY_VERSION};
 use crate::records::{
     Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, chunk_key, seal_chunk, seal_in,
     session_from_key, session_key, unseal,
 };
 use crate::working::Working;
-use crate::{Refusal, Result};
+use crate::{RangeConfig, Refusal, Result};
 
 /// Range time for which the id of an ended session is refused: no request that was sent while the
 /// session was open can be appended later.
@@ -70,6 +70,8 @@ pub(crate) struct Sessions {
     answers: u64,
     /// The apply behaviour of the range.
     pub apply_version: u32,
+    /// The factor on all limits, if the apply behaviour has one.
+    limit_factor: Option<u64>,
     /// Sessions that the entries being applied have changed, once for each change.
     dirty: SmallVec<[ClientId; 1]>,
     /// Answers of the entries being applied, each with its chunk, in the order they were given.
@@ -118,6 +120,17 @@ impl Sessions {
             }
         }
         Ok(sessions)
+    }
+
+    /// Takes over the apply behaviour and the limits of the range.
+    pub fn configure(&mut self, config: Option<RangeConfig>) {
+        self.apply_version = config.map_or(0, |config| config.apply_version);
+        let scaled = config.filter(|config| config.apply_version >= SPLIT_LIMITS_APPLY_VERSION);
+        self.limit_factor = scaled.map(|config| config.limit_factor() as u64);
+    }
+
+    fn scaled(&self, limit: u64) -> u64 {
+        limit * self.limit_factor.unwrap_or(1)
     }
 
     /// Loads a stored chunk, without the answers below the watermark.
@@ -176,8 +189,9 @@ impl Sessions {
         if self.table.contains_key(&client) && !begins_anew {
             return self.touch(client, user, 0, work);
         }
-        if self.table.len() >= SESSIONS_PER_RANGE_MAX {
-            return Err(Refusal::SessionTableFull { limit: SESSIONS_PER_RANGE_MAX as u64 });
+        let limit = self.scaled(SESSIONS_PER_RANGE_MAX as u64);
+        if self.len() >= limit {
+            return Err(Refusal::SessionTableFull { limit });
         }
         let indexed_ms = work.clock_ms.saturating_add(idle_max_ms());
         work.index(&Due::new(indexed_ms, Subject::Session(client)), LeaseId(0));
@@ -256,15 +270,17 @@ impl Sessions {
         if seq < watermark {
             return Err(Refusal::SessionStale { watermark });
         }
+        let answers_max = self.scaled(SESSION_UNANSWERED_MAX as u64);
+        let bytes_max = self.scaled(SESSION_TABLE_BYTES_MAX);
         let known = session.answers.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {
             Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.answer, kept.index)),
             Some(_) => Err(Refusal::SessionPayload),
-            None if session.answers.len() >= SESSION_UNANSWERED_MAX => {
-                Err(Refusal::SessionUnanswered { limit: SESSION_UNANSWERED_MAX as u64 })
+            None if session.answers.len() as u64 >= answers_max => {
+                Err(Refusal::SessionUnanswered { limit: answers_max })
             }
-            None if self.bytes() + ANSWER_BYTES > SESSION_TABLE_BYTES_MAX => {
-                Err(Refusal::SessionMemory { limit: SESSION_TABLE_BYTES_MAX })
+            None if self.bytes() + ANSWER_BYTES > bytes_max => {
+                Err(Refusal::SessionMemory { limit: bytes_max })
             }
             None => Ok(Verdict::Execute),
         }
@@ -427,5 +443,7 @@ mod tests {
         assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
         let retried = sessions.verdict(client, 1, 9);
         assert!(matches!(retried, Ok(Verdict::Answered(given, 1)) if given == answer));
+        sessions.limit_factor = Some(8);
+        assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
     }
 }

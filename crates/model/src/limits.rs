@@ -53,6 +53,9 @@ pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 pub const RANGES_PER_KEYSPACE_MAX: u32 = 256;
 /// Ranges of a keyspace that never splits, and was created without a number of ranges.
 pub const RANGES_PER_KEYSPACE_DEFAULT: u32 = 8;
+/// Factor on the limits of a range that may split. One such range serves a keyspace that would
+/// otherwise have the default number of ranges, and must accept as much as those together.
+pub const SPLITTABLE_FACTOR: usize = RANGES_PER_KEYSPACE_DEFAULT as usize;
 /// Maximum number of ranges of one keyspace after splits.
 pub const RANGES_AFTER_SPLITS_MAX: u32 = 4_096;
 /// Size of a range's files above which it splits automatically, bytes (10 GiB).

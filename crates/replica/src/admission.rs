@@ -57,8 +57,13 @@ impl Admission {
     /// A command larger than the whole budget passes while nothing else is under way: it could
     /// never pass otherwise.
     pub fn try_acquire(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
-        let fits =
-            |used: u64| (used == 0 || used + bytes <= self.bytes_max).then_some(used + bytes);
+        self.try_acquire_scaled(bytes, 1)
+    }
+
+    /// Does the same as if the budget were `factor` times as large.
+    pub(crate) fn try_acquire_scaled(self: &Arc<Self>, bytes: u64, factor: u64) -> Option<Permit> {
+        let bytes_max = self.bytes_max.saturating_mul(factor);
+        let fits = |used: u64| (used == 0 || used + bytes <= bytes_max).then_some(used + bytes);
         let taken = self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, fits);
         taken.ok().map(|_| Permit { admission: self.clone(), bytes })
     }

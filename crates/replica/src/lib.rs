@@ -40,6 +40,7 @@ mod reads;
 mod removals;
 mod renewals;
 mod replica;
+mod request_queue;
 mod sleep;
 mod split;
 mod standstill;

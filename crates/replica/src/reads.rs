@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
+use holdfast_kv::Reader;
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::ErrorCode;
@@ -25,6 +26,7 @@ use crate::proposer::leader_of;
 use crate::raft::Group;
 use crate::raft::machine::Progress;
 use crate::raft::network::NetworkShared;
+use crate::request_queue;
 use crate::sleep::Sleep;
 use crate::unapplied::Unapplied;
 
@@ -60,21 +62,26 @@ pub(crate) enum Assurance {
 
 /// The readers' side of one kind of round.
 #[derive(Clone)]
-pub(crate) struct Rounds(mpsc::Sender<Answer>);
+pub(crate) struct Rounds {
+    queue: mpsc::Sender<Answer>,
+    reader: Reader,
+}
 
 impl Rounds {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Answer>) {
-        let (queue, waiting) = mpsc::channel(READS_WAITING_MAX);
-        (Self(queue), waiting)
+    pub(crate) fn new(reader: Reader) -> (Self, mpsc::Receiver<Answer>) {
+        let (queue, waiting) = request_queue::channel(READS_WAITING_MAX);
+        (Self { queue, reader }, waiting)
     }
 
     /// Joins the next round and waits for its result.
     pub(crate) async fn join(&self) -> Result<ReadIndex, ReadError> {
         let (answer, found) = oneshot::channel();
-        self.0.try_send(answer).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
-            mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
-        })?;
+        request_queue::try_send(&self.queue, &self.reader, answer).map_err(
+            |error| match error {
+                mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
+            },
+        )?;
         found.await.unwrap_or(Err(ReadError::Stopped))
     }
 }

@@ -19,7 +19,7 @@ use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
 use holdfast_kv::command::Renew;
 use holdfast_kv::{
-    Command, LeaseInfo, Operation, Outcome, RENEW_LEASES_MAX, ReadPoint, Refusal, Renewal,
+    Command, LeaseInfo, Operation, Outcome, RENEW_LEASES_MAX, ReadPoint, Reader, Refusal, Renewal,
 };
 use holdfast_lsm::Cached;
 use holdfast_model::{LeaseId, RangeEpoch, Term};
@@ -28,6 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ProposeError;
 use crate::replica::{Inner, Replica};
+use crate::request_queue;
 
 /// Time for which renewals are collected into one entry.
 const COLLECT: Duration = Duration::from_millis(100);
@@ -81,14 +82,14 @@ pub(crate) struct Renewals {
 
 impl Renewals {
     pub(crate) fn new() -> (Self, mpsc::Receiver<Box<Renewing>>) {
-        let (waiting, received) = mpsc::channel(RENEWALS_WAITING_MAX);
+        let (waiting, received) = request_queue::channel(RENEWALS_WAITING_MAX);
         let is_collecting = AtomicBool::new(false);
         (Self { waiting, is_collecting, behind: Mutex::default() }, received)
     }
 
     /// Renews leases whose callers already have their answers. If there is no room, they are
     /// renewed when they are next asked for.
-    fn renew_behind(&self, mut leases: Vec<LeaseId>) {
+    fn renew_behind(&self, reader: &Reader, mut leases: Vec<LeaseId>) {
         if leases.is_empty() {
             return;
         }
@@ -98,7 +99,7 @@ impl Renewals {
             return;
         }
         let renewing = Renewing { leases: leases.clone(), answer: None };
-        if self.waiting.try_send(Box::new(renewing)).is_ok() {
+        if request_queue::try_send(&self.waiting, reader, Box::new(renewing)).is_ok() {
             behind.extend(leases);
         }
     }
@@ -148,7 +149,9 @@ impl Replica {
             }
             let (answer, renewed) = oneshot::channel();
             let renewing = Renewing { leases, answer: Some(answer) };
-            inner.renewals.waiting.try_send(Box::new(renewing)).map_err(|error| match error {
+            let queued =
+                request_queue::try_send(&inner.renewals.waiting, &inner.reader, Box::new(renewing));
+            queued.map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
                     budget: "too many lease renewals are queued for the range",
                     retry_after: COLLECT,
@@ -178,7 +181,7 @@ impl Inner {
             return None;
         }
         let Fresh { renewals, due, point } = self.fresh(leases)?;
-        self.renewals.renew_behind(due);
+        self.renewals.renew_behind(&self.reader, due);
         let epoch = RangeEpoch(self.progress.epoch.load(Ordering::Acquire));
         Some(Renewed { renewals, point, term: Term(found.term), epoch })
     }
@@ -258,7 +261,10 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
             },
         };
         inner.renewals.is_collecting.store(true, Ordering::Relaxed);
-        sleep(COLLECT).await;
+        // A backlog that fills an entry gains nothing from waiting.
+        if waiting.len() < RENEW_LEASES_MAX {
+            sleep(COLLECT).await;
+        }
         inner.renewals.is_collecting.store(false, Ordering::Relaxed);
         let mut count = first.leases.len();
         let mut batch = vec![first];

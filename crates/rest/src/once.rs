@@ -16,12 +16,15 @@ use holdfast_model::{ClientId, RangeId};
 use sha2::{Digest, Sha256};
 
 use crate::asked::ApiRequest;
+use crate::names::ShareSize;
 use crate::problem::{Effect, Problem};
 
 /// Number of the only write of a session. Batches count up from here.
 pub(crate) const FIRST: u64 = 1;
 /// The first cluster version in which each user has its own keys.
 const PER_USER_VERSION: u32 = 5;
+/// The first cluster version in which a range that may split has more sessions.
+const MORE_SESSIONS_VERSION: u32 = 6;
 
 /// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of
 /// `keys`; `None` if the request has no such key.
@@ -76,7 +79,10 @@ async fn open(
     client: ClientId,
     ranges: &BTreeSet<RangeId>,
 ) -> Result<(), Problem> {
-    let new = asked.names.admit(client, ranges, asked.gateway.now());
+    let is_large = asked.gateway.version() >= MORE_SESSIONS_VERSION
+        && asked.gateway.may_split(&asked.keyspace);
+    let size = if is_large { ShareSize::Large } else { ShareSize::Normal };
+    let new = asked.names.admit(client, ranges, size, asked.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.iter().copied().map(|range| {
         let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
@@ -89,7 +95,7 @@ async fn open(
             }
             // If that is unknown, there may be a session.
             if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
-                asked.names.forget(client, range);
+                asked.names.forget(client, range, size);
             }
             opened
         }

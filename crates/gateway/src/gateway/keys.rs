@@ -136,6 +136,12 @@ impl Gateway {
         self.shared.topology.continues(range, earlier)
     }
 
+    /// Whether the ranges of `keyspace` may split; false if this node does not know it.
+    pub fn may_split(&self, keyspace: &str) -> bool {
+        let map = self.shared.topology.map.peek();
+        map.keyspace(keyspace).is_ok_and(|keyspace| keyspace.splits.may_split())
+    }
+
     /// Returns the ranges that hold `key` in the suspended keyspaces other than `keyspace`, which
     /// may have had its name.
     pub fn replaced_ranges_of_key(&self, keyspace: &str, key: &[u8]) -> Vec<RangeId> {

@@ -78,7 +78,7 @@ impl Applier<'_> {
             // Other keys are in it now.
             self.tally = Tally::Unknown;
         }
-        self.sessions.apply_version = config.apply_version;
+        self.sessions.configure(Some(config));
         self.config = Some(config);
         self.config_changed = true;
         self.work.span = config.span;

@@ -63,10 +63,14 @@ pub use transaction::{
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
-pub const APPLY_VERSION: u32 = 3;
+/// | 4 | a range that may split has larger limits for sessions, and stores its live data by arc |
+pub const APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range may split.
 pub const SPLITS_APPLY_VERSION: u32 = 3;
+
+/// The first apply behaviour in which the limits of sessions and quotas allow for splits.
+pub const SPLIT_LIMITS_APPLY_VERSION: u32 = 4;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
 /// an epoch, so code that does not look for the bit refuses the command instead of executing it.

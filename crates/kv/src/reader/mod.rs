@@ -224,6 +224,11 @@ impl Reader {
         self.shared.published.load().config
     }
 
+    /// Returns [`RangeConfig::limit_factor`]; 1 before the first configuration.
+    pub fn limit_factor(&self) -> usize {
+        self.range_config().map_or(1, |config| config.limit_factor())
+    }
+
     /// Returns the range's birth and its latest split. They change together with its configuration.
     pub fn lineage(&self) -> Lineage {
         self.shared.published.load().lineage

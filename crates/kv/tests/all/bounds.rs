@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use holdfast_kv::command::*;
 use holdfast_kv::{Event, Mutation, Operation, Outcome, Previous, Refusal};
-use holdfast_model::ClientId;
 use holdfast_model::limits::{
     BATCH_OPERATIONS_MAX, RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SESSION_UNANSWERED_MAX,
     SESSIONS_PER_RANGE_MAX,
 };
+use holdfast_model::{ClientId, Span};
 
+use crate::splits::{split, splittable};
 use crate::world::World;
 
 /// Runs `count` operations, with the largest allowed batch per command.
@@ -93,6 +94,35 @@ fn a_full_session_table_refuses_open_and_keeps_the_living() {
     assert_eq!(refused, Outcome::Refused(Refusal::SessionTableFull { limit }));
     let first = world.one(SessionKeepAlive { client: client(0), watermark: 0 });
     assert!(matches!(first, Outcome::Session { .. }));
+
+    // A range that may split has room for more once all its replicas know that.
+    let open = |world: &mut World, more| {
+        world.one(SessionOpen::new(client(SESSIONS_PER_RANGE_MAX + more)))
+    };
+    world.one(splittable(Span::ALL).with_apply_version(SPLITS_APPLY_VERSION));
+    assert_eq!(open(&mut world, 0), refused);
+    world.one(splittable(Span::ALL));
+    assert!(matches!(open(&mut world, 0), Outcome::Session { .. }));
+}
+
+#[test]
+fn a_session_has_the_unanswered_operations_of_eight_ranges_before_and_after_a_split() {
+    let mut world = World::bare();
+    world.one(splittable(Span::ALL));
+    let client = ClientId(1);
+    world.one(SessionOpen::new(Bytes::copy_from_slice(&client.to_bytes())));
+    // The key is in the upper half.
+    let put = Command::single(Put { key: "a".into(), ..Put::default() });
+    let limit = 8 * SESSION_UNANSWERED_MAX as u64;
+    for seq in 1..=limit {
+        if seq == limit {
+            world = split(&mut world, 2);
+        }
+        let outcome = world.command(put.clone().in_session(client, 1, seq)).remove(0);
+        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
+    }
+    let refused = world.command(put.in_session(client, 1, limit + 1)).remove(0);
+    assert_eq!(refused, Outcome::Refused(Refusal::SessionUnanswered { limit }));
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn an_entry_this_build_does_not_know_stops_the_call_before_anything_is_applied()
     let mut world = World::new();
     let fine = world
         .envelope(vec![holdfast_kv::Command::single(Put { key: "a".into(), ..Put::default() })]);
-    let newer = Envelope { apply_version: 4, ..fine.clone() }.encode_to_vec();
+    let newer = Envelope { apply_version: 99, ..fine.clone() }.encode_to_vec();
     // An envelope with one command with one item, which has the unknown field 127.
     let unknown = vec![0x08, 0x01, 0x1a, 0x05, 0x12, 0x03, 0xfa, 0x07, 0x00];
     // The same with an etcd transaction, one step of which has the unknown field 127.
@@ -94,7 +94,7 @@ fn an_entry_this_build_does_not_know_stops_the_call_before_anything_is_applied()
         vec![0x08, 0x01, 0x1a, 0x0a, 0x12, 0x08, 0xa2, 0x01, 0x05, 0x12, 0x03, 0xfa, 0x07, 0x00];
     let torn = vec![0x1a, 0xff];
     for (bad, expected) in [
-        (newer, "entry needs apply version 4"),
+        (newer, "entry needs apply version 99"),
         (unknown, "an operation that this build does not support"),
         (unknown_step, "an operation that this build does not support"),
         (torn, "cannot be decoded"),

@@ -28,6 +28,7 @@ use crate::leadership::Leadership;
 use crate::options::PROPOSALS_WAITING_MAX;
 use crate::raft::types::TypeConfig;
 use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
+use crate::request_queue;
 use crate::split::holds::Turn;
 use crate::unapplied::{Unapplied, shortest_lifetime_ms};
 
@@ -140,7 +141,7 @@ impl Proposer {
         growth: Arc<Growth>,
         (reader, reads): (Reader, Pool),
     ) -> (Self, mpsc::Receiver<Box<Proposal>>) {
-        let (queue, proposals) = mpsc::channel(PROPOSALS_WAITING_MAX);
+        let (queue, proposals) = request_queue::channel(PROPOSALS_WAITING_MAX);
         let intervals = IntervalKeys::default();
         let proposer = Self {
             queue,
@@ -197,7 +198,8 @@ impl Proposer {
             claim: claimed,
             answer,
         };
-        self.queue.try_send(Box::new(proposal)).map_err(|error| match error {
+        let queued = request_queue::try_send(&self.queue, &self.reader, Box::new(proposal));
+        queued.map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 overloaded("too many commands are queued for the range")
             }
@@ -285,7 +287,9 @@ impl Proposer {
     }
 
     fn admit(&self, bytes: u64) -> Result<[Permit; 2], ProposeError> {
-        let range = self.range_budget.try_acquire(bytes);
+        let range = self.range_budget.try_acquire(bytes).or_else(|| {
+            self.range_budget.try_acquire_scaled(bytes, self.reader.range_config()?.budget_factor())
+        });
         let range = range.ok_or_else(|| overloaded(self.range_budget.name()))?;
         let node = self.node_budget.try_acquire(bytes);
         let node = node.ok_or_else(|| overloaded(self.node_budget.name()))?;

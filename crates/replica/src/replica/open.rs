@@ -168,7 +168,8 @@ async fn open_here(
     let factory = Factory(network.clone());
     let built = apart(pin!(Group::build(options.replica, config, factory, log, machine))).await;
     let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
-    let ((rounds, reads), (lease_rounds, lease_reads)) = (Rounds::new(), Rounds::new());
+    let (rounds, reads) = Rounds::new(reader.clone());
+    let (lease_rounds, lease_reads) = Rounds::new(reader.clone());
     let (renewals, renewing) = Renewals::new();
     let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader);
     let inner = Arc::new(Inner {

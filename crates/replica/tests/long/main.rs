@@ -12,6 +12,7 @@ mod force;
 mod gates;
 mod history;
 mod lifetimes;
+mod limits;
 mod members;
 mod net;
 mod power;

@@ -12,16 +12,16 @@ use sha2::{Digest, Sha256};
 
 use super::harness::{Answer, Running};
 
-/// Maximum number of names that a node admits to a range.
+/// Maximum number of names that a node admits to a range that never splits.
 const NAMES_MAX: usize = 15_000;
 /// Requests that are sent at the same time.
 const TOGETHER: usize = 64;
 
-/// Adds 1 to the key `n` under the name `order-N`.
-async fn add(running: &Running, n: usize) -> Answer {
+/// Adds 1 to the key `n` of `keyspace` under the name `order-N`.
+async fn add(running: &Running, keyspace: &str, n: usize) -> Answer {
     let name = format!("order-{n}");
     let name = [("idempotency-key", name.as_str())];
-    running.ask_with("POST /v1/increment/n", &name, "").await
+    running.ask_with(&format!("POST /v1/increment/n?keyspace={keyspace}"), &name, "").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,23 +117,38 @@ async fn a_transaction_whose_results_are_lost_is_known_to_have_happened() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_script_leaves_sessions_of_its_range_to_others() {
     let running = Running::start().await;
-    let answers = stream::iter(0..NAMES_MAX).map(|n| add(&running, n)).buffer_unordered(TOGETHER);
+    running.create_lone("lone").await;
+    let answers =
+        stream::iter(0..NAMES_MAX).map(|n| add(&running, "lone", n)).buffer_unordered(TOGETHER);
     let check = |answer: Answer| {
         answer.expect(200);
         ready(())
     };
     answers.for_each(check).await;
-    let refused = add(&running, NAMES_MAX).await.expect(429);
+    let refused = add(&running, "lone", NAMES_MAX).await.expect(429);
     let wait_s: u64 = refused.header("retry-after").parse().unwrap();
     assert!((1..=20 * 60).contains(&wait_s), "{wait_s}");
     let problem = refused.json();
     assert_eq!((&problem["retry"], &problem["may_have_happened"]), (&json!("safe"), &json!(false)));
     assert!(problem["detail"].to_string().contains("at most 15000"), "{problem}");
     for known in [0, NAMES_MAX - 1] {
-        add(&running, known).await.expect(200);
+        add(&running, "lone", known).await.expect(200);
     }
-    assert_eq!(running.ask("GET /v1/keys/n", "").await.body, NAMES_MAX.to_string());
-    running.ask("POST /v1/increment/n", "").await.expect(200);
+    assert_eq!(running.ask("GET /v1/keys/n?keyspace=lone", "").await.body, NAMES_MAX.to_string());
+    running.ask("POST /v1/increment/n?keyspace=lone", "").await.expect(200);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn default_accepts_more_names_than_a_range_that_never_splits() {
+    let running = Running::start().await;
+    running.at_newest_version().await;
+    let answers = stream::iter(0..=NAMES_MAX).map(|n| add(&running, "default", n));
+    let mut answers = answers.buffer_unordered(TOGETHER);
+    while let Some(answer) = answers.next().await {
+        answer.expect(200);
+    }
+    drop(answers);
     running.stop().await;
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_kv::LockGrant;
+use holdfast_model::limits::SPLITTABLE_FACTOR;
 use tokio::sync::oneshot;
 
 use super::Hub;
 use crate::WatchError;
 
 /// Waiters for lock grants, per range.
-const GRANT_WAITERS_MAX: usize = 100_000;
+const GRANT_WAITERS_MAX: usize = 100_000 * SPLITTABLE_FACTOR;
 
 impl Hub {
     /// Waits for the grant of lock `name` to `owner`. Must be called before the lock is requested.

@@ -86,7 +86,7 @@ pub struct Hub {
 /// Limits for the watches of one replica.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
-    /// Number of watches.
+    /// Number of watches, before the range's [factor](holdfast_kv::RangeConfig::limit_factor).
     pub watches_max: usize,
     /// Events buffered for one watch, bytes; the last revision may exceed it.
     pub buffer_bytes_max: usize,

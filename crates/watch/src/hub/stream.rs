@@ -107,9 +107,10 @@ impl Hub {
         if reader.is_suspended() {
             return Err(WatchError::Suspended);
         }
-        if state.watches >= self.limits.watches_max {
+        let limit = self.limits.watches_max.saturating_mul(reader.limit_factor());
+        if state.watches >= limit {
             holdfast_env::sometimes!(WATCH_REFUSED);
-            return Err(WatchError::TooMany { limit: self.limits.watches_max });
+            return Err(WatchError::TooMany { limit });
         }
         let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
         let oldest = reader.compacted();
