@@ -11,7 +11,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::MapCache;
-use holdfast_kv::LiveData;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
@@ -363,7 +362,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn reach(&self) -> Reach;
 
     /// The sizes of ranges led by other nodes, as last reported.
-    fn sizes(&self) -> BTreeMap<RangeId, LiveData>;
+    fn sizes(&self) -> BTreeMap<RangeId, RangeSize>;
 
     /// Sets the sizes of the ranges led here, which the other nodes get when they ask next.
     fn tell_sizes(&self, sizes: Vec<RangeSize>);

@@ -334,7 +334,7 @@ table! {
         PARENT_PUBLISHED_ALONE = "parent-published-alone":
             "A parent publishes its lower half before the map has the child.";
         HALVES_COUNT_DOUBLE = "halves-count-double":
-            "Both halves report the size of the whole range until they are rewritten.";
+            "Both halves report the size of the whole range.";
     }
 }
 

@@ -44,6 +44,7 @@ mod reader;
 mod records;
 mod sessions;
 mod swept;
+mod tally;
 mod validate;
 mod working;
 
@@ -71,6 +72,7 @@ pub use reader::{
     HistoryHash, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
 pub use sessions::SESSION_TABLE_BYTES_MAX;
+pub use tally::{Counted, Precision};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 
 /// The result of a call of this crate.

@@ -7,21 +7,22 @@
 //! A range is counted only while its replica is asked to. All keys are counted once, in a held
 //! state, while the state machine sums up what entries change. The sum is stored beside the applied
 //! position: it survives a restart and comes with snapshots. An earlier release leaves it out, and
-//! then the range is counted again.
+//! then the range is counted again. `tally.rs` keeps the sum, and divides it in a split.
 //!
 //! Invariants:
 //! * Nothing that apply changes or answers depends on the count, which replicas may lack.
 //! * If nothing is counted, apply reads nothing for it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use holdfast_lsm::{Engine, Family, HeldState, ReadPoint, Record, Scan};
+use holdfast_model::Span;
 use prost::Message;
 
+use crate::Result;
 use crate::reader::SharedState;
-use crate::{RangeConfig, Result};
+use crate::tally::{Arcs, Sum};
 
 /// The size of the live data of a range.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -42,138 +43,26 @@ impl LiveData {
     }
 }
 
-/// A change of the live data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Change {
-    keys: i64,
-    bytes: i64,
-}
-
-impl Change {
-    /// Adds a key with a record of `record_bytes`.
-    pub fn add(&mut self, key: &[u8], record_bytes: usize) {
-        self.keys += 1;
-        self.bytes += signed(key.len() + record_bytes);
-    }
-
-    /// Takes away a key with a record of `record_bytes`.
-    pub fn remove(&mut self, key: &[u8], record_bytes: usize) {
-        self.keys -= 1;
-        self.bytes -= signed(key.len() + record_bytes);
-    }
-
-    fn and(self, other: Self) -> Self {
-        Self { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
-    }
-
-    fn applied_to(self, live: LiveData) -> LiveData {
-        LiveData {
-            keys: live.keys.saturating_add_signed(self.keys),
-            bytes: live.bytes.saturating_add_signed(self.bytes),
-        }
-    }
-}
-
-fn signed(bytes: usize) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
-/// The live data as far as the state machine knows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Tally {
-    /// It is not counted.
-    #[default]
-    Unknown,
-    /// A count with this number is under way, and this has changed since it began.
-    Begun(u64, Change),
-    /// It is counted.
-    Known(LiveData),
-}
-
-impl Tally {
-    /// The tally that is stored in an engine.
-    pub fn stored(live: Option<LiveData>) -> Self {
-        live.map_or(Self::Unknown, Self::Known)
-    }
-
-    /// Whether changes have to be counted.
-    pub fn counts(&self) -> bool {
-        *self != Self::Unknown
-    }
-
-    /// Returns the live data if it is known.
-    pub fn known(&self) -> Option<LiveData> {
-        match self {
-            Self::Known(live) => Some(*live),
-            Self::Unknown | Self::Begun(..) => None,
-        }
-    }
-
-    /// Returns the tally after a change.
-    pub fn after(self, change: Change) -> Self {
-        match self {
-            Self::Unknown => Self::Unknown,
-            Self::Begun(number, before) => Self::Begun(number, before.and(change)),
-            Self::Known(live) => Self::Known(change.applied_to(live)),
-        }
-    }
-
-    /// Returns the tally once the count `number` has found `live`; one that was given up for
-    /// another changes nothing.
-    pub fn counted(self, number: u64, live: LiveData) -> Self {
-        match self {
-            Self::Begun(begun, change) if begun == number => Self::Known(change.applied_to(live)),
-            other => other,
-        }
-    }
-}
-
-/// The tally as readers see it. They may see its two numbers from different moments.
-#[derive(Default)]
-pub(crate) struct LiveGauge {
-    is_known: AtomicBool,
-    keys: AtomicU64,
-    bytes: AtomicU64,
-}
-
-impl LiveGauge {
-    pub fn set(&self, live: Option<LiveData>) {
-        // `None` keeps the numbers: a reader may have seen the flag already.
-        if let Some(LiveData { keys, bytes }) = live {
-            self.keys.store(keys, Ordering::Relaxed);
-            self.bytes.store(bytes, Ordering::Relaxed);
-        }
-        self.is_known.store(live.is_some(), Ordering::Release);
-    }
-
-    pub fn get(&self) -> Option<LiveData> {
-        let is_known = self.is_known.load(Ordering::Acquire);
-        is_known.then(|| LiveData {
-            keys: self.keys.load(Ordering::Relaxed),
-            bytes: self.bytes.load(Ordering::Relaxed),
-        })
-    }
-}
-
 /// A count of all live data of a range, in the state at which it began. Until it is dropped, the
 /// engine keeps that state in memory and on the disk.
 pub struct LiveCount {
     held: HeldState,
     scan: Option<Scan>,
-    config: RangeConfig,
+    span: Span,
     shared: Arc<SharedState>,
     pub(crate) number: u64,
-    pub(crate) found: LiveData,
+    pub(crate) found: Arcs,
 }
 
 impl LiveCount {
     pub(crate) fn new(
         held: HeldState,
-        config: RangeConfig,
+        span: Span,
         shared: Arc<SharedState>,
         number: u64,
+        arcs: usize,
     ) -> Self {
-        Self { held, scan: None, config, shared, number, found: LiveData::default() }
+        Self { held, scan: None, span, shared, number, found: Arcs::new(arcs) }
     }
 
     /// Lets go of the memory that the state takes, if all of it is in tables by now; returns
@@ -193,16 +82,14 @@ impl LiveCount {
     }
 
     fn read_keys(&mut self, bytes_max: usize) -> Result<bool> {
-        let Self { held, scan, config, found, .. } = self;
+        let Self { held, scan, span, found, .. } = self;
         let scan = match scan {
             Some(scan) => scan,
             None => scan.insert(held.scan(Family::Data)?),
         };
         let mut read = 0;
         let more = scan.visit_lengths(|key, record_bytes| {
-            if config.owns(key) {
-                found.add(key, record_bytes);
-            }
+            found.add(*span, key, Sum::added(key, record_bytes));
             read += read_bytes(key, record_bytes);
             read < bytes_max
         })?;
@@ -261,30 +148,5 @@ mod tests {
             assert_eq!(length_of(&length_of_long(Some(7), bytes)), bytes);
         }
         assert_eq!(length_of(b"\x01 a record"), 10);
-    }
-
-    #[test]
-    fn a_reader_that_overlaps_the_end_of_counting_sees_the_last_count() {
-        let gauge = LiveGauge::default();
-        gauge.set(Some(LiveData { keys: 3, bytes: 90 }));
-        // The steps of `get`, with the writer in between.
-        assert!(gauge.is_known.load(Ordering::Acquire));
-        gauge.set(None);
-        assert_eq!(gauge.keys.load(Ordering::Relaxed), 3);
-        assert_eq!(gauge.bytes.load(Ordering::Relaxed), 90);
-        assert_eq!(gauge.get(), None);
-    }
-
-    #[test]
-    fn a_count_that_was_given_up_changes_nothing() {
-        let mut change = Change::default();
-        change.add(b"key", 20);
-        let begun = Tally::Begun(2, Change::default()).after(change);
-        let found = LiveData { keys: 1, bytes: 10 };
-        assert_eq!(begun.counted(1, found), begun);
-        let known = begun.counted(2, found);
-        assert_eq!(known.known(), Some(LiveData { keys: 2, bytes: 33 }));
-        assert_eq!(known.counted(2, found), known);
-        assert_eq!(Tally::Unknown.after(change), Tally::Unknown);
     }
 }

@@ -15,7 +15,7 @@ use crate::command::{Configure, Split};
 use crate::decode::{Body, Decoded, decode};
 use crate::digest::Digester;
 use crate::foreign::is_owned;
-use crate::live::{Change, LiveCount, Tally};
+use crate::live::LiveCount;
 use crate::loose::Loose;
 use crate::prefetch::{Known, Prepared, Scope};
 use crate::progress::Progress;
@@ -27,6 +27,7 @@ use crate::records::{
 };
 use crate::sessions::Sessions;
 use crate::swept::Swept;
+use crate::tally::{ARCS, Tally};
 use crate::working::Working;
 use crate::{
     Applied, ApplyResult, Error, Lineage, LogEntry, LogPosition, Outcome, PerCommand, PerEntry,
@@ -62,6 +63,8 @@ pub struct StateMachine {
     swept: Swept,
     /// Counts of the live data that were begun.
     counts_begun: u64,
+    /// Whether a count has ended since the last entry.
+    has_unstored_count: bool,
     poisoned: bool,
 }
 
@@ -84,6 +87,7 @@ impl StateMachine {
             unindexed: 0,
             swept: Swept::default(),
             counts_begun: 0,
+            has_unstored_count: false,
             poisoned: false,
         };
         machine.load()?;
@@ -164,7 +168,7 @@ impl StateMachine {
         self.swept = Swept::default();
         self.publish_counters();
         self.shared.indexed_since.store(point.revision.0, Ordering::SeqCst);
-        self.shared.live.set(self.progress.tally.known());
+        self.publish_tally(&self.progress.tally);
         Ok(())
     }
 
@@ -215,33 +219,35 @@ impl StateMachine {
         Digester::new(self.engine.hold(), self.shared.clone())
     }
 
-    /// Begins to count the live data, unless it is counted already. Read the state with
+    /// Begins to count the live data, if [`Reader::lacks_count`]. Read the state with
     /// [`LiveCount::read_on`] while entries go on being applied, then call
     /// [`StateMachine::end_count`]. A count that was begun before is given up. Cost: memory only;
     /// the engine seals its memtable.
     pub fn count_live(&mut self) -> Option<LiveCount> {
         let config = self.shared.published.load().config?;
-        if self.progress.tally.known().is_some() {
+        if !self.reader().lacks_count() {
             return None;
         }
         self.counts_begun += 1;
-        self.progress.tally = Tally::Begun(self.counts_begun, Change::default());
+        let arcs = if config.may_split { ARCS } else { 1 };
+        self.progress.tally.begin(self.counts_begun, arcs);
         let held = self.engine.hold();
         let shared = self.shared.clone();
-        Some(LiveCount::new(held, config, shared, self.counts_begun))
+        Some(LiveCount::new(held, config.span, shared, self.counts_begun, arcs))
     }
 
     /// Takes over the result of a count that has read all keys. From the next entry on it is
     /// stored, and readers know it at once ([`Reader::live`]).
     pub fn end_count(&mut self, count: &LiveCount) {
-        self.progress.tally = self.progress.tally.counted(count.number, count.found);
-        self.shared.live.set(self.progress.tally.known());
+        self.progress.tally.end(count.number, &count.found);
+        self.has_unstored_count = true;
+        self.publish_tally(&self.progress.tally);
     }
 
     /// Counts the live data no longer.
     pub fn forget_live(&mut self) {
-        self.progress.tally = Tally::Unknown;
-        self.shared.live.set(None);
+        self.progress.tally = Tally::default();
+        self.publish_tally(&self.progress.tally);
     }
 
     /// Decodes and checks committed entries, and looks up in memory the records they need.
@@ -284,8 +290,8 @@ impl StateMachine {
     /// Returns the state of the child if `entry`, the next one to apply, is a split that will be
     /// accepted; `None` if it will be refused, or is no split.
     ///
-    /// Changes nothing, and returns the same on every replica. Nothing else may be applied before
-    /// `entry`. Cost: memory only.
+    /// Changes nothing, and returns the same on every replica, apart from the count of live data.
+    /// Nothing else may be applied before `entry`. Cost: memory only.
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].
@@ -300,7 +306,8 @@ impl StateMachine {
         let published = self.shared.published.load_full();
         // A split changes no session; the child loads the stored ones.
         let mut sessions = Sessions::default();
-        let mut applier = Applier::new(work, &mut sessions, &published, None, Tally::Unknown);
+        let tally = self.progress.tally.clone();
+        let mut applier = Applier::new(work, &mut sessions, &published, None, tally);
         let members = self.progress.membership_index();
         let outcome = applier.split_entry(&entry, position.index, members, Half::Child)?;
         if !matches!(outcome, Outcome::Split { .. }) {
@@ -364,7 +371,7 @@ impl StateMachine {
         let Prepared { decoded, known, base, is_answered, .. } = prepared;
         let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
         let swept = std::mem::take(&mut self.swept);
-        let (lag_ms, tally) = (self.progress.lag_ms, self.progress.tally);
+        let (lag_ms, tally) = (self.progress.lag_ms, std::mem::take(&mut self.progress.tally));
         let work = Working::new(&self.engine, base, known, self.floors, swept, tally.counts());
         let published = self.shared.published.load_full();
         let mut applier = Applier::new(work, &mut self.sessions, &published, lag_ms, tally);
@@ -423,14 +430,10 @@ impl StateMachine {
     }
 
     /// Takes the batch and the published state out of `changes`, and makes them visible.
-    fn write(&self, changes: &mut Changes, gate: u64) -> Result<()> {
+    fn write(&mut self, changes: &mut Changes, gate: u64) -> Result<()> {
         // Before readers see the span: the sums of a count would include its foreign keys.
         if let Some(config) = changes.config {
             self.tell_span(config, changes.point.index);
-        }
-        if changes.has_split {
-            // So would the size of the live data.
-            self.shared.live.set(None);
         }
         // This comes before the batch: a reader may refuse a state that is still readable, but must
         // never read one that is not.
@@ -448,8 +451,14 @@ impl StateMachine {
         }
         self.publish_counters();
         // Before the write: a reader that sees these entries must not see an older count.
-        self.shared.live.set(changes.tally.known());
+        if changes.tally.counts() || changes.config.is_some() {
+            self.publish_tally(&changes.tally);
+        }
         self.engine.write(std::mem::take(&mut changes.batch), changes.point, gate)?;
+        // A replay after a crash would not bring the count back.
+        if std::mem::take(&mut self.has_unstored_count) {
+            self.engine.seal();
+        }
         if changes.compacted.is_some() {
             holdfast_env::sometimes!(HISTORY_COMPACTED);
         }
@@ -482,6 +491,10 @@ impl StateMachine {
             let owns = move |family, key: &[u8]| is_owned(config.span, family, key);
             self.engine.set_span(config.epoch.0, since, Arc::new(owns));
         }
+    }
+
+    fn publish_tally(&self, tally: &Tally) {
+        *self.shared.counted.lock() = tally.counted(self.shared.published.load().span());
     }
 
     fn publish_counters(&self) {

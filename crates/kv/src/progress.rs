@@ -10,8 +10,9 @@ use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
 
 use crate::arena::Arena;
-use crate::live::Tally;
+use crate::command::SPLIT_LIMITS_APPLY_VERSION;
 use crate::records::{APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, seal, seal_in, unseal};
+use crate::tally::Tally;
 use crate::{Applied, LogPosition, Result};
 
 /// The applied position, and enough of its past to determine the durable one.
@@ -36,11 +37,11 @@ impl Progress {
         let get = |key: &Bytes| Ok::<_, crate::Error>(engine.get(Family::Meta, key, point)?);
         let mut applied = Applied { point: at_least_one(point), ..Applied::default() };
         let mut lag_ms = None;
-        let mut tally = Tally::Unknown;
+        let mut tally = Tally::default();
         if let Some(record) = get(&APPLIED)? {
             let record: AppliedRecord = unseal("meta", record.value)?;
             applied.position = Some(position(record.term, record.leader, record.index));
-            (lag_ms, tally) = (record.current_lag_ms(), Tally::stored(record.live));
+            (lag_ms, tally) = (record.current_lag_ms(), Tally::stored(&record));
         }
         if let Some(record) = get(&MEMBERSHIP)? {
             let record: MembershipRecord = unseal("meta", record.value)?;
@@ -125,18 +126,20 @@ pub(crate) fn applied_record(
     position: LogPosition,
     point: ReadPoint,
     lag_ms: Option<i64>,
-    tally: Tally,
+    tally: &Tally,
+    apply_version: u32,
 ) -> Bytes {
-    let record = AppliedRecord {
+    let mut record = AppliedRecord {
         term: position.term.0,
         leader: position.leader.0,
         index: position.index.0,
         revision: point.revision.0,
         clock_ms: point.clock_ms,
         lag_ms,
-        live: tally.known(),
         is_lag_current: lag_ms.is_some(),
+        ..AppliedRecord::default()
     };
+    tally.store(&mut record, apply_version >= SPLIT_LIMITS_APPLY_VERSION);
     seal_in(arena, &record)
 }
 
@@ -167,7 +170,7 @@ mod tests {
         Progress {
             applied: Applied::default(),
             lag_ms: None,
-            tally: Tally::Unknown,
+            tally: Tally::default(),
             opened: Applied::default(),
             runs: VecDeque::new(),
             memberships: VecDeque::new(),
@@ -181,7 +184,8 @@ mod tests {
     #[test]
     fn a_lag_that_an_earlier_release_stored_is_not_trusted() {
         let (last, lag_ms) = (position(1, 5, 3), Some(7));
-        let sealed = applied_record(&mut Arena::default(), last, point(3), lag_ms, Tally::Unknown);
+        let sealed =
+            applied_record(&mut Arena::default(), last, point(3), lag_ms, &Tally::default(), 1);
         let record: AppliedRecord = unseal("meta", sealed).unwrap();
         assert_eq!(record.current_lag_ms(), lag_ms);
         assert_eq!(AppliedRecord { is_lag_current: false, ..record }.current_lag_ms(), None);

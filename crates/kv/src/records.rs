@@ -135,6 +135,9 @@ pub(crate) struct AppliedRecord {
     /// and keeps the lag of an older entry.
     #[prost(bool, tag = "8")]
     pub is_lag_current: bool,
+    /// The live data of each of the equal arcs of the span. Without `live`, it is an estimate.
+    #[prost(message, repeated, tag = "9")]
+    pub live_arcs: Vec<LiveData>,
 }
 
 impl AppliedRecord {

@@ -29,11 +29,12 @@ use crate::arena::Arena;
 use crate::entry::{HEADER_BYTES_MAX, unread_record};
 use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
-use crate::live::{Change, record_lengths};
+use crate::live::record_lengths;
 use crate::loose::Loose;
 use crate::prefetch::Known;
 use crate::records::{Class, Due, Floors, family_name, unseal};
 use crate::swept::Swept;
+use crate::tally::{Sum, Tally};
 use crate::{Entry, Error, Event, EventKind, Previous, Result};
 
 /// Longest previous value kept in memory for watchers while its key is changed, bytes. A longer one
@@ -477,37 +478,37 @@ impl<'a> Working<'a> {
         self.orders.push(Order { before, ..order });
     }
 
-    /// Returns the change of the live data by this call; nothing if it is not counted. Reads the
+    /// Adds the changes of this call within the span to `tally`, if they are counted. Reads the
     /// lengths of removed records that nothing has looked up yet.
-    pub fn live_change(&self) -> Result<Change> {
-        let mut change = Change::default();
-        let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(change) };
+    pub fn count_changes(&self, tally: &mut Tally) -> Result<()> {
+        let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(()) };
         let mut unknown = Vec::new();
         let writes = self.writes.iter().zip(&self.orders);
         for (write, _) in writes.filter(|(_, order)| order.before.is_none()) {
             let key = &write.entry.key;
             match (self.fetched.get(key), scanned.get(key)) {
                 (Some(Some(old)), _) => {
-                    change.remove(key, old.entry.record_bytes(old.value_bytes));
+                    let bytes = old.entry.record_bytes(old.value_bytes);
+                    tally.add(self.span, key, Sum::removed(key, bytes));
                 }
                 (Some(None), _) => {}
-                (None, Some(bytes)) => change.remove(key, bytes),
+                (None, Some(bytes)) => tally.add(self.span, key, Sum::removed(key, bytes)),
                 (None, None) => unknown.push(key.clone()),
             }
             let newest = self.latest.get(key).and_then(|at| self.writes.get(*at));
             if let Some(entry) = newest.and_then(live) {
-                change.add(key, entry.record_bytes(entry.value.len()));
+                tally.add(self.span, key, Sum::added(key, entry.record_bytes(entry.value.len())));
             }
         }
         if !unknown.is_empty() {
             let lengths = record_lengths(self.engine, &unknown, self.base)?;
             for (key, bytes) in unknown.iter().zip(lengths) {
                 if let Some(bytes) = bytes {
-                    change.remove(key, bytes);
+                    tally.add(self.span, key, Sum::removed(key, bytes));
                 }
             }
         }
-        Ok(change)
+        Ok(())
     }
 
     /// Whether the changes of the entry at `index` may be in the engine: it precedes this call.

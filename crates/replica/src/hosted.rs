@@ -8,7 +8,7 @@ use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
 use holdfast_lsm::{Engine, Stats};
-use holdfast_model::{NodeId, RangeDescriptor, position};
+use holdfast_model::{NodeId, RangeDescriptor, Span, position};
 use holdfast_runtime::BoxFuture;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -143,19 +143,21 @@ impl Hosted {
         })
     }
 
-    /// Returns the data that counts towards the quota of the keyspace.
+    /// Returns the span, and the data in it that counts towards the quota of the keyspace; `None`
+    /// if the replica is empty.
     ///
     /// Until the live data is counted, the size of the files stands in for it, without keys.
     /// Deletions without other data beside them do not count: the last ones stay until the next
     /// change, which a quota would refuse.
-    pub fn counted(&self) -> LiveData {
-        self.replica.reader().live().unwrap_or_else(|| {
-            let stats = self.engine.stats();
-            let counted = u128::from(stats.held_bytes().saturating_sub(stats.deletion_bytes));
-            let own =
-                counted * u128::from(own_bytes(&stats)) / u128::from(stats.held_bytes().max(1));
-            LiveData { keys: 0, bytes: u64::try_from(own).unwrap_or(u64::MAX) }
-        })
+    pub fn counted(&self) -> Option<(Span, LiveData)> {
+        if let Some(counted) = self.replica.reader().counted() {
+            return Some((counted.span, counted.live));
+        }
+        let span = self.range_config()?.span;
+        let stats = self.engine.stats();
+        let counted = u128::from(stats.held_bytes().saturating_sub(stats.deletion_bytes));
+        let own = counted * u128::from(own_bytes(&stats)) / u128::from(stats.held_bytes().max(1));
+        Some((span, LiveData { keys: 0, bytes: u64::try_from(own).unwrap_or(u64::MAX) }))
     }
 
     /// Sets whether the space of dead data has to be reclaimed soon. Never waits for a disk.

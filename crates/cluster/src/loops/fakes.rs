@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use holdfast_env::lock::Mutex;
-use holdfast_kv::LiveData;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_wire::peer::v1 as wire;
@@ -187,7 +186,7 @@ impl OtherNodes for Network {
         free_slots() -> Slots;
         can_lead_more(NodeId) -> BoxFuture<'_, bool>;
         is_reached() -> bool;
-        sizes() -> BTreeMap<RangeId, LiveData>;
+        sizes() -> BTreeMap<RangeId, wire::RangeSize>;
         tell_sizes(Vec<wire::RangeSize>);
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;

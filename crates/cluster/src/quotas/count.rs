@@ -2,6 +2,9 @@
 //!
 //! A replica counts by itself what entries change, but its first count reads all keys. Replicas are
 //! read one after another, at the rate at which replicas are compared. Long values are not read.
+//!
+//! A count keeps the files that it reads from being deleted. So it runs without pauses while disk
+//! space is scarce, and is given up once the node refuses writes that add data anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +24,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Longest wait until the state is in tables.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
-/// The loop that makes the first count of each replica.
+/// The loop that counts the replicas.
 pub(crate) struct LiveDataCounter {
     registry: Arc<dyn LocalReplicas>,
     map: Arc<MapCache>,
@@ -46,8 +49,8 @@ impl LiveDataCounter {
     pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
-            for hosted in self.miscounted() {
-                if let Some(Err(problem)) = stop.or(self.recount(&hosted)).await {
+            for (hosted, has_quota) in self.miscounted() {
+                if let Some(Err(problem)) = stop.or(self.recount(&hosted, has_quota)).await {
                     let range = hosted.group.range;
                     tracing::debug!(%range, problem, "the live data is not counted yet");
                     self.rounds.go_on();
@@ -56,28 +59,33 @@ impl LiveDataCounter {
         }
     }
 
-    /// Returns the replicas that have to begin or to end counting.
-    fn miscounted(&self) -> Vec<Arc<Hosted>> {
+    /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
+    /// Those whose size is unknown come before those that only prepare for a split.
+    fn miscounted(&self) -> Vec<(Arc<Hosted>, bool)> {
         let map = self.map.load();
-        let is_wrong = |hosted: &&Arc<Hosted>| {
+        let if_wrong = |hosted: &Arc<Hosted>| {
             // Whether a keyspace has a quota is not known before it is in the map.
-            let keyspace = map.keyspace_with_id(hosted.range.keyspace);
-            let is_counted = hosted.replica.reader().live().is_some();
+            let has_quota = map.keyspace_with_id(hosted.range.keyspace)?.has_quota();
+            let reader = hosted.replica.reader();
+            let is_wrong =
+                if has_quota { reader.lacks_count() } else { reader.counted().is_some() };
             // The child of a split is empty until it is seeded.
             let is_empty =
                 hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none();
-            !is_empty && keyspace.is_some_and(|keyspace| keyspace.has_quota() != is_counted)
+            (is_wrong && !is_empty).then(|| (hosted.clone(), has_quota))
         };
-        self.registry.hosted().values().filter(is_wrong).cloned().collect()
+        let mut wrong: Vec<_> = self.registry.hosted().values().filter_map(if_wrong).collect();
+        wrong.sort_by_cached_key(|(hosted, _)| hosted.replica.reader().live().is_some());
+        wrong
     }
 
-    async fn recount(&self, hosted: &Hosted) -> Result<(), String> {
+    async fn recount(&self, hosted: &Hosted, has_quota: bool) -> Result<(), String> {
         let replica = hosted.replica.clone();
-        if replica.reader().live().is_some() {
+        if !has_quota {
             let forgotten = self.pool.run(move || replica.forget_live()).await;
             return forgotten.map_err(|error| error.to_string());
         }
-        if self.registry.room() != Room::Unspecified {
+        if self.registry.room() == Room::None {
             return Ok(());
         }
         let begun = self.pool.run(move || replica.count_live()).await;
@@ -96,7 +104,7 @@ impl LiveDataCounter {
         }
         let bytes = usize::try_from(self.checks.bytes_in(STEP)).unwrap_or(usize::MAX);
         loop {
-            if self.registry.room() != Room::Unspecified {
+            if self.registry.room() == Room::None {
                 return Err("not enough free disk space to count the keyspace's usage".into());
             }
             let step = move || {
@@ -108,7 +116,9 @@ impl LiveDataCounter {
             if read.map_err(|error| error.to_string())? {
                 return Ok(count);
             }
-            holdfast_runtime::sleep(STEP).await;
+            if self.registry.room() == Room::Unspecified {
+                holdfast_runtime::sleep(STEP).await;
+            }
         }
     }
 }

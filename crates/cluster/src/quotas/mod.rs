@@ -3,8 +3,7 @@
 //! The size of a keyspace is that of the live data of its ranges, so a deletion makes room at once.
 //! This node always knows the size of the ranges of which it has a voter. The leaders of the others
 //! report theirs whenever nodes compare their clocks, some seconds apart. Replicas that are not
-//! counted yet (`count.rs`) go by the size of their files, or after a split by their share of the
-//! last count (`sizes.rs`).
+//! counted yet (`count.rs`) go by the size of their files. `sizes.rs` adds them up.
 
 mod count;
 mod marks;
@@ -20,9 +19,8 @@ use holdfast_gateway::MapCache;
 use holdfast_gateway::api::Usage;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
-use holdfast_wire::peer::v1::RangeSize;
 
-use self::sizes::{Counts, Local, Sizes};
+use self::sizes::{Local, Sizes, Sources};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
@@ -53,8 +51,8 @@ pub struct Quotas {
     fitness: Arc<Fitness>,
     /// Usage of the keyspaces with a quota.
     usages: ArcSwap<Usages>,
-    /// The counts of the last measurement.
-    counts: ArcSwap<Counts>,
+    /// The sizes of the last measurement.
+    sizes: ArcSwap<BTreeMap<KeyspaceId, Sizes>>,
     /// Held while keyspaces are measured and refusals follow.
     measuring: Mutex<()>,
 }
@@ -68,7 +66,7 @@ impl Quotas {
             rounds: shared.rounds.clone(),
             fitness: shared.fitness.clone(),
             usages: ArcSwap::default(),
-            counts: ArcSwap::default(),
+            sizes: ArcSwap::default(),
             measuring: Mutex::default(),
         }
     }
@@ -99,7 +97,7 @@ impl Quotas {
         if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
             return has_room;
         }
-        if self.with_sizes(|sizes| usage(&map, keyspace, sizes)).is_used_up() {
+        if self.with_sources(|sources| self.measure_one(&map, keyspace, sources)).0.is_used_up() {
             return false;
         }
         self.refuse_growth_without_room();
@@ -125,31 +123,48 @@ impl Quotas {
 
     fn measure(&self) -> Usages {
         let map = self.map.load();
+        let (usages, sizes): (Usages, _) = self.with_sources(|sources| {
+            let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
+            let measured = limited.map(|keyspace| {
+                let (usage, sizes) = self.measure_one(&map, keyspace, sources);
+                ((keyspace.id, usage), (keyspace.id, sizes))
+            });
+            measured.unzip()
+        });
+        self.sizes.store(Arc::new(sizes));
         let hosted = self.registry.hosted();
-        self.with_sizes(|sizes| {
-            let usages = usages(&map, sizes);
-            let mut leading = Vec::new();
-            for &(range, LiveData { keys, bytes }) in &sizes.own {
-                if hosted.get(&range).is_some_and(|hosted| hosted.leads()) {
-                    leading.push(RangeSize { range_id: range.0, bytes, keys });
-                }
-            }
-            self.transport.tell_sizes(leading);
-            self.counts.store(Arc::new(std::mem::take(&mut sizes.counts)));
-            usages
-        })
+        let led =
+            hosted.values().filter(|one| usages.contains_key(&one.range.keyspace) && one.leads());
+        let reports = led.filter_map(|one| Some(Local::of(one)?.report(one.group.range)));
+        self.transport.tell_sizes(reports.collect());
+        usages
     }
 
-    fn with_sizes<T>(&self, measure: impl FnOnce(&mut Sizes<'_>) -> T) -> T {
+    fn measure_one(
+        &self,
+        map: &ClusterMap,
+        keyspace: &KeyspaceDescriptor,
+        sources: &Sources<'_>,
+    ) -> (Usage, Sizes) {
+        let mut sizes = self.sizes.load().get(&keyspace.id).cloned().unwrap_or_default();
+        let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
+        let LiveData { keys, bytes } = sizes.measure(&ranges, sources);
+        let usage = Usage {
+            quota_bytes: keyspace.quota_bytes,
+            quota_keys: keyspace.limits.keys,
+            used_bytes: bytes,
+            used_keys: keys,
+        };
+        (usage, sizes)
+    }
+
+    fn with_sources<T>(&self, measure: impl FnOnce(&Sources<'_>) -> T) -> T {
         let hosted = self.registry.hosted();
         // Usually all ranges are hosted here.
         let told = LazyCell::new(|| self.transport.sizes());
-        measure(&mut Sizes {
-            local: &|range| hosted.get(&range).map(|hosted| Local::of(hosted)),
+        measure(&Sources {
+            local: &|range| Local::of(hosted.get(&range)?),
             told: &|range| told.get(&range).copied(),
-            before: &self.counts.load_full(),
-            counts: Counts::new(),
-            own: Vec::new(),
         })
     }
 
@@ -205,27 +220,6 @@ fn has_known_room(usage: Option<Usage>) -> Option<bool> {
         Some(usage) if !usage.is_used_up() => Some(true),
         Some(_) => None,
     }
-}
-
-/// Returns the usage of each keyspace with a quota.
-fn usages(map: &ClusterMap, sizes: &mut Sizes<'_>) -> Usages {
-    let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
-    limited.map(|keyspace| (keyspace.id, usage(map, keyspace, sizes))).collect()
-}
-
-fn usage(map: &ClusterMap, keyspace: &KeyspaceDescriptor, sizes: &mut Sizes<'_>) -> Usage {
-    let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
-    let mut usage = Usage {
-        quota_bytes: keyspace.quota_bytes,
-        quota_keys: keyspace.limits.keys,
-        ..Usage::default()
-    };
-    for range in ranges {
-        let LiveData { keys, bytes } = sizes.of(range);
-        usage.used_keys += keys;
-        usage.used_bytes += bytes;
-    }
-    usage
 }
 
 #[cfg(test)]

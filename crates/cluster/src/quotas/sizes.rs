@@ -1,112 +1,115 @@
-//! The size of each range of a keyspace, such that their sum has every key once during splits.
+//! The size of a keyspace, such that it has every key once during splits.
 //!
-//! The map, this node's replicas and the reports of leaders learn of a split at different times.
-//! A child counts from the moment at which its parent no longer does, whether or not it is
-//! published. A replica that lacks a split counts only for the span that the map gives its range.
+//! The map, this node's replicas and the reports of leaders learn of a split at different times. So
+//! sizes are kept by the span that was measured, not by range. The size of a span counts until both
+//! of its halves have one, and they replace it together. A span that nothing measures right now,
+//! as during an election, keeps its last size.
 
 use std::collections::BTreeMap;
 
-use holdfast_env::defect;
 use holdfast_kv::LiveData;
 use holdfast_model::{RangeDescriptor, RangeId, Span};
 use holdfast_replica::{Hosted, ReplicationState};
+use holdfast_wire::peer::v1::RangeSize;
 
-/// The last exact size of each range with a replica here, and its span then.
-pub(super) type Counts = BTreeMap<RangeId, (Span, LiveData)>;
-
-/// The state of a replica on this node.
+/// The size of a replica on this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Local {
-    /// Its span; `None` if it is empty.
-    pub(super) span: Option<Span>,
-    /// The range that it was split from.
-    pub(super) parent: Option<RangeId>,
+    span: Span,
+    size: LiveData,
     /// Whether it votes. Otherwise it may still lack most of the data, or be left over.
-    pub(super) is_whole: bool,
-    /// Whether `size` is that of its live data, and not of its files.
-    pub(super) is_counted: bool,
-    pub(super) size: LiveData,
+    is_whole: bool,
 }
 
-/// One measurement of ranges.
-pub(super) struct Sizes<'a> {
-    /// Returns this node's replica of a range.
+/// The sources of one measurement.
+pub(super) struct Sources<'a> {
+    /// Returns this node's replica of a range, unless it is empty.
     pub(super) local: &'a dyn Fn(RangeId) -> Option<Local>,
     /// Returns the size that the leader of a range has reported.
-    pub(super) told: &'a dyn Fn(RangeId) -> Option<LiveData>,
-    /// The counts of the previous measurement.
-    pub(super) before: &'a Counts,
-    /// The counts of this one.
-    pub(super) counts: Counts,
-    /// The size of each measured range that has a replica here.
-    pub(super) own: Vec<(RangeId, LiveData)>,
+    pub(super) told: &'a dyn Fn(RangeId) -> Option<RangeSize>,
 }
+
+/// The last known sizes of the spans of one keyspace.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sizes(BTreeMap<Span, LiveData>);
 
 impl Local {
-    pub(super) fn of(hosted: &Hosted) -> Self {
-        let (replica, reader) = (&hosted.replica, hosted.replica.reader());
-        Self {
-            span: hosted.range_config().map(|config| config.span),
-            parent: reader.lineage().birth.map(|birth| birth.parent),
-            is_whole: hosted.leads() || replica.replication_state() != ReplicationState::Outside,
-            is_counted: reader.live().is_some(),
-            size: hosted.counted(),
-        }
+    pub(super) fn of(hosted: &Hosted) -> Option<Self> {
+        let (span, size) = hosted.counted()?;
+        let is_whole =
+            hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;
+        Some(Self { span, size, is_whole })
+    }
+
+    /// Returns the report for other nodes.
+    pub(super) fn report(self, range: RangeId) -> RangeSize {
+        let LiveData { keys, bytes } = self.size;
+        RangeSize { range_id: range.0, bytes, keys, span_end: Some(self.span.end) }
     }
 }
 
-impl Sizes<'_> {
-    /// Returns the size of the span that the map gives `range`.
-    pub(super) fn of(&mut self, range: &RangeDescriptor) -> LiveData {
-        let local = (self.local)(range.id);
-        let size = self.of_one(range, local);
-        let Some(child) = &range.child else { return size };
-        let applied = local.filter(|local| local.is_whole).and_then(|local| local.span);
-        let has_split = match applied {
-            Some(span) => !span.covers(range.span),
-            None => (self.told)(child.id).is_some(),
+impl Sizes {
+    /// Measures all `ranges` of the keyspace and their planned children, and returns the total.
+    pub(super) fn measure(
+        &mut self,
+        ranges: &[&RangeDescriptor],
+        sources: &Sources<'_>,
+    ) -> LiveData {
+        for range in ranges {
+            self.note(range, sources);
+            if let Some(child) = &range.child {
+                self.note(child, sources);
+            }
+        }
+        let spans: Vec<Span> = self.0.keys().copied().collect();
+        self.sum(Span::ALL, &spans).0
+    }
+
+    fn note(&mut self, range: &RangeDescriptor, sources: &Sources<'_>) {
+        let local = (sources.local)(range.id);
+        let is_current = local.is_some_and(|local| local.is_whole && range.span.covers(local.span));
+        let told = if is_current { None } else { (sources.told)(range.id) };
+        let told = told.and_then(|RangeSize { keys, bytes, span_end, .. }| {
+            let span = Span::new(range.span.start, span_end.unwrap_or(range.span.end))?;
+            Some((span, LiveData { keys, bytes }))
+        });
+        let local = local.filter(|local| local.is_whole || told.is_none());
+        let sizes = told.into_iter().chain(local.map(|local| (local.span, local.size)));
+        if range.child.is_none() && sizes.clone().any(|(span, _)| span == range.span) {
+            // A recovery can undo a split whose halves were measured.
+            self.forget_within(range.span);
+        }
+        self.0.extend(sizes);
+    }
+
+    fn forget_within(&mut self, span: Span) {
+        let later = self.0.range(Span { end: 0, ..span }..).map(|(part, _)| *part);
+        let parts: Vec<_> = later.take_while(|part| span.contains(part.start)).collect();
+        for part in parts.iter().filter(|part| span.covers(**part)) {
+            self.0.remove(part);
+        }
+    }
+
+    /// Returns the size of `span`, and whether it includes all of it. `known` has the spans with a
+    /// size that begin in it, in order. Forgets the sizes that those of halves have replaced.
+    fn sum(&mut self, span: Span, known: &[Span]) -> (LiveData, bool) {
+        let whole = self.0.get(&span).copied();
+        let is_divided = known.iter().any(|part| part.width() < span.width());
+        let Some((lower, upper)) = span.halves().filter(|_| is_divided) else {
+            return (whole.unwrap_or_default(), whole.is_some());
         };
-        if !has_split {
-            return size;
+        let (below, above) = known.split_at(known.partition_point(|part| part.start < upper.start));
+        let (lower, has_lower) = self.sum(lower, below);
+        let (upper, has_upper) = self.sum(upper, above);
+        let (keys, bytes) = (lower.keys + upper.keys, lower.bytes + upper.bytes);
+        let is_complete = has_lower && has_upper;
+        if let Some(whole) = whole.filter(|_| !is_complete) {
+            // One half may grow while the other stays unknown.
+            return (LiveData { keys: keys.max(whole.keys), bytes: bytes.max(whole.bytes) }, true);
         }
-        let upper = self.of_one(child, (self.local)(child.id));
-        LiveData { keys: size.keys + upper.keys, bytes: size.bytes + upper.bytes }
+        self.0.remove(&span);
+        (LiveData { keys, bytes }, is_complete)
     }
-
-    fn of_one(&mut self, range: &RangeDescriptor, local: Option<Local>) -> LiveData {
-        let applied = local.and_then(|local| Some((local, local.span?)));
-        let Some((local, span)) = applied else { return (self.told)(range.id).unwrap_or_default() };
-        let own = self.estimate(range.id, local, span);
-        self.own.push((range.id, own));
-        let is_current = local.is_whole && range.span.covers(span);
-        let told = if is_current { None } else { (self.told)(range.id) };
-        told.unwrap_or_else(|| {
-            if span.covers(range.span) { share(own, span, range.span) } else { own }
-        })
-    }
-
-    /// Returns the size of a replica. From a split until it is counted again, that is its share of
-    /// the last count: files also hold history, and do not show the number of keys.
-    fn estimate(&mut self, range: RangeId, local: Local, span: Span) -> LiveData {
-        if local.is_counted {
-            self.counts.insert(range, (span, local.size));
-            return local.size;
-        }
-        let last = self.before.get(&range).or_else(|| self.before.get(&local.parent?));
-        let Some(&(then, size)) = last.filter(|(then, _)| *then != span) else { return local.size };
-        self.counts.insert(range, (then, size));
-        share(size, then, span)
-    }
-}
-
-/// Returns the size of `part` if `whole` has `size`. Hashing spreads keys evenly.
-fn share(size: LiveData, whole: Span, part: Span) -> LiveData {
-    if defect!(HALVES_COUNT_DOUBLE) {
-        return size;
-    }
-    let halvings = whole.width().ilog2().saturating_sub(part.width().ilog2());
-    let of = |amount: u64| amount.checked_shr(halvings).unwrap_or(0);
-    LiveData { keys: of(size.keys), bytes: of(size.bytes) }
 }
 
 #[cfg(test)]
@@ -131,56 +134,57 @@ mod tests {
         }
     }
 
-    fn data(keys: u64) -> LiveData {
-        LiveData { keys, bytes: 10 * keys }
+    fn voter(span: Span, keys: u64) -> Local {
+        Local { span, is_whole: true, size: LiveData { keys, bytes: 10 * keys } }
     }
 
-    /// Returns a voter that has counted `keys`, or has only the size of its files.
-    fn voter(span: Span, keys: Option<u64>) -> Local {
-        let size = keys.map_or(LiveData { keys: 0, bytes: 7_777 }, data);
-        let parent = (span.start != 0).then_some(PARENT);
-        Local { span: Some(span), parent, is_whole: true, is_counted: keys.is_some(), size }
-    }
-
-    fn sum(map: &[RangeDescriptor], here: [Option<Local>; 2], told: [Option<u64>; 2]) -> LiveData {
+    /// Returns the number of keys, given the replicas of parent and child here and at the leaders.
+    fn keys(
+        sizes: &mut Sizes,
+        map: &[RangeDescriptor],
+        here: [Option<Local>; 2],
+        leaders: [Option<Local>; 2],
+    ) -> u64 {
         let at = |range: RangeId| usize::from(range == CHILD);
-        let mut sizes = Sizes {
+        let sources = Sources {
             local: &|range| here[at(range)],
-            told: &|range| told[at(range)].map(data),
-            before: &[(PARENT, (Span::ALL, data(100)))].into(),
-            counts: Counts::new(),
-            own: Vec::new(),
+            told: &|range| Some(leaders[at(range)]?.report(range)),
         };
-        let all: Vec<_> = map.iter().map(|range| sizes.of(range)).collect();
-        let (keys, bytes) = (all.iter().map(|one| one.keys), all.iter().map(|one| one.bytes));
-        LiveData { keys: keys.sum(), bytes: bytes.sum() }
+        let total = sizes.measure(&map.iter().collect::<Vec<_>>(), &sources);
+        assert_eq!(total.bytes, 10 * total.keys);
+        total.keys
     }
 
     #[test]
     fn sum_has_every_key_once_at_each_step_of_a_split() {
         let (lower, upper) = Span::ALL.halves().unwrap();
+        let before = [range(PARENT, Span::ALL, None)];
         let planned = [range(PARENT, Span::ALL, Some(range(CHILD, upper, None)))];
         let published = [range(PARENT, lower, None), range(CHILD, upper, None)];
-        let whole = Some(voter(Span::ALL, Some(100)));
-        let empty = Some(Local { span: None, ..voter(upper, None) });
-        let (seeded, applied) = (Some(voter(upper, None)), Some(voter(lower, None)));
-        let counted = [Some(voter(lower, Some(45))), Some(voter(upper, Some(55)))];
-        let (before, after) = ([Some(100), None], [Some(50), Some(50)]);
-        for here in [[whole, empty], [whole, seeded], [applied, seeded], counted, [None, None]] {
-            assert_eq!(sum(&planned, here, before), data(100), "{here:?}");
-            assert_eq!(sum(&planned, here, after), data(100), "{here:?}");
-            assert_eq!(sum(&published, here, after), data(100), "{here:?}");
+        let whole = Some(voter(Span::ALL, 100));
+        let parents = [None, whole, Some(voter(lower, 10))];
+        let states =
+            parents.map(|parent| [[parent, None], [parent, Some(voter(upper, 90))]]).concat();
+        for map in [&before[..], &planned, &published] {
+            for (here, leaders) in states.iter().flat_map(|a| states.iter().map(|b| (*a, *b))) {
+                let mut sizes = Sizes::default();
+                keys(&mut sizes, &before, [whole, None], [None; 2]);
+                assert_eq!(keys(&mut sizes, map, here, leaders), 100, "{here:?} {leaders:?}");
+                let emptied = [Some(voter(lower, 1)), Some(voter(upper, 2))];
+                assert_eq!(keys(&mut sizes, &published, emptied, leaders), 3);
+                assert_eq!(sizes.0.len(), 2);
+                assert_eq!(keys(&mut sizes, &before, [whole, None], [None; 2]), 100, "undone");
+            }
         }
-        assert_eq!(sum(&published, [whole, seeded], [None, None]), data(100));
     }
 
     #[test]
     fn replica_that_may_lack_data_counts_only_until_its_leader_reports() {
         let map = [range(PARENT, Span::ALL, None)];
-        let voter = voter(Span::ALL, Some(1));
-        let learner = Some(Local { is_whole: false, ..voter });
-        assert_eq!(sum(&map, [Some(voter), None], [Some(9), None]), data(1));
-        assert_eq!(sum(&map, [learner, None], [Some(9), None]), data(9));
-        assert_eq!(sum(&map, [learner, None], [None, None]), data(1));
+        let (own, leader) = (voter(Span::ALL, 1), Some(voter(Span::ALL, 9)));
+        let learner = Local { is_whole: false, ..own };
+        let sum =
+            |here, leader| keys(&mut Sizes::default(), &map, [Some(here), None], [leader, None]);
+        assert_eq!([sum(own, leader), sum(learner, leader), sum(learner, None)], [1, 9, 1]);
     }
 }

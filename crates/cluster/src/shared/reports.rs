@@ -80,6 +80,7 @@ impl Reporter {
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led: led.collect(),
+            counting_range_ids: self.counting_ranges(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
@@ -132,6 +133,17 @@ impl Reporter {
     /// split by itself. The planner of moves gathers them every second.
     pub(crate) fn has_split_candidates(&self) -> bool {
         self.has_candidates.load(Ordering::Relaxed)
+    }
+
+    /// Returns the ranges whose quota would not stay exact on this node if they split now.
+    fn counting_ranges(&self) -> Vec<u64> {
+        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let counting = hosted.values().filter(|hosted| {
+            let keyspace = map.keyspace_with_id(hosted.range.keyspace);
+            keyspace.is_some_and(|keyspace| keyspace.has_quota())
+                && hosted.replica.reader().lacks_count()
+        });
+        counting.map(|hosted| hosted.group.range.0).collect()
     }
 
     /// Asks `node` for its report; `None` if it does not answer now.

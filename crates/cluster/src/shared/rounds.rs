@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
-use holdfast_kv::{LiveData, LogPosition, RangeConfig};
+use holdfast_kv::{LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
 use holdfast_replica::{GroupId, Hosted, LeaderInfo};
 use holdfast_runtime::{Deadline, Stop};
+use holdfast_wire::peer::v1::RangeSize;
 use tokio::sync::watch;
 
 use super::Shared;
@@ -114,7 +115,7 @@ struct Sight {
     /// The nodes that answer, this one included, with the state of their disks and links.
     nodes: Vec<(NodeId, Strain)>,
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
-    sizes: BTreeMap<RangeId, LiveData>,
+    sizes: BTreeMap<RangeId, RangeSize>,
 }
 
 /// The rounds of all loops.

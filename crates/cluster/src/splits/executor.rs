@@ -14,7 +14,7 @@ use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, sometimes};
 use holdfast_gateway::MapCache;
-use holdfast_kv::LogPosition;
+use holdfast_kv::{Command, LogPosition, Operation};
 use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_placement::split::{Parent, ParentStep, SplitWait, may_publish, parent_step};
 use holdfast_replica::Hosted;
@@ -254,6 +254,7 @@ impl SplitExecutor {
         child: &v1::Range,
         nodes: BTreeSet<NodeId>,
     ) -> Result<(), String> {
+        store_counts(&turn.hosted).await;
         stall_point("parent creates its children").await;
         let members = turn.hosted.replica.membership().members;
         let wanted = members.iter().filter(|(_, node)| nodes.contains(node));
@@ -344,6 +345,16 @@ impl SplitExecutor {
         written
             .await
             .map_err(|error| format!("cannot write to the system range (range 0): {error}"))
+    }
+}
+
+/// Has all replicas store their count for a quota, which they do only with an entry. One that
+/// crashes during the split would otherwise replay it without the sizes of the halves.
+async fn store_counts(parent: &Hosted) {
+    if parent.replica.reader().counted().is_some() {
+        let command = Command::single(Operation::Noop(()));
+        // A range that is too busy for this has other entries.
+        let _ = parent.replica.propose(&command, Deadline::after(RETRY)).await;
     }
 }
 

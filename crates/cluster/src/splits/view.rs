@@ -73,9 +73,13 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         heard.reports.get(node).is_none_or(|report| report.room_bytes == ROOM_UNKNOWN)
     };
     let unknown = range.replicas.iter().map(|replica| NodeId(replica.node_id)).filter(is_unknown);
+    let is_counting = |node: &NodeId| {
+        heard.reports.get(node).is_some_and(|report| report.counting_range_ids.contains(&range.id))
+    };
     Report {
         stored_bytes: report.stored_bytes,
         behind: report.behind_node_ids.iter().copied().map(NodeId).chain(unknown).collect(),
+        counting: range.replicas.iter().map(|replica| NodeId(replica.node_id)).find(is_counting),
         loose_attachments: report.loose_attachments,
         has_loose_transactions: report.has_loose_transactions,
         upper_keys_milli: report.upper_keys_milli,

@@ -35,13 +35,13 @@ use holdfast_model::{RangeEpoch, Revision};
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, User};
-use crate::live::Tally;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
 use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, seal};
 use crate::sessions::Sessions;
 use crate::swept::Swept;
+use crate::tally::Tally;
 use crate::working::Working;
 pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
 pub(crate) use lock::state_of;
@@ -201,8 +201,11 @@ impl<'a> Applier<'a> {
         let revision = self.work.revision;
         let clock_ms = self.work.clock_ms;
         let point = ReadPoint { revision, index: last.index, clock_ms };
-        let tally = self.tally.after(self.work.live_change()?);
-        let record = applied_record(&mut self.work.arena, last, point, self.lag_ms, tally);
+        let mut tally = self.tally;
+        self.work.count_changes(&mut tally)?;
+        let version = self.sessions.apply_version;
+        let record =
+            applied_record(&mut self.work.arena, last, point, self.lag_ms, &tally, version);
         self.work.set(Family::Meta, APPLIED, Some(record));
         if let Some((position, membership)) = membership {
             let record = membership_record(*position, membership);

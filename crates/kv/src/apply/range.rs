@@ -8,10 +8,10 @@ use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span};
 
 use super::{Applier, OrStop};
 use crate::command::{Compact, Configure, SPLITS_APPLY_VERSION};
-use crate::live::Tally;
 use crate::loose::Loose;
 use crate::records::{COMPACTED, CompactedRecord, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal};
 use crate::swept::Swept;
+use crate::tally::Tally;
 use crate::{Outcome, RangeConfig, Refusal};
 
 /// Number of marks within the retention time of history.
@@ -76,7 +76,7 @@ impl Applier<'_> {
     pub(super) fn set_config(&mut self, config: RangeConfig) {
         if self.config.is_none_or(|current| current.span != config.span) {
             // Other keys are in it now.
-            self.tally = Tally::Unknown;
+            self.tally = Tally::default();
         }
         self.sessions.configure(Some(config));
         self.config = Some(config);

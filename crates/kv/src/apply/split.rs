@@ -61,7 +61,9 @@ impl Applier<'_> {
                 (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
             }
         };
+        let tally = self.tally.of_half(half);
         self.set_config(RangeConfig { range, span, epoch, ..parent });
+        self.tally = tally;
         self.work.loose = self.work.loose.of_half(parent.span, span);
         self.lineage = lineage;
         self.work.set(Family::Meta, SPLIT, Some(seal(&lineage.to_record())));

@@ -25,6 +25,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use holdfast_env::lock::Mutex;
 use holdfast_lsm::{Cached, Engine, Family, IsWanted, ReadPoint, Record};
 use holdfast_model::{LogIndex, RangeEpoch, Revision, Span};
 
@@ -42,10 +43,10 @@ use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
 use crate::foreign::is_owned;
-use crate::live::LiveGauge;
 use crate::loose::Loose;
 use crate::progress::at_least_one;
 use crate::records::{APPLIED, AppliedRecord, Class, Due, Floors, Mark, unseal};
+use crate::tally::{Counted, Precision};
 use crate::working::decode;
 use crate::{Alarm as EtcdAlarm, Entry, Error, Lineage, LiveData, RangeConfig, Result};
 
@@ -100,7 +101,8 @@ pub(crate) struct SharedState {
     pub sessions: AtomicU64,
     pub session_answers: AtomicU64,
     pub session_bytes: AtomicU64,
-    pub live: LiveGauge,
+    /// Locked for one copy, so that a size is never seen with the span of another moment.
+    pub counted: Mutex<Option<Counted>>,
     /// Called with every error that is caused by damage to this replica.
     alarm: OnceLock<Alarm>,
 }
@@ -254,10 +256,27 @@ impl Reader {
         self.shared.published.load().compacted
     }
 
-    /// Returns the size of the live data; `None` if it is not counted, or not yet
-    /// ([`StateMachine::count_live`](crate::StateMachine::count_live)). Cost: three atomic loads.
+    /// Returns the exact size of the live data; `None` if it is not counted, or not yet
+    /// ([`StateMachine::count_live`](crate::StateMachine::count_live)). Cost: a short lock.
     pub fn live(&self) -> Option<LiveData> {
-        self.shared.live.get()
+        self.exact_count().map(|counted| counted.live)
+    }
+
+    fn exact_count(&self) -> Option<Counted> {
+        self.counted().filter(|counted| counted.precision >= Precision::Total)
+    }
+
+    /// Returns the count of the live data, even if it is an estimate. Cost: a short lock.
+    pub fn counted(&self) -> Option<Counted> {
+        *self.shared.counted.lock()
+    }
+
+    /// Whether a quota needs the live data to be counted: its exact size is unknown, or would be
+    /// after a split.
+    pub fn lacks_count(&self) -> bool {
+        let may_split = self.range_config().is_some_and(|config| config.may_split);
+        let needed = if may_split { Precision::Halves } else { Precision::Total };
+        self.counted().is_none_or(|counted| counted.precision < needed)
     }
 
     /// Returns the raised alarms, by kind and member.

@@ -7,7 +7,7 @@ use super::pages::successor;
 use super::{At, Reader};
 use crate::live::read_bytes;
 use crate::working::interval;
-use crate::{LiveData, Result};
+use crate::{Counted, LiveData, Result};
 
 /// Bytes that one part reads before it ends.
 const PART_BYTES_MAX: usize = 4 << 20;
@@ -34,7 +34,8 @@ impl Reader {
     pub fn size(&self, start: &Bytes, at: At) -> Result<SizePage> {
         let stored_bytes = self.engine.stats().held_bytes();
         self.look(at, |view| {
-            if let Some(live) = self.live().filter(|_| start.is_empty()) {
+            let counted = self.exact_count().filter(|counted| counted.span == view.config.span);
+            if let Some(Counted { live, .. }) = counted.filter(|_| start.is_empty()) {
                 return Ok(SizePage { live, stored_bytes, resume: None });
             }
             let mut page = SizePage { live: LiveData::default(), stored_bytes, resume: None };

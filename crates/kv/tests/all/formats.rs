@@ -13,7 +13,7 @@ use holdfast_lsm::Family;
 use holdfast_model::{ClientId, History, LeaseId, RangeEpoch, Span};
 use prost::Message;
 
-use crate::splits::{keys_in, plan, range_with, split, splittable};
+use crate::splits::{keys_in, plan, split, splittable};
 use crate::world::{World, configure};
 
 fn golden(name: &str) -> PathBuf {
@@ -364,12 +364,14 @@ fn the_records_of_backups_keep_their_bytes() {
 
 #[test]
 fn commands_and_records_of_splits_keep_their_bytes() {
-    let mut parent = range_with(Span::ALL);
+    let configure = || splittable(Span::ALL).with_apply_version(SPLITS_APPLY_VERSION);
+    let mut parent = World::bare();
+    parent.one(configure());
     let planned = Split { planned_on: 4, ..plan(&parent, 2) };
     let at_epoch = Command::single(Operation::Noop(())).planned_for(RangeEpoch(3));
     let mut lines = vec![
         format!("split {}\n", hex(&Envelope::pack_split(1_234, Some(-7), &planned))),
-        format!("configure {}\n", hex(&Command::single(splittable(Span::ALL)).to_bytes())),
+        format!("configure {}\n", hex(&Command::single(configure()).to_bytes())),
         format!("planned {}\n", hex(&at_epoch.to_bytes())),
     ];
     parent.one(SessionOpen::new(ClientId(5).to_bytes().to_vec().into()));
@@ -383,6 +385,17 @@ fn commands_and_records_of_splits_keep_their_bytes() {
     lines.extend([Family::Session, Family::Meta].map(|family| records(&child, family)).concat());
     lines.push(format!("hash {:016x}\n", child.reader().state_hash().expect("hash")));
     compare("splits-v3.txt", &lines.concat());
+}
+
+#[test]
+fn arcs_of_the_live_data_keep_their_bytes() {
+    let mut world = World::bare();
+    world.one(splittable(Span::ALL).with_apply_version(SPLIT_LIMITS_APPLY_VERSION));
+    let mut count = world.machine.count_live().expect("it is not counted");
+    assert!(count.read_on(usize::MAX).expect("read"));
+    world.machine.end_count(&count);
+    world.one(Put { key: "a".into(), ..Put::default() });
+    compare("arcs-v4.txt", &records(&world, Family::Meta).concat());
 }
 
 fn records(world: &World, family: Family) -> Vec<String> {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use holdfast_cluster::{Asked, ClockSkew, Digests, OtherNodes, Reach, Slots};
-use holdfast_kv::LiveData;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, FoundRequest,
@@ -84,7 +83,7 @@ impl OtherNodes for Transport {
         self.reach()
     }
 
-    fn sizes(&self) -> BTreeMap<RangeId, LiveData> {
+    fn sizes(&self) -> BTreeMap<RangeId, RangeSize> {
         self.sizes()
     }
 

@@ -107,6 +107,8 @@ pub struct Report {
     pub behind: Vec<NodeId>,
     /// The keys and locks that the split could part from their leases.
     pub loose_attachments: u64,
+    /// A node whose replica has yet to count the halves for the quota of the keyspace.
+    pub counting: Option<NodeId>,
     /// Whether transactions have used keys that the split could separate.
     pub has_loose_transactions: bool,
     /// The share of a sample of keys that is in the upper half.

@@ -189,6 +189,9 @@ fn check<'a>(
     if let Some(node) = report.behind.first() {
         return Err(SplitWait::Behind(*node));
     }
+    if let Some(node) = report.counting {
+        return Err(SplitWait::Counting(node));
+    }
     unless(report.loose_attachments > 0, SplitWait::LooseAttachments(report.loose_attachments))?;
     unless(failures.is_paused, SplitWait::Failed(failures.count))?;
     Ok(range)

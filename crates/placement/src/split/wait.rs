@@ -28,6 +28,8 @@ pub enum SplitWait {
     NoReport,
     /// The replica on this node is disconnected or behind.
     Behind(NodeId),
+    /// The replica on this node has yet to count the halves for the quota of the keyspace.
+    Counting(NodeId),
     /// This many keys and locks could be parted from their leases.
     LooseAttachments(u64),
     /// Transactions have used keys that could be separated, so it splits only on request.
@@ -70,6 +72,10 @@ impl fmt::Display for SplitWait {
             Self::Behind(NodeId(node)) => {
                 &format!("its replica on node {node} is unreachable or still catching up")
             }
+            Self::Counting(NodeId(node)) => &format!(
+                "node {node} is counting its keys for the quota; this needs free disk space, and \
+                 runs at `engine.check_bytes_per_second`"
+            ),
             Self::LooseAttachments(count) => &format!(
                 "{count} of its keys and locks could be separated from their leases; wait until \
                  these leases expire, or give each lease and its keys the same {{tag}}"

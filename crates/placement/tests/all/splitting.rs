@@ -175,6 +175,16 @@ fn range_splits_by_size_if_each_half_gets_a_quarter() {
 }
 
 #[test]
+fn split_waits_until_all_replicas_are_counted_for_the_quota() {
+    let mut world = World::new(Splits::Auto, GIB);
+    world.first().is_requested = true;
+    world.report().counting = Some(NodeId(2));
+    assert_eq!(world.plan().waiting, [(FIRST, SplitWait::Counting(NodeId(2)))].into());
+    world.report().counting = None;
+    assert_eq!(world.cause(), Some(SplitCause::Manual));
+}
+
+#[test]
 fn range_with_loose_transactions_splits_only_on_request() {
     let mut world = World::new(Splits::Auto, GIB);
     world.report().has_loose_transactions = true;

@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, RANGE, deadline, put};
 /// More requests than any limit admits.
 const TRIES: usize = 200_000;
 
-/// Returns the number of requests that wait when the first is refused. No other task runs meanwhile.
+/// Returns the number of requests that wait when the first is refused. No other task runs.
 fn queued<F: Future>(request: impl Fn() -> F) -> usize {
     (0..TRIES)
         .take_while(|_| tokio::task::unconstrained(request()).now_or_never().is_none())

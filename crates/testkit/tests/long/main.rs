@@ -8,6 +8,8 @@ mod health;
 mod lost_majority;
 mod names;
 mod public_histories;
+#[allow(clippy::unwrap_used)]
+mod quotas;
 mod readiness;
 mod runs;
 mod scheduled;

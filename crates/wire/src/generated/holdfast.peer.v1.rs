@@ -569,6 +569,9 @@ pub struct ReportRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeReport {
+    /// Ranges with a quota whose replica on this node has yet to count its live data.
+    #[prost(uint64, repeated, tag = "20")]
+    pub counting_range_ids: ::prost::alloc::vec::Vec<u64>,
     /// Bytes that fit on the disk before the node refuses growth.
     #[prost(uint64, tag = "1")]
     pub room_bytes: u64,
@@ -850,6 +853,9 @@ pub struct RangeSize {
     pub bytes: u64,
     #[prost(uint64, tag = "3")]
     pub keys: u64,
+    /// The end of the span that was measured. Nodes of version 0.2.0 and older leave it out.
+    #[prost(fixed64, optional, tag = "4")]
+    pub span_end: ::core::option::Option<u64>,
 }
 /// A client port, and the keyspace of calls there that name none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -664,7 +664,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (
         d::HALVES_COUNT_DOUBLE,
         &[
-            cluster("quotas::sizes::tests", "sum_has_every_key_once_at_each_step_of_a_split"),
+            testkit("quotas", "usage_stays_exact_through_splits_restarts_and_deletions"),
             testkit("splits", "a_split_does_not_use_up_a_quota"),
         ],
     ),

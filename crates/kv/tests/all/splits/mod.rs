@@ -2,6 +2,7 @@
 
 mod attachments;
 mod foreign;
+mod live;
 mod sessions;
 mod state;
 mod transactions;

@@ -199,19 +199,3 @@ fn lock_keeps_its_queue_and_its_tokens_grow_in_the_child() {
     let Outcome::Lock(lock) = child.one(acquire("second")) else { panic!("refused") };
     assert_eq!(lock.standing, LockStanding::Held { token: Revision(3) });
 }
-
-#[test]
-fn live_data_is_counted_again_for_each_half() {
-    let count = |world: &mut World| {
-        let mut count = world.machine.count_live().expect("it is not counted");
-        assert!(count.read_on(usize::MAX).unwrap());
-        world.machine.end_count(&count);
-        world.reader().live().map(|live| live.keys)
-    };
-    let mut parent = range_with(Span::ALL);
-    parent.command(Command::batch([put(LOW).into(), put(HIGH).into(), put("{a}2").into()]));
-    assert_eq!(count(&mut parent), Some(3));
-    let mut child = split(&mut parent, 2);
-    assert_eq!((parent.reader().live(), child.reader().live()), (None, None));
-    assert_eq!((count(&mut parent), count(&mut child)), (Some(1), Some(2)));
-}

@@ -16,7 +16,6 @@ use holdfast_cluster::versions::{AnnouncedVersions, Versions};
 use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
-use holdfast_kv::LiveData;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId};
 use holdfast_replica::PeerError;
@@ -334,17 +333,14 @@ impl Transport {
     }
 
     /// Returns the sizes of ranges led by other nodes, as last reported.
-    pub fn sizes(&self) -> BTreeMap<RangeId, LiveData> {
+    pub fn sizes(&self) -> BTreeMap<RangeId, wire::RangeSize> {
         let nodes = self.inner.nodes.load();
         let mut nodes: Vec<_> = nodes.values().collect();
         // A range of a node that is now silent soon has another leader, whose report must win.
         nodes.sort_by_key(|node| node.is_present.load(Ordering::Acquire));
         let mut sizes = BTreeMap::new();
         for node in nodes {
-            let size = |one: &wire::RangeSize| {
-                (RangeId(one.range_id), LiveData { keys: one.keys, bytes: one.bytes })
-            };
-            sizes.extend(node.sizes.lock().iter().map(size));
+            sizes.extend(node.sizes.lock().iter().map(|size| (RangeId(size.range_id), *size)));
         }
         sizes
     }

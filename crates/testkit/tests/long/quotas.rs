@@ -1,0 +1,108 @@
+//! The usage of a quota on every node, while ranges split, nodes restart and disks fill up.
+
+use std::path::Path;
+use std::time::Duration;
+
+use holdfast_client::{Error, KeyspaceChanges, KeyspaceLimits, LimitChanges, SplitChanges};
+use holdfast_env::Disk;
+use holdfast_testkit::sim::{FaultKind, Options, Stage};
+
+use crate::splits::{Played, SECOND, SIDE, create_side, fill, light, play};
+
+/// Interval at which nodes measure their keyspaces.
+const CHECK: Duration = Duration::from_millis(250);
+/// The quota of keys.
+const QUOTA: u64 = 100;
+
+/// Returns the number of keys that each node has measured last.
+fn usages(stage: &Stage<'_>) -> Vec<Option<u64>> {
+    let name = format!("holdfast_keyspace_live_keys{{keyspace=\"{SIDE}\"}} ");
+    let usage = |machine| {
+        let page = stage.cluster.node(machine)?.metrics().render().unwrap();
+        page.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok())
+    };
+    (0..stage.cluster.nodes()).map(usage).collect()
+}
+
+/// Waits for the next check, and asserts that every node has found `keys`.
+#[track_caller]
+fn expect_usage(stage: &mut Stage<'_>, keys: u64) -> Played {
+    stage.wait(CHECK)?;
+    assert_eq!(usages(stage), vec![Some(keys); stage.cluster.nodes()]);
+    Ok(())
+}
+
+/// Splits the keyspace into `ranges`, and asserts that every check meanwhile finds `keys`.
+fn split_into(stage: &mut Stage<'_>, ranges: u32, keys: u64) -> Played {
+    stage.ask(async move |client| {
+        let more = SplitChanges { ranges: Some(ranges), ..SplitChanges::default() };
+        let admin = client.cluster();
+        admin.alter_keyspace_with_splits(SIDE, KeyspaceChanges::default(), more).await.unwrap();
+    })?;
+    stage.wait(CHECK)?;
+    for _ in 0..400 {
+        expect_usage(stage, keys)?;
+        if stage.map().keyspace(SIDE).unwrap().ranges == ranges {
+            return Ok(());
+        }
+    }
+    panic!("the keyspace does not get {ranges} ranges");
+}
+
+#[test]
+fn usage_stays_exact_through_splits_restarts_and_deletions() {
+    play(light(), |stage| {
+        create_side(stage, 1, |admin| {
+            admin.limits(KeyspaceLimits { keys: QUOTA, ..KeyspaceLimits::default() })
+        })?;
+        stage.ask(async |client| {
+            fill(&client, 0..50, 8).await;
+            for number in 0..41 {
+                client.keyspace(SIDE).put(format!("{{tag}}{number}"), "v").await.unwrap();
+            }
+        })?;
+        stage.wait(2 * SECOND)?;
+        split_into(stage, 2, 91)?;
+        for machine in 0..stage.cluster.nodes() {
+            stage.cluster.kill(machine);
+            stage.cluster.start(machine);
+        }
+        stage.wait(4 * SECOND)?;
+        stage.ask(async |client| drop(client.keyspace(SIDE).delete("{tag}0").await.unwrap()))?;
+        // One count does not last for so many splits.
+        split_into(stage, 16, 90)?;
+        stage.ask(async |client| fill(&client, 50..60, 8).await)?;
+        stage.wait(CHECK)?;
+        expect_usage(stage, QUOTA)?;
+        stage.ask(async |client| {
+            let client = client.keyspace(SIDE);
+            let refused = client.put("{tag}0", "v").await;
+            assert!(matches!(refused, Err(Error::QuotaUsedUp(_))), "{refused:?}");
+            client.delete("{tag}1").await.unwrap();
+            client.put("{tag}0", "v").await.unwrap();
+        })
+    });
+}
+
+#[test]
+fn keys_are_counted_while_disk_space_is_low() {
+    play(Options { faults: vec![FaultKind::DiskFull], ..light() }, |stage| {
+        create_side(stage, 1, |admin| admin)?;
+        stage.ask(async |client| fill(&client, 0..50, 8).await)?;
+        let limits = stage.cluster.node(2).unwrap().config().disk.clone();
+        let scarce = (3 * limits.read_only_below_bytes + limits.recover_above_bytes) / 4;
+        let disk = stage.cluster.disk(2);
+        let space = disk.space(Path::new("/data")).unwrap();
+        disk.set_capacity(Some(space.total_bytes - space.available_bytes + scarce));
+        stage.wait(4 * SECOND)?;
+        stage.ask(async |client| {
+            let limits = LimitChanges { keys: Some(QUOTA), ..LimitChanges::default() };
+            let changes = KeyspaceChanges { limits, ..KeyspaceChanges::default() };
+            client.cluster().alter_keyspace_with(SIDE, changes).await.unwrap();
+        })?;
+        stage.wait(3 * SECOND)?;
+        expect_usage(stage, 50)?;
+        disk.set_capacity(None);
+        Ok(())
+    });
+}
