@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use holdfast_admin as admin;
 use holdfast_admin::health::{Answers, Health, health, named};
 use holdfast_client::{Cluster, Error, Move, Moves, NodeId, NodeStanding, Split};
-use holdfast_wire::v1::{SnapshotProgress, StatusResponse};
+use holdfast_wire::v1::SnapshotProgress;
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -35,32 +35,9 @@ const HEADS: [&str; 9] = [
     "waiting for",
 ];
 
-/// Returns why ranges wait to move or split. Of several reasons for a range that of its leader
-/// counts, since the leader is closer to the obstacle than the node that plans for all ranges.
-/// Those of a node that was cut off and only believes that it leads are outdated.
+/// Returns why ranges wait to move or split.
 pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
-    let mut latest: BTreeMap<u64, u64> = BTreeMap::new();
-    for (range, term) in answers.values().flatten().flat_map(terms_led) {
-        latest.entry(range).and_modify(|known| *known = term.max(*known)).or_insert(term);
-    }
-    let mut reasons = BTreeMap::new();
-    for status in answers.values().flatten() {
-        let led = terms_led(status);
-        let is_deposed = |range| led.get(&range).is_some_and(|term| latest[&range] > *term);
-        // A node lists the reason for a range's move before the one for its split.
-        let mut listed = BTreeSet::new();
-        for wait in status.waits.iter().filter(|wait| listed.insert(wait.range_id)) {
-            let range = wait.range_id;
-            let counts = match led.contains_key(&range) {
-                true => !is_deposed(range),
-                false => !is_deposed(0) && !reasons.contains_key(&range),
-            };
-            if counts {
-                reasons.insert(range, wait.reason.clone());
-            }
-        }
-    }
-    reasons
+    holdfast_health::waits(answers.values().flatten())
 }
 
 /// Returns the moves and the standing of all nodes.
@@ -92,12 +69,6 @@ pub async fn with_splits(cli: &Cli, cluster: &Cluster) -> Result<(Moves, Vec<Spl
     let mut response = of_member.await.map_err(|error| Error::Unavailable(format!("{error:#}")))?;
     let splits = response.splits.drain(..).map(Split::from).collect();
     Ok((response.into(), splits))
-}
-
-/// Returns the terms of the ranges that a node believes it leads.
-fn terms_led(status: &StatusResponse) -> BTreeMap<u64, u64> {
-    let led = status.replicas.iter().filter(|replica| replica.role == "leader");
-    led.map(|replica| (replica.range_id, replica.term)).collect()
 }
 
 /// The progress of the snapshots that fill new replicas, by range.
@@ -295,7 +266,7 @@ fn standing_json(node: &NodeStanding) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use holdfast_client::RangeId;
-    use holdfast_wire::v1::{RangeWait, ReplicaStatus};
+    use holdfast_wire::v1::{RangeWait, ReplicaStatus, StatusResponse};
 
     use super::*;
 
@@ -326,9 +297,12 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_for_a_split_does_not_hide_the_one_for_a_move() {
-        let answers = Answers::from([(NodeId(1), status(&[0, 4], &[(4, "move"), (4, "split")]))]);
-        assert_eq!(reasons(&answers), BTreeMap::from([(4, "move".to_owned())]));
+    fn the_reasons_for_a_move_and_for_a_split_do_not_hide_each_other() {
+        let answers = Answers::from([
+            (NodeId(1), status(&[4], &[(4, "cannot split yet: near")])),
+            (NodeId(2), status(&[0], &[(4, "move"), (4, "cannot split yet: far")])),
+        ]);
+        assert_eq!(reasons(&answers)[&4], "move; cannot split yet: near");
     }
 
     #[test]

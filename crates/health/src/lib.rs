@@ -20,6 +20,7 @@ mod readiness;
 #[cfg(test)]
 mod tests;
 mod view;
+mod waits;
 mod words;
 
 pub use assessment::{
@@ -31,4 +32,5 @@ pub use holdfast_wire::v1::Availability;
 pub use ranges::{RangeHealth, can_commit, voters};
 pub use readiness::{growth_warning, is_ready};
 pub use view::View;
+pub use waits::{SPLIT_WAIT, waits};
 pub use words::{count, named};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::MapCache;
+use holdfast_health::SPLIT_WAIT;
 use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_placement::split::SplitWait;
 use holdfast_replica::Hosted;
@@ -102,7 +103,7 @@ impl SplitStatus {
         reasons.extend(self.failing.lock().clone());
         let told = |(range, reason): (RangeId, String)| v1::RangeWait {
             range_id: range.0,
-            reason: format!("cannot split yet: {reason}"),
+            reason: format!("{SPLIT_WAIT}{reason}"),
         };
         reasons.into_iter().map(told).collect()
     }

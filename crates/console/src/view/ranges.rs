@@ -49,7 +49,7 @@ struct Range<'a> {
     /// Size of the files that its leader has yet to rewrite after a split.
     foreign_bytes: u64,
     /// The reason why it waits to move or split.
-    waits: Option<&'a str>,
+    waits: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -89,7 +89,7 @@ struct Reports<'a> {
     led: BTreeMap<RangeId, &'a ReplicaStatus>,
     /// Reads and writes per second.
     calls: BTreeMap<u64, (u64, u64)>,
-    waits: BTreeMap<u64, &'a str>,
+    waits: BTreeMap<u64, String>,
 }
 
 impl<'a> Ranges<'a> {
@@ -126,7 +126,7 @@ impl<'a> Reports<'a> {
         let ranges = snapshot.assessment.ranges.iter();
         let leaders: BTreeMap<_, _> =
             ranges.filter_map(|(id, range)| Some((*id, range.leader?))).collect();
-        let (mut led, mut waits) = (BTreeMap::new(), BTreeMap::new());
+        let mut led = BTreeMap::new();
         let mut calls: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (id, answer) in &snapshot.answers {
             for replica in answer.status.iter().flat_map(|status| &status.replicas) {
@@ -135,19 +135,13 @@ impl<'a> Reports<'a> {
                     led.insert(range, replica);
                 }
             }
-            for wait in answer.status.iter().flat_map(|status| &status.waits) {
-                // The leader of a range is closer to the obstacle than the node that plans for all.
-                let is_leader = leaders.get(&RangeId(wait.range_id)) == Some(id);
-                if is_leader || !waits.contains_key(&wait.range_id) {
-                    waits.insert(wait.range_id, wait.reason.as_str());
-                }
-            }
             for range in answer.calls.iter().flat_map(|calls| &calls.ranges) {
                 let (reads, writes) = calls.entry(range.range_id).or_default();
                 *reads += range.calls_per_s.saturating_sub(range.writes_per_s);
                 *writes += range.writes_per_s;
             }
         }
+        let waits = holdfast_health::waits(snapshot.answers.values().flat_map(|one| &one.status));
         Self { leaders, led, calls, waits }
     }
 
@@ -172,7 +166,7 @@ impl<'a> Reports<'a> {
             reads_per_s,
             writes_per_s,
             foreign_bytes: leader.map_or(0, |leader| leader.foreign_bytes),
-            waits: self.waits.get(&range.id.0).copied(),
+            waits: self.waits.get(&range.id.0).cloned(),
         }
     }
 }
