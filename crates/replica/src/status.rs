@@ -55,7 +55,7 @@ pub struct Status {
 /// Longest silence of a leader that still counts, unless two election timeouts are longer.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Longest time in which a leader may apply none of the entries in its log.
-const BACKLOG_MAX: Duration = Duration::from_secs(5);
+pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether the range has a leader that sent a message lately; on the leader: whether a quorum
@@ -89,7 +89,10 @@ impl Replica {
     /// Whether this replica leads, and for seconds has applied none of the entries in its log. Its
     /// followers may respond to heartbeats and still be unable to append.
     pub fn is_commit_stalled(&self) -> bool {
-        self.backlog_for(self.inner.leadership.info().role) > BACKLOG_MAX
+        let role = self.inner.leadership.info().role;
+        // The time of the backlog starts again with each leader; that of a seed does not.
+        self.backlog_for(role) > BACKLOG_MAX
+            || role == Role::Leader && self.stalled_seed().is_some()
     }
 
     /// Returns for how long this leader has had entries and applied none, as far as earlier calls

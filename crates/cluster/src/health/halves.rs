@@ -4,6 +4,8 @@
 //! or have no leader, and none of that is a problem. But once its parent has split, the child alone
 //! can serve the upper half of the span that the map still shows as the parent's. So a child that
 //! stays without a leader makes its parent unavailable.
+//!
+//! A parent that cannot seed its child is a problem of its node, whether or not it leads.
 
 use std::time::Duration;
 
@@ -30,8 +32,22 @@ impl Health {
         (age >= ELECTED_WITHIN && !is_led).then_some(child)
     }
 
-    /// Describes the first range whose upper half has no leader.
+    /// Describes the first range whose split is stuck on this node.
     pub(super) fn unfinished_split(&self) -> Option<String> {
+        self.stalled_seed().or_else(|| self.missing_election())
+    }
+
+    fn stalled_seed(&self) -> Option<String> {
+        self.registry.hosted().iter().find_map(|(RangeId(range), hosted)| {
+            let reason = hosted.replica.stalled_seed()?;
+            Some(format!(
+                "range {range} cannot finish its split here, and applies no writes: {reason}; \
+                 check the node's disk and its free space"
+            ))
+        })
+    }
+
+    fn missing_election(&self) -> Option<String> {
         let hosted = self.registry.hosted();
         let found =
             hosted.iter().find_map(|(id, hosted)| Some((*id, self.leaderless_half(hosted)?)));

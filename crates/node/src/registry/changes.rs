@@ -151,8 +151,7 @@ impl Registry {
             created.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()
         });
         creating.await.map_err(|_| RegistryError::Stopped)??;
-        self.prepare_parents(parents).await;
-        Ok(())
+        self.prepare_parents(parents).await
     }
 
     /// Checks that no recovery is in progress, or has begun since the record of `attempt`.

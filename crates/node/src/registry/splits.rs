@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use holdfast_env::defect;
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeEpoch, RangeId, ReplicaId};
@@ -73,9 +73,11 @@ impl Registry {
     }
 
     /// Prepares the parents of children that were just created; see [`Replica::prepare_split`].
-    pub(super) async fn prepare_parents(&self, parents: Vec<GroupId>) {
+    pub(super) async fn prepare_parents(&self, parents: Vec<GroupId>) -> Result<(), RegistryError> {
         let parents: Vec<_> = parents.into_iter().filter_map(|group| self.running(group)).collect();
+        try_join_all(parents.iter().map(|parent| parent.replica.probe_seed())).await?;
         join_all(parents.iter().map(|parent| parent.replica.prepare_split())).await;
+        Ok(())
     }
 
     /// Returns the leaders that apply nothing while their child is empty. Their followers may have

@@ -37,6 +37,7 @@ use crate::raft::types::{
     Applied, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::split::seed::Seeder;
+use crate::split::stall::SeedWait;
 
 /// Entries applied as one engine batch.
 const BATCH_ENTRIES_MAX: usize = 64;
@@ -119,6 +120,7 @@ pub(crate) struct Progress {
     /// Notified when a read waits for the range clock to go on.
     pub(crate) clock_wanted: Notify,
     pub(crate) captures: Captures,
+    pub(crate) seed_wait: SeedWait,
     /// Snapshots installed since the replica was opened.
     pub(crate) snapshots_installed: AtomicU64,
     pub(crate) hub: Arc<Hub>,
@@ -138,6 +140,7 @@ impl Progress {
             looked_up: watch::Sender::new(()),
             clock_wanted: Notify::new(),
             captures: Captures::default(),
+            seed_wait: SeedWait::default(),
             snapshots_installed: AtomicU64::new(0),
             hub,
             leadership,

@@ -13,11 +13,13 @@
 pub(crate) mod child;
 pub(crate) mod holds;
 pub(crate) mod seed;
+pub(crate) mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
-use holdfast_env::defect;
+use holdfast_env::{OpenMode, defect, refuses_links};
 use holdfast_journal::GroupId;
 use holdfast_kv::command::{Split, SplitReplica};
 use holdfast_kv::{LogPosition, Outcome};
@@ -28,6 +30,7 @@ use self::seed::Seeding;
 use crate::error::{Error, ProposeError, Result};
 use crate::membership::refused;
 use crate::raft::codec;
+use crate::raft::staging::StagingDir;
 use crate::raft::types::{Membership, RaftNode};
 use crate::replica::Replica;
 
@@ -88,6 +91,17 @@ impl Replica {
     pub fn has_committed_since_birth(&self) -> bool {
         let applied = *self.inner.progress.applied.borrow();
         self.inner.reader.lineage().birth.is_some_and(|birth| applied > birth.index.0)
+    }
+
+    /// Tries the disk operations of a seed on an empty file. A failure now only prevents the split,
+    /// whereas a seed that fails stops the range.
+    ///
+    /// # Errors
+    /// That of the disk; the split must not be proposed.
+    pub async fn probe_seed(&self) -> io::Result<()> {
+        let dir = self.inner.staging.new_dir(self.inner.entropy.u64());
+        let linked = self.inner.pool.run(move || try_link(&dir)).await.map_err(io::Error::other)?;
+        linked.map_err(|error| io::Error::new(error.kind(), format!("cannot link files: {error}")))
     }
 
     /// Reads the metadata of the files and flushes large memtables before a split, so that writes
@@ -160,6 +174,17 @@ impl Replica {
             true => Ok(()),
             false => Err(refused("the child must have one replica on the node of each voter")),
         }
+    }
+}
+
+fn try_link(StagingDir { disk, path, .. }: &StagingDir) -> io::Result<()> {
+    let file = path.join("probe");
+    disk.create_dir_all(path)?;
+    disk.open(&file, OpenMode::CreateNew)?;
+    match disk.hard_link(&file, &path.join("link")) {
+        // The seed then copies the files.
+        Err(error) if refuses_links(&error) => Ok(()),
+        linked => linked,
     }
 }
 

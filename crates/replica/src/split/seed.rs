@@ -87,6 +87,7 @@ impl Machine {
         let seeder = &self.seeder;
         let opening = Deadline::after(OPENING_MAX);
         let mut pause = RETRY_MIN;
+        let waiting = self.progress.seed_wait.begin(seeder.clock.monotonic());
         loop {
             let attempt = seeder.stop.or(self.try_seed(entry)).await;
             let error = match attempt.ok_or_else(|| io::Error::other("the replica is stopping"))? {
@@ -100,6 +101,7 @@ impl Machine {
                 Err(Error::Machine(error)) => return Err(self.failed(error)),
                 Err(error) => error,
             };
+            waiting.note(&error);
             let is_late = !seeder.is_open.load(Ordering::Acquire) && opening.has_passed();
             if is_late || !self.health.is_good() {
                 return Err(io::Error::other(error));
