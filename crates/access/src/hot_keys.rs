@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{RangeId, Span, position};
+use holdfast_model::{RangeId, Span, parted_milli, position};
 use holdfast_wire::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,7 +46,7 @@ const MINUTE_MS: u64 = 60_000;
 const SAMPLES_MIN: u64 = 4;
 /// Positions that are kept of each range's requests in one window.
 const POSITIONS_MAX: usize = 32;
-/// Positions below which the share of a range's upper half would be chance.
+/// Positions below which the evenness of a split would be chance.
 const POSITIONS_MIN: usize = 32;
 
 /// Spreads the first states of the threads' generators; odd, so that none is 0.
@@ -147,25 +147,30 @@ struct Slot {
 impl HotKeys {
     /// Counts a call on `range` that began at `now`: on one key, or on many (`None`).
     pub fn count(&mut self, now: Duration, range: RangeId, key: Option<&[u8]>, touch: Touch) {
-        self.turn(now);
+        self.count_load(now, range, key.map(position));
         *self.present.ranges.entry(range).or_default() += touch.call();
         if let Some(key) = key {
             self.present.count(range, key, touch);
         }
+    }
+
+    /// Counts a request at the position `at` only towards the load of `range`.
+    pub fn count_load(&mut self, now: Duration, range: RangeId, at: Option<u64>) {
+        self.turn(now);
         if self.recent.back().is_none_or(|(number, _)| *number != self.number) {
             self.recent.push_back((self.number, BTreeMap::new()));
         }
         let Some((_, ranges)) = self.recent.back_mut() else { return };
         let requests = ranges.entry(range).or_default();
         requests.count += 1;
-        if key.is_some() && requests.positions.len() == POSITIONS_MAX {
+        if at.is_some() && requests.positions.len() == POSITIONS_MAX {
             requests.positions.pop_front();
         }
-        requests.positions.extend(key.map(position));
+        requests.positions.extend(at);
     }
 
     /// Returns, for each range of `spans` that got requests in the last minute, their counted
-    /// number, and the share of its upper half in thousandths if the sample is large enough.
+    /// number, and their [`parted_milli`] if the sample is large enough.
     pub fn requests(
         &mut self,
         now: Duration,
@@ -176,7 +181,10 @@ impl HotKeys {
             let windows = self.recent.iter().filter_map(|(_, ranges)| ranges.get(range));
             let count: u64 = windows.clone().map(|requests| requests.count).sum();
             let positions = windows.flat_map(|requests| &requests.positions).copied();
-            (count > 0).then(|| (*range, (count, upper_milli(*span, positions))))
+            // The others were counted before a split.
+            let own: Vec<u64> = positions.filter(|at| span.contains(*at)).collect();
+            let parted = parted_milli(*span, &own).filter(|_| own.len() >= POSITIONS_MIN);
+            (count > 0).then_some((*range, (count, parted)))
         };
         spans.iter().filter_map(of_range).collect()
     }
@@ -277,18 +285,6 @@ impl Slot {
             increments_per_s: increments,
         }
     }
-}
-
-/// Returns the share of the upper half of `span` among the `positions` in it, in thousandths. The
-/// others were counted before a split.
-fn upper_milli(span: Span, positions: impl Iterator<Item = u64>) -> Option<u32> {
-    let (_, upper) = span.halves()?;
-    let (mut own, mut above) = (0, 0);
-    for at in positions.filter(|at| span.contains(*at)) {
-        own += 1;
-        above += usize::from(upper.contains(at));
-    }
-    (own >= POSITIONS_MIN).then(|| u32::try_from(above * 1_000 / own).unwrap_or(1_000))
 }
 
 /// Converts counted calls, each times the milliseconds of the window that it weighs, into a rate.
@@ -457,7 +453,7 @@ mod tests {
         let spans = [spread, hot, rare, RangeId(4)].map(|range| (range, Span::ALL)).into();
         let found = counts.requests(now, &spans);
         assert!(matches!(found[&spread], (600, Some(400..=600))), "{found:?}");
-        assert!(matches!(found[&hot], (600, Some(0 | 1_000))), "{found:?}");
+        assert!(matches!(found[&hot], (600, Some(0))), "{found:?}");
         assert_eq!((found[&rare], found.len()), ((1, None), 3));
         assert!(counts.requests(Duration::from_secs(130), &spans).is_empty());
     }

@@ -188,8 +188,8 @@ pub struct RangeLoad {
     pub reactor_busy_milli: u32,
     /// Its share of the requests to all ranges of that reactor.
     pub reactor_share_milli: u32,
-    /// The share of a sample of its requests that is in the upper half; `None` if unknown.
-    pub upper_requests_milli: Option<u32>,
+    /// The [`holdfast_model::parted_milli`] of a sample of its requests; `None` if unknown.
+    pub parted_requests_milli: Option<u32>,
 }
 
 /// The room for data on this node.

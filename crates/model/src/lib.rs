@@ -8,6 +8,7 @@
 //! * The spans of one keyspace partition the ring.
 
 mod duration;
+mod evenness;
 mod ids;
 pub mod limits;
 mod map;
@@ -17,6 +18,7 @@ mod size;
 mod span;
 
 pub use duration::{DurationError, parse_duration};
+pub use evenness::parted_milli;
 pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,
     Revision, StoreId, Term,

@@ -22,8 +22,8 @@ const READ_EVERY: Duration = Duration::from_secs(5);
 /// Readings that span a minute.
 const READINGS: usize = 13;
 
-/// For each range that got requests: their number in a sample, and the share of its upper half in
-/// thousandths.
+/// For each range that got requests: their number in a sample, and their
+/// [`holdfast_model::parted_milli`].
 type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
 
 /// Returns the requests of the last minute to the ranges with the given spans.
@@ -107,12 +107,12 @@ fn range_loads(busy: &[u32], requests: &Requests) -> BTreeMap<RangeId, RangeLoad
     for (range, (count, _)) in requests {
         totals[reactor_of(*range, busy.len())] += u128::from(*count);
     }
-    let load = |(range, (count, upper)): (&RangeId, &(u64, Option<u32>))| {
+    let load = |(range, (count, parted)): (&RangeId, &(u64, Option<u32>))| {
         let reactor = reactor_of(*range, busy.len());
         let load = RangeLoad {
             reactor_busy_milli: busy[reactor],
             reactor_share_milli: milli(u128::from(*count), totals[reactor]),
-            upper_requests_milli: *upper,
+            parted_requests_milli: *parted,
         };
         (*range, load)
     };
@@ -144,7 +144,7 @@ mod tests {
         let loads = range_loads(&[900, 250], &requests.map(|(id, of)| (RangeId(id), of)).into());
         let figures = |id| {
             let load = loads[&RangeId(id)];
-            (load.reactor_busy_milli, load.reactor_share_milli, load.upper_requests_milli)
+            (load.reactor_busy_milli, load.reactor_share_milli, load.parted_requests_milli)
         };
         assert_eq!([2, 3].map(figures), [(900, 750, Some(400)), (250, 1_000, None)]);
     }

@@ -134,7 +134,7 @@ impl Loads {
         self.occupy(node, range.leader);
         self.carry(node, amounts(range));
         if let Some(load) = self.get_mut(node) {
-            load.room = load.room.saturating_sub(room_needed(range.bytes.unwrap_or_default()));
+            load.room = load.room.saturating_sub(room_needed(range.snapshot_bytes()));
         }
     }
 
@@ -219,7 +219,7 @@ fn zone_parts(view: &ClusterView) -> BTreeMap<&str, f64> {
 
 impl Load {
     pub fn has_room(&self, range: &Range) -> bool {
-        self.room > room_needed(range.bytes.unwrap_or_default())
+        self.room > room_needed(range.snapshot_bytes())
     }
 
     /// Whether it can receive a snapshot now.

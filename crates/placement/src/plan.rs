@@ -213,6 +213,9 @@ impl<'a> Planner<'a> {
                 Err(_) => break,
             }
         }
+        if !chosen.is_empty() && self.view.awaits_rewrite(range) {
+            return Err(Reason::Rewriting);
+        }
         let source = range.leader.and_then(|leader| self.loads.get(leader));
         let is_busy = source.is_some_and(|node| node.outgoing + chosen.len() > SNAPSHOTS_MAX);
         if is_busy && !chosen.is_empty() { Err(Reason::Queued) } else { Ok(chosen) }

@@ -72,6 +72,8 @@ pub enum Reason {
     CleaningUp,
     /// A split of the range is planned, and the move is not urgent enough to overtake it.
     Splitting,
+    /// The range has split lately, and its snapshot would still carry the other half.
+    Rewriting,
     /// Its replicas differ, and any of them may be the only right one.
     ReplicasDiffer,
     /// Most nodes are silent, so the fault may be on this side.
@@ -166,6 +168,7 @@ impl fmt::Display for Reason {
             Self::Queued => "queued behind the moves of other ranges",
             Self::CleaningUp => "cleaning up after an earlier move",
             Self::Splitting => "the range is being split; wait until that has finished",
+            Self::Rewriting => "its move waits up to 5 minutes for the rewrite after a split",
             Self::ReplicasDiffer => {
                 "its replicas differ, and it is unknown which are correct; run `holdfast check`"
             }

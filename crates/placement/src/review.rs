@@ -98,7 +98,7 @@ impl Planner<'_> {
         let is_new = self.view.now.abs_diff(planned_move.since) < BEGUN_AFTER;
         // What has arrived takes up room itself.
         let may_arrive = range.copy.is_learner(newcomer) || is_new;
-        let needed = if may_arrive { 0 } else { room_needed(range.bytes.unwrap_or_default()) };
+        let needed = if may_arrive { 0 } else { room_needed(range.snapshot_bytes()) };
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
         is_full.then_some(Reason::NoRoom(host))
     }

@@ -104,9 +104,19 @@ pub struct Range {
     pub has_split: bool,
     /// Members that still have tables with records of the other half.
     pub foreign: BTreeSet<ReplicaId>,
+    /// The longest time for which a member has had more of these tables than
+    /// [`FOREIGN_BYTES_IGNORED`](crate::split::FOREIGN_BYTES_IGNORED); `None` if none has now.
+    pub rewriting_for: Option<Duration>,
+    /// The bytes of other ranges that a snapshot would carry.
+    pub excess_bytes: u64,
 }
 
 impl Range {
+    /// Returns the bytes that a new replica receives.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.bytes.unwrap_or_default().saturating_add(self.excess_bytes)
+    }
+
     pub(crate) fn voters(&self) -> &BTreeSet<ReplicaId> {
         self.copy.last_voters()
     }
@@ -200,6 +210,14 @@ impl ClusterView {
         let changes = self.nodes.values().filter_map(|node| node.weight_changed_at);
         let recent = changes.filter(|at| self.now.abs_diff(*at) < WEIGHTS_PAUSE);
         recent.max().map(|at| (at + WEIGHTS_PAUSE).saturating_sub(self.now))
+    }
+
+    /// Whether `range` gets no new replica yet, because its snapshot is about to shrink by half.
+    ///
+    /// A rewrite may never finish, for example on a full disk, so the wait is bounded. No split is
+    /// planned while a member is silent, so the wait ends about when that member counts as lost.
+    pub(crate) fn awaits_rewrite(&self, range: &Range) -> bool {
+        range.rewriting_for.is_some_and(|age| age < self.dead_after.min(DEAD_AFTER_DEFAULT))
     }
 
     /// Returns the node that hosts the member `replica` of `range`.

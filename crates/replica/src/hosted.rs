@@ -8,7 +8,7 @@ use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
 use holdfast_lsm::{Engine, Stats};
-use holdfast_model::{NodeId, RangeDescriptor, Span, position};
+use holdfast_model::{NodeId, RangeDescriptor, Span, parted_milli, position};
 use holdfast_runtime::BoxFuture;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -21,7 +21,7 @@ use crate::status::Status;
 const LAG_ENTRIES_MAX: u64 = 500;
 /// ... and this many bytes: a few of the largest values.
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// Keys from which the share of the upper half is estimated.
+/// Keys from which the evenness of a split is estimated.
 const SAMPLED_KEYS: usize = 256;
 
 /// A replica of this node, with its place and its storage.
@@ -128,18 +128,15 @@ impl Hosted {
         self.engine.stats().foreign_bytes
     }
 
-    /// Returns the share of the upper half of the span in a sample of the range's keys, in
-    /// thousandths; `None` if there is no such half, or no key could be read. Reads on the pool.
-    pub fn upper_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
+    /// Returns [`parted_milli`] for a sample of the range's keys; `None` if the span cannot be
+    /// halved, or no key could be read. Reads on the pool.
+    pub fn parted_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
         Box::pin(async move {
             let span = self.range_config()?.span;
-            let (_, upper) = span.halves()?;
             let engine = self.engine.clone();
             let sampled = self.replica.inner.pool.run(move || engine.sample_keys(SAMPLED_KEYS));
             let keys = sampled.await.ok()?.ok()?;
-            let own = keys.iter().map(|key| position(key)).filter(|at| span.contains(*at));
-            let above = own.clone().filter(|at| upper.contains(*at)).count();
-            u32::try_from((above * 1_000).checked_div(own.count())?).ok()
+            parted_milli(span, &keys.iter().map(|key| position(key)).collect::<Vec<_>>())
         })
     }
 

@@ -174,11 +174,14 @@ fn dependable_voters(replica: &Replica) -> usize {
 /// `reasons`. Some of them pass with time, and others only say that there are few nodes.
 fn stuck(records: &Records, reasons: &BTreeMap<RangeId, Reason>) -> u64 {
     use Reason::{
-        CleaningUp, Maintained, NodeIsJoining, Queued, Splitting, TooFewNodes, WeightsMayChange,
+        CleaningUp, Maintained, NodeIsJoining, Queued, Rewriting, Splitting, TooFewNodes,
+        WeightsMayChange,
     };
     let stuck = reasons.iter().filter(|(range, reason)| {
-        let passes =
-            matches!(reason, CleaningUp | Maintained(_) | Queued | Splitting | WeightsMayChange(_));
+        let passes = matches!(
+            reason,
+            CleaningUp | Maintained(_) | Queued | Rewriting | Splitting | WeightsMayChange(_)
+        );
         let has_no_node = matches!(reason, TooFewNodes { .. } | NodeIsJoining(_));
         !passes && !has_no_node && !records.moves.contains_key(*range)
     });

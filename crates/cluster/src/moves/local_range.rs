@@ -233,7 +233,7 @@ impl<'a> LocalRange<'a> {
             Some(None) => Peer { connected_for: None, ..peer },
             Some(Some(report)) => Peer {
                 has_slot: report.free_incoming > 0,
-                has_room: has_room(report.room_bytes, self.hosted.data_bytes()),
+                has_room: has_room(report.room_bytes, self.hosted.stored_bytes()),
                 ..peer
             },
         }

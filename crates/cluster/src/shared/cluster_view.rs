@@ -81,6 +81,12 @@ impl NodeReports {
         leaders
     }
 
+    /// Returns the age of each rewrite that splits and moves wait for.
+    fn rewrites(&self) -> BTreeMap<ReplicaId, Duration> {
+        let all = self.reports.values().flat_map(|report| &report.rewrites);
+        all.map(|one| (ReplicaId(one.replica_id), Duration::from_millis(one.age_ms))).collect()
+    }
+
     fn node(&self, id: NodeId, record: &NodeRecord) -> Node {
         let described = record.node.clone().unwrap_or_default();
         let report = self.reports.get(&id);
@@ -163,6 +169,7 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
     let retired = reported(|report| &report.damaged_replica_ids);
     let unreadable = reported(|report| &report.unreadable_replica_ids);
     let foreign = reported(|report| &report.foreign_replica_ids);
+    let rewrites = heard.rewrites();
     let mut ranges = BTreeMap::new();
     for (id, record) in &records.ranges {
         // A plan has no leader; the one that is elected publishes itself.
@@ -201,6 +208,8 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
             is_splitting: records.planned_child(*id).is_some(),
             has_split: published.epoch > 1,
             foreign: copy.members.keys().copied().filter(|id| foreign.contains(id)).collect(),
+            rewriting_for: copy.members.keys().filter_map(|id| rewrites.get(id).copied()).max(),
+            excess_bytes: leading.map_or(0, |(_, leading)| leading.excess_bytes),
             records: of_range,
             caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
             copy,

@@ -8,6 +8,7 @@ mod links;
 pub(crate) mod own_node;
 pub(crate) mod preferences;
 pub(crate) mod reports;
+mod rewrites;
 pub(crate) mod rounds;
 pub(crate) mod samples;
 pub(crate) mod splits;

@@ -16,6 +16,7 @@ use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
 
 use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
 use super::own_node::OwnNode;
+use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
 use crate::deps::{Loads, LocalReplicas, OtherNodes, RangeLoad, Slots, SystemDeps};
@@ -35,6 +36,7 @@ pub(crate) struct Reporter {
     own: Arc<OwnNode>,
     /// The samples of keys that the reports of this node quote.
     pub(crate) samples: Samples,
+    rewrites: Rewrites,
     /// Whether the reports that were gathered last had a range that may be due for a split.
     has_candidates: AtomicBool,
 }
@@ -50,6 +52,7 @@ impl Reporter {
             map: deps.map.clone(),
             own: own.clone(),
             samples: Samples::default(),
+            rewrites: Rewrites::default(),
             has_candidates: AtomicBool::new(false),
         }
     }
@@ -73,19 +76,23 @@ impl Reporter {
             let load = || loads.get(&hosted.group.range).copied().unwrap_or_default();
             self.led_range(hosted, &connected, load)
         });
-        let foreign = hosted.values().filter(|hosted| has_foreign_tables(hosted));
+        // In this order: a new epoch must not be reported without its foreign tables.
+        let led = led.collect();
+        let foreign: Vec<&Hosted> =
+            hosted.values().map(Arc::as_ref).filter(|hosted| has_foreign_tables(hosted)).collect();
         NodeReport {
             room_bytes: reported_room(space.room_bytes),
             stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
-            led: led.collect(),
+            led,
             counting_range_ids: self.counting_ranges(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
             idlest_busy_milli: self.loads.idlest_busy_milli(),
-            foreign_replica_ids: foreign.map(|hosted| hosted.group.replica.0).collect(),
+            foreign_replica_ids: foreign.iter().map(|hosted| hosted.group.replica.0).collect(),
+            rewrites: self.rewrites.report(&foreign, self.clock.monotonic()),
         }
     }
 
@@ -114,8 +121,8 @@ impl Reporter {
                 behind_node_ids: status.behind_node_ids.clone(),
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
-                upper_keys_milli: self.samples.upper_milli(hosted.group.range, config.epoch),
-                upper_requests_milli: load.upper_requests_milli,
+                parted_keys_milli: self.samples.parted_milli(hosted.group.range, config.epoch),
+                parted_requests_milli: load.parted_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,
                 reactor_share_milli: load.reactor_share_milli,
             }
@@ -124,6 +131,10 @@ impl Reporter {
             range_id: status.range_id,
             term: status.term,
             bytes: status.data_bytes,
+            excess_bytes: match status.foreign_bytes {
+                0 => 0,
+                _ => hosted.stored_bytes().saturating_sub(status.data_bytes),
+            },
             caught_up_replica_ids: caught_up.map(|(id, _)| id.0).collect(),
             split,
         }
@@ -166,6 +177,8 @@ impl Reporter {
         let asked = nodes.iter().copied();
         let asked = asked.map(|node| async move { Some((node, self.report_of(node).await?)) });
         let reports = join_all(asked).await;
+        // The ages in an old report stand still, and would hold up repairs forever.
+        heard.reports.values_mut().for_each(|report| report.rewrites.clear());
         heard.reports.extend(reports.into_iter().flatten());
         heard.forget_removed(records);
         let led = heard.reports.values().flat_map(|report| &report.led);
@@ -197,7 +210,7 @@ fn has_foreign_tables(hosted: &Hosted) -> bool {
 
 /// Whether a range may be due for a split. Keys are sampled only in ranges that are large enough.
 fn is_candidate(report: &SplitReport) -> bool {
-    report.upper_keys_milli.is_some()
+    report.parted_keys_milli.is_some()
         || is_overloaded(report.reactor_busy_milli, report.reactor_share_milli)
 }
 

@@ -58,9 +58,9 @@ impl KeySampler {
         samples.retain(|range| large.contains_key(&range));
         for (range, (hosted, (epoch, stored_bytes))) in large {
             if !samples.is_current(range, epoch, stored_bytes)
-                && let Some(upper_milli) = hosted.upper_keys_milli().await
+                && let Some(parted_milli) = hosted.parted_keys_milli().await
             {
-                samples.put(range, Sample { epoch, stored_bytes, upper_milli });
+                samples.put(range, Sample { epoch, stored_bytes, parted_milli });
             }
         }
     }

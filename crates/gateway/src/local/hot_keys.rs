@@ -1,7 +1,8 @@
 //! Counting calls by key at the replica that has served them, and reporting the hot ones.
 //!
 //! Everything that a client does to keys ends here once, whichever protocol and node it came by.
-//! Leases, locks, sessions and the cluster's own work do not count.
+//! Leases and locks are no keys, and count only towards the load by which ranges split. Sessions
+//! and the cluster's own work do not count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
 use holdfast_kv::command::{EtcdOperation, EtcdTxn, Txn, TxnOperation};
 use holdfast_kv::{EtcdResult, TxnResult};
-use holdfast_model::{RangeId, Span};
+use holdfast_model::{LeaseId, RangeId, Span, position};
 use holdfast_wire::v1;
 
 use crate::api::{ApiError, ReadLevel};
@@ -78,6 +79,8 @@ impl HotKeyCounter {
                 keys.iter().filter(|_| is_sampled()).for_each(|key| touched.one(key, read));
             }
             (Query::Scan(_), _) if is_sampled() => touched.intervals.push(read),
+            (Query::Lock(name), _) if is_sampled() => touched.lock(name),
+            (Query::Lease { id, .. }, _) if is_sampled() => touched.lease(id.0),
             (Query::Etcd(txn), Reply::Etcd(Ok(ran))) if is_sampled() => {
                 touched.etcd(txn, ran.succeeded, &ran.results);
             }
@@ -88,7 +91,7 @@ impl HotKeyCounter {
 
     #[inline]
     fn count(&self, range: RangeId, touched: &Touched<'_>) {
-        if touched.keys.is_empty() && touched.intervals.is_empty() {
+        if touched.keys.is_empty() && touched.intervals.is_empty() && touched.positions.is_empty() {
             return;
         }
         let now = self.clock.monotonic();
@@ -98,6 +101,9 @@ impl HotKeyCounter {
         }
         for &touch in &touched.intervals {
             hot_keys.count(now, range, None, touch);
+        }
+        for &at in &touched.positions {
+            hot_keys.count_load(now, range, Some(at));
         }
     }
 
@@ -113,7 +119,7 @@ impl HotKeyCounter {
 
 impl crate::api::Gateway {
     /// Returns a view of the requests that the ranges with the given spans have served here in the
-    /// last minute: their number in a sample, and the share of the upper half in thousandths.
+    /// last minute: their number in a sample, and their [`holdfast_model::parted_milli`].
     pub fn range_requests(
         &self,
     ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
@@ -129,11 +135,21 @@ struct Touched<'a> {
     keys: BTreeMap<&'a [u8], Touch>,
     /// Calls on intervals of keys.
     intervals: Vec<Touch>,
+    /// The positions of locks and leases.
+    positions: Vec<u64>,
 }
 
 impl<'a> Touched<'a> {
     fn new(read: Touch) -> Self {
-        Self { read, keys: BTreeMap::new(), intervals: Vec::new() }
+        Self { read, keys: BTreeMap::new(), intervals: Vec::new(), positions: Vec::new() }
+    }
+
+    fn lock(&mut self, name: &[u8]) {
+        self.positions.push(position(name));
+    }
+
+    fn lease(&mut self, id: u64) {
+        self.positions.push(LeaseId(id).position());
     }
 
     /// Adds a key. One call counts once for it, however often it names it.
@@ -157,6 +173,12 @@ impl<'a> Touched<'a> {
             (O::Delete(delete), _) => self.one(&delete.key, Touch::Write),
             (O::Increment(increment), _) => self.one(&increment.key, Touch::Increment),
             (O::DeleteRange(_), _) => self.intervals.push(Touch::Write),
+            (O::LockAcquire(acquire), _) => self.lock(&acquire.name),
+            (O::LockKeepAlive(keep), _) => self.lock(&keep.name),
+            (O::LockRelease(release), _) => self.lock(&release.name),
+            (O::LeaseGrant(grant), _) => self.lease(grant.id),
+            (O::LeaseRevoke(revoke), _) => self.lease(revoke.id),
+            (O::Renew(renew), _) => renew.leases.iter().for_each(|id| self.lease(*id)),
             (O::Txn(txn), Ok(kv::Outcome::Txn(ran))) => self.txn(txn, ran.succeeded, &ran.results),
             (O::Etcd(txn), Ok(kv::Outcome::Etcd(ran))) => {
                 self.etcd(txn, ran.succeeded, &ran.results);

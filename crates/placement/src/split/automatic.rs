@@ -5,6 +5,8 @@
 //! | size | its files exceed the range size | the keys |
 //! | nodes | a node lacks it, and it exceeds a quarter of a node's share of all bytes | the keys |
 //! | load | it keeps a reactor busy while another one is idle | the requests |
+//!
+//! That may also be true only of a later split, to which this one leads.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +19,7 @@ use crate::{ClusterView, Range};
 const FOR_NODES_BYTES_MIN: u64 = 256 << 20;
 /// The number of ranges that a node's share of all bytes consists of at least.
 const RANGES_PER_SHARE: u64 = 4;
-/// The share of the upper half at which a split is worth its cost, in thousandths.
+/// The share of one half at which a split is worth its cost, in thousandths.
 const EVEN_MILLI: RangeInclusive<u32> = 250..=750;
 /// The busy share from which a reactor is overloaded, in thousandths.
 const BUSY_MILLI: u32 = 800;
@@ -60,20 +62,20 @@ impl Surroundings {
         range: &Range,
         report: &Report,
     ) -> Result<Option<SplitCause>, SplitWait> {
-        let is_even = |upper: Option<u32>| upper.is_some_and(|milli| EVEN_MILLI.contains(&milli));
+        let is_even = |half: Option<u32>| half.is_some_and(|milli| EVEN_MILLI.contains(&milli));
         let is_large = report.stored_bytes > size_to_sample(range_bytes, false);
         let is_coarse = self.nodes > range.voters().len()
             && report.stored_bytes > size_to_sample(range_bytes, true)
             && report.stored_bytes > self.share_bytes / RANGES_PER_SHARE;
         let is_hot = self.has_idle_reactor
             && is_overloaded(report.reactor_busy_milli, report.reactor_share_milli);
-        if is_large && is_even(report.upper_keys_milli) {
+        if is_large && is_even(report.parted_keys_milli) {
             Ok(Some(SplitCause::Size))
-        } else if is_coarse && is_even(report.upper_keys_milli) {
+        } else if is_coarse && is_even(report.parted_keys_milli) {
             Ok(Some(SplitCause::Nodes))
-        } else if is_hot && is_even(report.upper_requests_milli) {
+        } else if is_hot && is_even(report.parted_requests_milli) {
             Ok(Some(SplitCause::Load))
-        } else if is_large && report.upper_keys_milli.is_some() {
+        } else if is_large && report.parted_keys_milli.is_some() {
             Err(SplitWait::Uneven)
         } else {
             Ok(None)

@@ -31,6 +31,10 @@ pub use wait::SplitWait;
 /// The shortest time between two rounds of automatic splits in one keyspace.
 pub const ROUND_PAUSE: Duration = Duration::from_secs(60);
 
+/// The size of foreign tables up to which nothing waits for their rewrite. Each range that descends
+/// from the replica may read and send that much in vain.
+pub const FOREIGN_BYTES_IGNORED: u64 = 1 << 20;
+
 /// Reasons to split a range, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SplitCause {
@@ -111,10 +115,10 @@ pub struct Report {
     pub counting: Option<NodeId>,
     /// Whether transactions have used keys that the split could separate.
     pub has_loose_transactions: bool,
-    /// The share of a sample of keys that is in the upper half.
-    pub upper_keys_milli: Option<u32>,
-    /// The share of a sample of requests that is in the upper half.
-    pub upper_requests_milli: Option<u32>,
+    /// The share of one half in a sample of keys, at the most even of the next few splits.
+    pub parted_keys_milli: Option<u32>,
+    /// The same for a sample of requests.
+    pub parted_requests_milli: Option<u32>,
     /// The busy share of the leader's reactor in the last minute.
     pub reactor_busy_milli: u32,
     /// The share of the range in the requests to that reactor.

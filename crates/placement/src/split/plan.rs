@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
-use holdfast_model::{NodeId, RangeId, Splits};
+use holdfast_model::{NodeId, RangeId, Span, Splits};
 
 use super::automatic::Surroundings;
 use super::{Candidate, Keyspace, SplitCause, SplitWait};
@@ -50,6 +50,7 @@ pub fn plan_splits(
         keyspace.ranges.len() + keyspace.ranges.keys().filter(|id| is_planned(view, id)).count()
     };
     let mut counts: Vec<usize> = keyspaces.iter().map(count).collect();
+    let rewriting: Vec<_> = keyspaces.iter().map(|keyspace| rewriting(view, keyspace)).collect();
     let mut space = Space::new(view);
     // Those without a leader make no progress, and must not hold up the others.
     let is_active = |range: &Range| range.is_splitting && range.leader.is_some();
@@ -63,6 +64,8 @@ pub fn plan_splits(
         let begun = check(view, &keyspaces[index], id).and_then(|range| {
             if counts[index] >= RANGES_AFTER_SPLITS_MAX as usize {
                 Err(SplitWait::TooManyRanges)
+            } else if rewriting[index].contains(&origin(keyspaces[index].ranges[&id].span)) {
+                Err(SplitWait::Rewriting)
             } else if active + plan.splits.len() >= slots(view, cause, overdue) {
                 Err(SplitWait::Queued)
             } else {
@@ -95,6 +98,22 @@ fn slots(view: &ClusterView, cause: SplitCause, overdue: usize) -> usize {
     }
     let timely = (view.ranges.len() / RANGES_PER_SPLIT).max(SPLITS_AT_ONCE_MIN);
     (timely + overdue).min(SPLITS_AT_ONCE_MAX)
+}
+
+/// Returns the [origins](origin) of the ranges that are being rewritten.
+///
+/// Neither half splits meanwhile. Its descendants would each read and send all shared tables. And a
+/// half that ran ahead would write further copies while the other one keeps those tables on disk.
+fn rewriting(view: &ClusterView, keyspace: &Keyspace) -> BTreeSet<(u128, u128)> {
+    let is_rewriting = |id| view.ranges.get(id).is_some_and(|range| range.rewriting_for.is_some());
+    let ranges = keyspace.ranges.iter().filter(|(id, _)| is_rewriting(*id));
+    ranges.map(|(_, candidate)| origin(candidate.span)).collect()
+}
+
+/// Returns the width and the number of the span of which `half` is a half.
+fn origin(half: Span) -> (u128, u128) {
+    let width = 2 * half.width();
+    (width, u128::from(half.start) / width)
 }
 
 fn is_planned(view: &ClusterView, id: &RangeId) -> bool {

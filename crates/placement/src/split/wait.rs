@@ -14,7 +14,7 @@ pub enum SplitWait {
     TooManyRanges,
     /// The halves would be narrower than a span may be.
     TooNarrow,
-    /// One half would get less than a quarter of the keys.
+    /// One half would get less than a quarter of the keys, in the next few splits as well.
     Uneven,
     /// A recovery has created the range again, and it is not filled yet.
     Unfilled,
@@ -34,6 +34,8 @@ pub enum SplitWait {
     LooseAttachments(u64),
     /// Transactions have used keys that could be separated, so it splits only on request.
     LooseTransactions,
+    /// It or the other half of its last split still has to rewrite the tables that they share.
+    Rewriting,
     /// The node lacks the disk space to rewrite the halves.
     NoSpace {
         /// The node.
@@ -68,6 +70,7 @@ impl fmt::Display for SplitWait {
                 "its second replica becomes a voter only once there is a third; add a node"
             }
             Self::Moving => "its replicas are being moved or repaired",
+            Self::Rewriting => "the halves of its last split are still being rewritten",
             Self::NoReport => "its leader has not reported its state yet",
             Self::Behind(NodeId(node)) => {
                 &format!("its replica on node {node} is unreachable or still catching up")

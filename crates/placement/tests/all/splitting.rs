@@ -100,7 +100,7 @@ impl World {
 }
 
 fn candidate(span: Span, stored_bytes: u64) -> Candidate {
-    let report = Some(Report { stored_bytes, upper_keys_milli: Some(500), ..Report::default() });
+    let report = Some(Report { stored_bytes, parted_keys_milli: Some(500), ..Report::default() });
     let failures = Failures::default();
     Candidate {
         span,
@@ -168,7 +168,7 @@ fn range_splits_by_size_if_each_half_gets_a_quarter() {
     for (upper, is_split) in
         [(None, false), (Some(249), false), (Some(250), true), (Some(751), false)]
     {
-        world.report().upper_keys_milli = upper;
+        world.report().parted_keys_milli = upper;
         assert_eq!(world.cause(), is_split.then_some(SplitCause::Size), "{upper:?}");
     }
     assert_eq!(world.plan().waiting, [(FIRST, SplitWait::Uneven)].into());
@@ -212,6 +212,53 @@ fn automatic_splits_wait_for_their_round_and_for_the_rewrite() {
 }
 
 #[test]
+fn requested_splits_wait_until_both_halves_are_rewritten() {
+    let mut world = World::new(Splits::Manual, GIB);
+    [1, 1, 2].into_iter().for_each(|id| world.split(RangeId(id), 500));
+    world.keyspace.ranges_requested = 8;
+    world.first().is_requested = true;
+    assert_eq!(world.plan().splits.len(), 4, "small rewrites hold up nothing");
+    world.cluster.range_mut(3).rewriting_for = Some(10 * DEAD_AFTER_DEFAULT);
+    let splits = [2, 4].map(|id| (RangeId(id), SplitCause::Ranges)).into();
+    let waiting = [1, 3].map(|id| (RangeId(id), SplitWait::Rewriting)).into();
+    assert_eq!(world.plan(), SplitPlan { splits, waiting });
+}
+
+/// Returns why the first range is not repaired after `change`, although a node is lost.
+fn obstacle_to_repair(change: impl FnOnce(&mut Cluster)) -> Option<Reason> {
+    let mut world = World::new(Splits::Manual, GIB);
+    world.join(4);
+    change(&mut world.cluster);
+    world.cluster.node_mut(2).silent_for = world.cluster.view.dead_after;
+    let plan = plan_moves(&world.cluster.view);
+    let moves = plan.decisions.iter().any(|one| matches!(one, Decision::Move { range: FIRST, .. }));
+    (!moves).then(|| plan.waiting[&FIRST])
+}
+
+#[test]
+fn repair_waits_for_a_rewrite_no_longer_than_for_a_node_and_at_most_five_minutes() {
+    let obstacle = |(age_s, dead_after_s)| {
+        obstacle_to_repair(|cluster| {
+            cluster.range_mut(1).rewriting_for = Some(Duration::from_secs(age_s));
+            cluster.view.dead_after = Duration::from_secs(dead_after_s);
+        })
+    };
+    assert_eq!([(29, 30), (299, 3_600)].map(obstacle), [Some(Reason::Rewriting); 2]);
+    assert_eq!([(30, 30), (300, 3_600)].map(obstacle), [None; 2]);
+}
+
+#[test]
+fn move_needs_disk_space_for_the_foreign_records_in_its_snapshot() {
+    let obstacle = |excess_bytes| {
+        obstacle_to_repair(|cluster| {
+            cluster.range_mut(1).excess_bytes = excess_bytes;
+            cluster.node_mut(4).room_bytes = 2 * GIB;
+        })
+    };
+    assert_eq!([0, GIB].map(obstacle), [None, Some(Reason::NoRoomAnywhere)]);
+}
+
+#[test]
 fn range_splits_for_other_nodes_only_above_a_minimum_size() {
     let cause = |bytes, range_bytes, has_fourth| {
         let mut world = World::new(Splits::Auto, bytes);
@@ -234,7 +281,7 @@ fn range_splits_by_load_only_if_it_is_the_reason_and_another_reactor_is_idle() {
         let mut world = World::new(Splits::Auto, 1_000);
         let report = world.report();
         (report.reactor_busy_milli, report.reactor_share_milli) = (busy, share);
-        (report.upper_requests_milli, world.idlest_busy_milli) = (Some(upper), idlest);
+        (report.parted_requests_milli, world.idlest_busy_milli) = (Some(upper), idlest);
         world.cause()
     };
     assert_eq!(cause(800, 500, 750, Some(399)), Some(SplitCause::Load));

@@ -600,6 +600,18 @@ pub struct NodeReport {
     /// Its replicas that still have tables with records of another range.
     #[prost(uint64, repeated, tag = "10")]
     pub foreign_replica_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Those of them that have so many such tables that splits and moves wait.
+    #[prost(message, repeated, tag = "11")]
+    pub rewrites: ::prost::alloc::vec::Vec<Rewrite>,
+}
+/// The rewrite of a replica's tables after a split.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rewrite {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    /// The time since the node first reported it.
+    #[prost(uint64, tag = "2")]
+    pub age_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedRange {
@@ -617,6 +629,9 @@ pub struct LedRange {
     /// Set for ranges that may split.
     #[prost(message, optional, tag = "5")]
     pub split: ::core::option::Option<SplitReport>,
+    /// The records of other ranges that a snapshot would carry besides `bytes`, estimated.
+    #[prost(uint64, tag = "6")]
+    pub excess_bytes: u64,
 }
 /// The facts on which the split of a range is decided. Shares are in thousandths.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -633,12 +648,13 @@ pub struct SplitReport {
     /// Keys and locks with a lease that the split could part from it.
     #[prost(uint64, tag = "4")]
     pub loose_attachments: u64,
-    /// The share of a sample of stored keys that is in the upper half; absent = unknown.
+    /// The share of one half in a sample of stored keys, at the most even of the next few splits;
+    /// absent = unknown. Version 0.2.0 considers only the next split.
     #[prost(uint32, optional, tag = "5")]
-    pub upper_keys_milli: ::core::option::Option<u32>,
+    pub parted_keys_milli: ::core::option::Option<u32>,
     /// The same for a sample of the requests of the last minute.
     #[prost(uint32, optional, tag = "6")]
-    pub upper_requests_milli: ::core::option::Option<u32>,
+    pub parted_requests_milli: ::core::option::Option<u32>,
     /// The busy share of the leader's reactor in the last minute.
     #[prost(uint32, tag = "7")]
     pub reactor_busy_milli: u32,

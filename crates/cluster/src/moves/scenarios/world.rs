@@ -222,6 +222,7 @@ impl World {
             };
             let led = self.groups.iter().filter(|(_, group)| is_led(group));
             let led = led.map(|(range, group)| LedRange {
+                excess_bytes: 0,
                 range_id: range.0,
                 term: group.term,
                 bytes: 1 << 20,

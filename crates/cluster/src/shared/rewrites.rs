@@ -1,0 +1,33 @@
+//! The ages of this node's rewrites after splits, which bound how long moves wait for them.
+//!
+//! They are kept here and not by the planner, so that a change of leaders does not extend the wait.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::{RangeEpoch, ReplicaId};
+use holdfast_placement::split::FOREIGN_BYTES_IGNORED;
+use holdfast_replica::Hosted;
+use holdfast_wire::peer::v1::Rewrite;
+
+/// The time at which each rewrite was first reported. Locked, because any reactor makes reports.
+#[derive(Debug, Default)]
+pub(super) struct Rewrites(Mutex<BTreeMap<(ReplicaId, RangeEpoch), Duration>>);
+
+impl Rewrites {
+    /// Returns the large rewrites among those of the replicas with `foreign` tables, and forgets
+    /// all others.
+    pub(super) fn report(&self, foreign: &[&Hosted], now: Duration) -> Vec<Rewrite> {
+        let large = foreign.iter().filter(|one| one.foreign_bytes() > FOREIGN_BYTES_IGNORED);
+        let large: Vec<_> =
+            large.filter_map(|one| Some((one.group.replica, one.range_config()?.epoch))).collect();
+        let mut begun = self.0.lock();
+        *begun = large.iter().map(|key| (*key, begun.get(key).copied().unwrap_or(now))).collect();
+        let rewrites = begun.iter().map(|((replica, _), since)| Rewrite {
+            replica_id: replica.0,
+            age_ms: u64::try_from(now.saturating_sub(*since).as_millis()).unwrap_or(u64::MAX),
+        });
+        rewrites.collect()
+    }
+}
