@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! trials [--only drops,removal,memory,stall,restore,space,links,turnover,logins,limits,strangers,
-//!        backups,recovery,splits,rewrite,spread] [--scale PERCENT] [--json FILE]
+//!        backups,recovery,splits,rewrite,presplit,spread] [--scale PERCENT] [--json FILE]
 //! ```
 
 use std::process::ExitCode;

@@ -42,6 +42,7 @@ use crate::report::Report;
 
 pub use availability::Event;
 pub use drops::drops;
+pub use splits::presplit::{Newcomer, Presplit};
 
 /// A kind of run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,8 @@ pub enum Trial {
     Splits,
     /// A large range splits while clients write, and its halves are rewritten.
     Rewrite,
+    /// A range with data is split into 64 while a node joins.
+    Presplit,
     /// A large range spreads over new nodes without a command.
     Spread,
     /// Clients send more than nodes can take.
@@ -133,7 +136,7 @@ pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, R
 
 impl Trial {
     /// The trials of `make trials`, which have no parameter but the scale.
-    pub const SCALED: [Self; 16] = [
+    pub const SCALED: [Self; 17] = [
         Self::Drops,
         Self::Removal,
         Self::Memory,
@@ -149,6 +152,7 @@ impl Trial {
         Self::Recovery,
         Self::Splits,
         Self::Rewrite,
+        Self::Presplit,
         Self::Spread,
     ];
 
@@ -170,6 +174,7 @@ impl Trial {
             Self::Recovery => recovery::trial(scale).await,
             Self::Splits => splits::many::trial(scale).await,
             Self::Rewrite => splits::rewrite::trial(scale).await,
+            Self::Presplit => splits::presplit::trial(scale).await,
             Self::Spread => splits::spread::trial(scale).await,
             Self::Abuse { time, seed } => abuse::trial(time, seed).await,
             Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,

@@ -5,8 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use holdfast_client::{Client, ClusterMap, Splits};
+use holdfast_model::position;
+use holdfast_testkit::Random;
 use holdfast_tests::torture::Growth;
-use holdfast_tests::{Options, Rpc, exclusive_scenario, scenario, split_into};
+use holdfast_tests::trials::{Newcomer, Presplit};
+use holdfast_tests::{Options, Rpc, eventually, exclusive_scenario, scenario, split_into};
 use holdfast_wire::v1;
 
 const CLIENT_ID: Bytes = Bytes::from_static(&[7; 16]);
@@ -21,6 +24,84 @@ fn one_range_becomes_sixteen_without_a_failed_request_although_a_node_is_killed(
         let grown = Growth { seed: 1, ranges: 16, deadline, has_kill: true }.run(cluster).await?;
         ensure!(grown.failed.is_empty(), "requests failed: {:#?}", grown.failed);
         Ok(())
+    });
+}
+
+/// The short version of `make trials ONLY=presplit`. Its data is a single table, which stays
+/// until both halves are written, and each file that is being written reserves 8 MiB ahead.
+#[test]
+fn splits_of_a_range_with_data_read_and_store_little_although_a_node_is_replaced() {
+    exclusive_scenario(Presplit::options(), async |cluster| {
+        let presplit = Presplit {
+            bytes: 12_288_000,
+            ranges: 32,
+            newcomer: Newcomer::Replaced,
+            slack_bytes: 32 << 20,
+        };
+        presplit.check(cluster).await
+    });
+}
+
+/// Writes `mebibytes` MiB that do not compress below each of `prefixes`.
+async fn fill(client: &Client, prefixes: &[&str], mebibytes: usize) -> Result<()> {
+    let mut random = Random::new(1);
+    for (prefix, part) in prefixes.iter().flat_map(|one| (0..mebibytes).map(move |n| (one, n))) {
+        let batch = (0..256).fold(client.batch(), |batch, number| {
+            let mut value = vec![0; 4 << 10];
+            random.fill(&mut value);
+            batch.put(format!("{prefix}/{part}/{number}"), value)
+        });
+        batch.await?.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
+
+/// At this rate, the rewrite takes four minutes.
+#[test]
+fn lost_node_is_replaced_long_before_a_slow_rewrite_has_finished() {
+    let options = Presplit::options().set("engine.rewrite_bytes_per_second=1048576");
+    scenario(options.set("cluster.dead_after_ms=10000"), async |cluster| {
+        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        fill(&client, &["key"], 60).await?;
+        split_into(&client, 2, SPLITS_LIMIT).await?;
+        let lost = cluster.status(3).await?.node_id;
+        cluster.node_mut(3).kill()?;
+        cluster.add_node().await?;
+        cluster.whole_without(lost, 120 << 20).await?;
+        let replicas = cluster.status(1).await?.replicas;
+        ensure!(replicas.iter().any(|replica| replica.foreign_bytes > 0), "{replicas:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn range_splits_by_size_if_only_its_second_split_separates_its_tags() {
+    scenario(Options::single(), async |cluster| {
+        let tags = ["{t0}", "{t5}", "{t8}", "{t9}"];
+        ensure!(tags.iter().all(|tag| position(tag.as_bytes()) >> 63 == 0));
+        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        fill(&client, &tags, 2).await?;
+        cluster.cli().run("keyspace alter default --range-size 4MiB")?.expect_code(0)?;
+        let has_split = async || {
+            ensure!(range_ids(&client).await?.len() > 1, "{:?}", cluster.status(1).await?.waits);
+            Ok(())
+        };
+        eventually(SPLITS_LIMIT, has_split).await
+    });
+}
+
+#[test]
+fn single_node_shows_why_one_large_tag_does_not_split_besides_its_lack_of_nodes() {
+    scenario(Options::single(), async |cluster| {
+        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        fill(&client, &["{tag}"], 6).await?;
+        cluster.cli().run("keyspace alter default --range-size 4MiB")?.expect_code(0)?;
+        let shows_both = async || {
+            let moves = cluster.cli().run("-o json cluster moves")?.text();
+            ensure!(moves.contains("add a node; cannot split yet: one half would"), "{moves}");
+            Ok(())
+        };
+        eventually(SPLITS_LIMIT, shows_both).await
     });
 }
 

@@ -1,14 +1,16 @@
 //! Splits in which the child on one node is closed, destroyed or already seeded when its parent
-//! reaches the `Split`.
+//! reaches the `Split`, and splits whose files cannot be linked.
 
 use holdfast_env::marks;
 use holdfast_env::sim::{Effect, Fault, Operation};
-use holdfast_model::RangeId;
+use holdfast_health::{Assessment, Availability, Observation};
+use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::GroupId;
 use holdfast_testkit::sim::{Cluster, Options, SplitStep, Stage};
 
 use crate::splits::{
-    Played, SECOND, SIDE, create_side, explanation, fill, light, passed, play, split_until,
+    Played, SECOND, SIDE, await_reason, create_side, explanation, fill, light, passed, play,
+    split_until,
 };
 
 /// Returns the options of these scripts. The audit of disks accepts no replica that stays closed.
@@ -110,4 +112,61 @@ fn a_parent_that_applies_its_split_again_leaves_its_seeded_child_alone() {
         stage.until("the parent has split", |cluster| has_passed(cluster, voters[2], parent))
     });
     assert_eq!(passed(&report, marks::CHILD_SEEDED), 3, "{}", explanation(&report));
+}
+
+fn fail_links(stage: &Stage<'_>, machine: usize, effect: Effect) {
+    stage.cluster.disk(machine).inject(Fault::new(Operation::Link, effect).forever());
+}
+
+#[test]
+fn a_range_whose_files_cannot_be_linked_keeps_serving_and_splits_later() {
+    play(options(), |stage| {
+        prepare(stage)?;
+        (0..3).for_each(|machine| fail_links(stage, machine, Effect::Enospc));
+        let parent = stage.request_split(SIDE, 0)?;
+        await_reason(stage, parent, "cannot link files")?;
+        stage.ask(async |client| fill(&client, 0..16, 1).await)?;
+        stage.until("the split is void", |_| marks::passed(marks::SPLIT_VOID) > 0)?;
+        (0..3).for_each(|machine| stage.cluster.disk(machine).remove_faults());
+        // A file system that has no links at all is no obstacle.
+        fail_links(stage, 0, Effect::Eperm);
+        stage.await_ranges(SIDE, 2)
+    });
+}
+
+/// Returns the machines that report a seed without disk space, and the availability of `range`.
+fn reported(stage: &Stage<'_>, range: RangeId) -> (Vec<usize>, Availability) {
+    let statuses = [0, 1, 2].map(|machine| stage.cluster.node(machine).unwrap().status());
+    let is_of_seed = |text: &String| text.contains("its split") && text.contains("os error 28");
+    let failing = (0..3).filter(|machine| statuses[*machine].problems.iter().any(is_of_seed));
+    let observed = statuses
+        .iter()
+        .map(|status| (NodeId(status.node_id), Observation { status: Some(status), error: None }));
+    let assessment = Assessment::of(&stage.map(), &observed.collect());
+    (failing.collect(), assessment.ranges[&range].availability)
+}
+
+#[test]
+fn failing_seeds_are_reported_without_a_break_in_any_role() {
+    for count in 1..=3 {
+        play(options(), move |stage| {
+            prepare(stage)?;
+            let (parent, voters) = split_until(stage, SIDE, SplitStep::ChildrenCreated)?;
+            let mut faulty = voters[3 - count..].to_vec();
+            faulty.sort_unstable();
+            faulty.iter().for_each(|machine| fail_links(stage, *machine, Effect::Enospc));
+            stage.wait(6 * SECOND)?;
+            // If any node has the upper half, the other children get a snapshot after 10 s.
+            for _ in 0..if count < 3 { 2 } else { 12 } {
+                let (failing, availability) = reported(stage, parent);
+                assert_eq!(failing, faulty);
+                assert!(count < 3 || availability != Availability::Writable);
+                stage.wait(SECOND)?;
+            }
+            faulty.iter().for_each(|machine| stage.cluster.disk(*machine).remove_faults());
+            stage.settle()?;
+            assert_eq!(reported(stage, parent), (Vec::new(), Availability::Writable));
+            Ok(())
+        });
+    }
 }

@@ -129,7 +129,7 @@ pub fn split_until(
 }
 
 /// Runs until a node gives a reason with `words` for which `range` waits.
-fn await_reason(stage: &mut Stage<'_>, range: RangeId, words: &str) -> Played {
+pub fn await_reason(stage: &mut Stage<'_>, range: RangeId, words: &str) -> Played {
     let mut waits = Vec::new();
     for _ in 0..80 {
         stage.wait(LOOK)?;
@@ -229,6 +229,33 @@ fn one_split_under_load_fails_no_request_and_sends_no_snapshot() {
     assert!(child.revision.is_some(), "the checkers know the revision of the split");
     let served = report.history.operations().filter_map(Operation::answer);
     assert!(served.filter(|answer| answer.point.range == child.range).count() > 10);
+}
+
+/// One request in 64 is sampled, so all of 1,200 are missed once in 10⁸ runs.
+#[test]
+fn locks_and_leases_count_as_load() {
+    play(light(), |stage| {
+        create_side(stage, 2, |admin| admin)?;
+        stage.ask(async |client| {
+            let client = &client.keyspace(SIDE);
+            let work = async |number: u32| {
+                let lower = key_at(&format!("{number}/"), 0..MIDDLE);
+                let upper = key_at(&format!("{number}/"), MIDDLE..u64::MAX);
+                for _ in 0..10 {
+                    client.lock(lower.clone()).acquire().await.unwrap().release().await.unwrap();
+                    let lease = client.grant_lease(upper.clone(), 60 * SECOND).await.unwrap();
+                    lease.revoke().await.unwrap();
+                }
+            };
+            join_all((0..60).map(work)).await;
+        })?;
+        let map = stage.map();
+        let spans = map.ranges_of(SIDE).unwrap().iter().map(|one| (one.id, one.span)).collect();
+        let nodes = (0..stage.cluster.nodes()).filter_map(|machine| stage.cluster.node(machine));
+        let loaded = nodes.flat_map(|node| node.gateway().range_requests()(&spans).into_keys());
+        assert_eq!(loaded.collect::<BTreeSet<_>>().len(), 2);
+        Ok(())
+    });
 }
 
 #[test]

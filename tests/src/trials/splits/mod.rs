@@ -1,6 +1,8 @@
 //! Ranges that split: into very many, while they are large, and for new nodes.
 
+mod disks;
 pub(crate) mod many;
+pub(crate) mod presplit;
 pub(crate) mod rewrite;
 pub(crate) mod spread;
 

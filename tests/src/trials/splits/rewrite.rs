@@ -1,8 +1,5 @@
 //! A large range splits while clients write, and both halves rewrite their files.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -10,10 +7,10 @@ use holdfast_client::{Client, Splits};
 use holdfast_model::position;
 use tokio::time::sleep;
 
+use super::disks::{Disk, LOOK, look_at_all, watching};
 use super::fill;
 use crate::cluster::{Cluster, Options};
 use crate::figure::Figure;
-use crate::node::files;
 use crate::splits::{SPLITS_LIMIT, split_into};
 use crate::trials::probe::Probe;
 use crate::trials::removal::quiet;
@@ -31,10 +28,6 @@ pub(crate) const SLOWER_MAX: f64 = 2.0;
 const AFTERMATH: Duration = Duration::from_secs(1);
 /// Longest time for the rewrite.
 const REWRITE_LIMIT: Duration = Duration::from_secs(3_600);
-/// Pause between two looks at the disks.
-const LOOK: Duration = Duration::from_millis(100);
-/// Size from which a staged file is not the small table that a split adds to the linked ones.
-const RECEIVED_BYTES_MIN: u64 = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The measurements of one split.
@@ -64,53 +57,6 @@ impl Measured {
         ]);
         figures
     }
-}
-
-/// The observations of the replicas' files on one node.
-#[derive(Clone, Debug, Default)]
-struct Disk {
-    /// The disk usage at the first look, at the last one, and at most.
-    first_bytes: u64,
-    last_bytes: u64,
-    peak_bytes: u64,
-    /// Whether two ranges have shared a file.
-    has_shared: bool,
-    /// Whether a large file was staged that no other range had.
-    has_received: bool,
-}
-
-impl Disk {
-    /// Looks at the files below `ranges`. A file with several links counts once.
-    fn look(&mut self, ranges: &Path) {
-        // The search fails if a directory disappears meanwhile.
-        let Ok(paths) = files(ranges) else { return };
-        let (mut owners, mut bytes) = (BTreeMap::new(), 0);
-        for path in &paths {
-            let Ok(file) = path.metadata() else { continue };
-            let top = path.strip_prefix(ranges).ok().and_then(|rest| rest.iter().next());
-            let top = top.and_then(|top| top.to_str()).unwrap_or_default();
-            let range = top.split('-').next().unwrap_or_default();
-            match owners.insert(file.ino(), range) {
-                Some(other) => self.has_shared |= other != range && file.nlink() > 1,
-                None => bytes += file.blocks() * 512,
-            }
-            let is_own = file.nlink() == 1 && file.len() >= RECEIVED_BYTES_MIN;
-            self.has_received |= is_own && top.contains(".staging");
-        }
-        if self.first_bytes == 0 {
-            self.first_bytes = bytes;
-        }
-        (self.last_bytes, self.peak_bytes) = (bytes, self.peak_bytes.max(bytes));
-    }
-
-    /// Returns the peak as a multiple of the size, to which the clients add meanwhile.
-    fn peak(&self) -> f64 {
-        self.peak_bytes as f64 / self.first_bytes.max(self.last_bytes) as f64
-    }
-}
-
-fn look_at_all(cluster: &Cluster, disks: &mut [Disk]) {
-    (1..).zip(disks).for_each(|(i, disk)| disk.look(&cluster.node(i).data().join("ranges")));
 }
 
 /// Splits the range while clients write to both halves, and returns the longest pause of each.
@@ -148,13 +94,7 @@ pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
         cluster.splits_finished(&client, None, REWRITE_LIMIT).await?;
         anyhow::Ok((pauses, begun.elapsed(), probe.end().await?))
     };
-    let mut work = std::pin::pin!(work);
-    let (pauses, took, during) = loop {
-        tokio::select! {
-            done = &mut work => break done?,
-            () = sleep(LOOK) => look_at_all(&cluster, &mut disks),
-        }
-    };
+    let (pauses, took, during) = watching(&cluster, &mut disks, work).await?;
     // The machine itself becomes faster and slower.
     let quiet = before.and(quiet(&cluster, &client).await?);
     look_at_all(&cluster, &mut disks);
