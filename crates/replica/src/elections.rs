@@ -86,6 +86,7 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
             .or_else(|| votes(&now.membership_config, own));
         if let Some(is_voter) = is_voter {
             inner.leadership.note_voter(is_voter);
+            inner.health.note_membership(&now.committed_membership_config);
         }
         let info = info_of(&now);
         let membership = now.membership_config.membership().clone();

@@ -3,8 +3,9 @@
 //! Owns: the durable verdict that a replica is damaged; the reason of an unexpected end.
 //! Invariants:
 //! * A replica whose log or state is found damaged takes no further part from that moment on: no
-//!   vote, no acknowledgement, no read. Damage cannot be undone, so neither can the verdict.
-//! * The verdict outlives the process: the journal keeps it.
+//!   vote, no acknowledgement, no read.
+//! * The verdict outlives the process: the journal keeps it, and discards the log. The only voter
+//!   of a range is exempt: no other replica has its writes, and the fault may be temporary.
 //! * A bad sector is no such verdict: the read fails, and the cluster replaces the replica.
 
 use std::fmt;
@@ -15,14 +16,16 @@ use holdfast_journal::{GroupId, Journal};
 use tokio::sync::Notify;
 
 use crate::deps::{FatalHook, SectorHook};
+use crate::membership::votes;
+use crate::raft::types::StoredMembership;
 
 /// The reason why a replica ended without being asked to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The finding, for people.
     pub reason: String,
-    /// Whether data of the replica is not what was written: its id is then retired, and it must be
-    /// replaced. Otherwise it may go on after a restart.
+    /// Whether data of the replica is not what was written: it must then be replaced, if its
+    /// range has another voter. Otherwise it may go on after a restart.
     pub is_damage: bool,
 }
 
@@ -44,6 +47,7 @@ pub(crate) struct Health {
     failure: OnceLock<Failure>,
     is_over: AtomicBool,
     is_stopping: AtomicBool,
+    is_only_voter: AtomicBool,
     /// Notified once, when the replica has to end.
     pub(crate) ended: Notify,
 }
@@ -63,6 +67,7 @@ impl Health {
             failure: OnceLock::new(),
             is_over: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_only_voter: AtomicBool::new(false),
             ended: Notify::new(),
         })
     }
@@ -80,6 +85,13 @@ impl Health {
     /// Notes that the replica is being stopped on request: later errors are no failures.
     pub(crate) fn stopping(&self) {
         self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// Notes the committed membership of the range.
+    pub(crate) fn note_membership(&self, committed: &StoredMembership) {
+        let is_alone = votes(committed, self.group.replica) == Some(true)
+            && committed.membership().voter_ids().count() == 1;
+        self.is_only_voter.store(is_alone, Ordering::Release);
     }
 
     /// Whether it is being stopped.
@@ -127,7 +139,9 @@ impl Health {
     /// Retires the replica, because some of its data is not what was written.
     pub(crate) fn retire(&self, reason: String) {
         if !self.is_stopping() {
-            self.journal.retire_group(self.group);
+            if !self.is_only_voter.load(Ordering::Acquire) {
+                self.journal.retire_group(self.group);
+            }
             self.end(Failure { reason, is_damage: true });
         }
     }

@@ -76,3 +76,32 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
         Ok(())
     });
 }
+
+#[test]
+fn the_only_replica_resumes_with_all_writes_once_its_files_are_intact_again() {
+    scenario(Options::single(), async |cluster| {
+        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        client.put("flushed", "v").await?;
+        let (_, range) = cluster.leader_of(&client, "flushed").await?;
+        cluster.node_mut(1).stop().await?;
+        cluster.node_mut(1).start()?;
+        client.put("only in the log", "v").await?;
+        cluster.node(1).pause()?;
+        ensure!(cluster.node(1).damage_tables(range)? > 0, "there are tables");
+        cluster.node(1).resume()?;
+        eventually(LIMIT, async || {
+            let (_, failure) = replica(cluster, 1, range).await?.context("no replica there")?;
+            ensure!(failure.contains("corrupt"), "the damage is not noticed");
+            Ok(())
+        })
+        .await?;
+        cluster.node_mut(1).stop().await?;
+        // The same bits flip back.
+        cluster.node(1).damage_tables(range)?;
+        cluster.node_mut(1).start()?;
+        for key in ["flushed", "only in the log"] {
+            ensure!(client.get(key).await?.is_some(), "{key:?} is lost");
+        }
+        Ok(())
+    });
+}

@@ -254,12 +254,13 @@ fn new_leadership(
     let clock = deps.clock.clone();
     let timings = options.timings.clone();
     let journal = deps.journal.clone();
+    // If it cannot be decoded, openraft refuses it as well.
+    let applied = machine::membership_of(&state.applied()).unwrap_or_default();
+    health.note_membership(&applied);
     let health = health.clone();
     let last_stamp = Box::new(move || log_store::last_stamp(&journal, group, &health));
     let leadership = Leadership::new(clock, options.node, timings, wall, last_stamp);
     leadership.inherit(heritage.and_then(|heritage| heritage.time));
-    // If it cannot be decoded, openraft refuses it as well.
-    let applied = machine::membership_of(&state.applied()).unwrap_or_default();
     leadership.note_voter(votes(&applied, options.replica) == Some(true));
     Arc::new(leadership)
 }
