@@ -45,7 +45,8 @@ fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
         let cli = Cli::new(&cluster.endpoints()[..2]);
         cli.run("put kept value")?.expect_code(0)?;
         cluster.node_mut(3).kill()?;
-        fs::remove_dir_all(cluster.node(3).data())?;
+        let unmounted = cluster.node(3).folder().join("unmounted");
+        fs::rename(cluster.node(3).data(), &unmounted)?;
         cluster.node_mut(3).start()?;
         eventually(REPLACEMENT_MAX, async || {
             ensure!(cluster.status(3).await?.node_id > old, "the node has not joined");
@@ -59,6 +60,15 @@ fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
         cli.run(&format!("cluster drain {old} --wait"))?.expect_code(0)?;
         let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
         ensure!(said.contains("had already been removed"), "{said}");
-        Ok(())
+        // If the disk turns up again, its node explains how to continue.
+        let node = cluster.node_mut(3);
+        node.kill()?;
+        node.set_arguments(vec!["--data-dir".into(), unmounted.display().to_string()]);
+        node.start()?;
+        node.ended(REPLACEMENT_MAX).await?;
+        ensure!(node.log().contains("if a volume is not mounted"), "it gives no cause");
+        node.set_arguments(Vec::new());
+        node.start()?;
+        cluster.healthy().await
     });
 }

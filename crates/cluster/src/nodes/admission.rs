@@ -148,12 +148,22 @@ impl NodeAdmission {
     /// not know it (yet).
     pub(crate) fn refusal_of(&self, node: NodeId) -> Option<String> {
         let records = self.system_range.peek();
-        let state = convert::node_state(&records.nodes.get(&node.0)?.value);
-        (state == NodeState::Removed).then(|| removed(node.0))
+        let record = &records.nodes.get(&node.0)?.value;
+        (convert::node_state(record) == NodeState::Removed).then(|| removed(node.0, record))
     }
 }
 
-fn removed(node: u64) -> String {
+fn removed(node: u64, record: &NodeRecord) -> String {
+    // Only a node that was removed in favor of a successor keeps its address.
+    let address = record.node.as_ref().map_or("", |node| &node.peer_address);
+    if !address.is_empty() {
+        return format!(
+            "node {node} was removed from the cluster after a node with an empty data directory \
+             started at {address}, as happens if a volume is not mounted, and all its replicas \
+             were rebuilt; start the node with that newer directory, or move the contents of this \
+             one elsewhere to join as a new node"
+        );
+    }
     format!(
         "node {node} was removed from the cluster; disable its service, or start it with an empty \
          data directory to join as a new node"
@@ -181,7 +191,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     if let Some((id, known)) = records.nodes.iter().find(is_same) {
         return match convert::node_state(&known.value) {
             NodeState::Joining => Ok(Admission::Known(*id)),
-            NodeState::Removed => Err(Refused::for_good(removed(*id))),
+            NodeState::Removed => Err(Refused::for_good(removed(*id, &known.value))),
             // It has spoken under its id, so that was durable, and what it promised since is lost.
             NodeState::Active | NodeState::Draining => Err(Refused::for_good(format!(
                 "this data directory belonged to {} and has lost its data; move its contents \
