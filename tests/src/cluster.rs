@@ -267,6 +267,14 @@ impl Cluster {
         Ok(i)
     }
 
+    /// Configures as many other nodes, with their own addresses and seeds, and starts none.
+    ///
+    /// # Errors
+    /// Errors of the file system.
+    pub async fn neighbor(&self) -> Result<Self> {
+        Self::prepare(&Options::nodes(self.size())).await
+    }
+
     /// Takes node `i` out of the cluster's nodes. The numbers of later ones decrease by one.
     ///
     /// # Panics

@@ -22,4 +22,4 @@ pub mod sealed;
 
 pub use encryption::Encryption;
 pub use holdfast_cluster::versions;
-pub use lifecycle::{DataDir, DataDirError, Node, StartError, World};
+pub use lifecycle::{DataDir, DataDirError, Node, StartError, World, clear_refusal};

@@ -25,6 +25,7 @@ mod signals;
 mod thread_cache;
 
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock, Weak};
@@ -38,6 +39,7 @@ use holdfast_env::real::RealEntropy;
 use holdfast_etcd::{Options as EtcdOptions, Pages};
 use holdfast_node::config::Config;
 use holdfast_node::registry::Environment;
+use holdfast_node::sealed::Kind;
 use holdfast_node::versions::NEWEST;
 use holdfast_node::{Encryption, Node, World};
 use holdfast_rest::Api as Rest;
@@ -85,6 +87,14 @@ struct Arguments {
     /// Write the man pages holdfastd.8 and holdfast.toml.5 into this directory, then exit.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["check_config", "print_config"])]
     man: Option<PathBuf>,
+    /// Let a stopped node that was refused start again with its data, then exit. The other nodes
+    /// check it again when it starts.
+    #[arg(long, conflicts_with_all = ["check_config", "print_config", "man", "probe"])]
+    clear_refusal: bool,
+    /// With --clear-refusal: also forget which starts of the other nodes this node has seen. If
+    /// done on all nodes, the cluster accepts outdated directories, which can lose writes.
+    #[arg(long, requires = "clear_refusal")]
+    forget_starts: bool,
 }
 
 /// Runs a node with the options of the command line and `clock` until it has ended. Returns the
@@ -127,6 +137,9 @@ fn run_node(arguments: &Arguments, clock: Arc<dyn Clock>) -> ExitCode {
     if arguments.print_config {
         return print(&config.to_toml());
     }
+    if arguments.clear_refusal {
+        return clear_refusal(Path::new(&config.node.data_dir), arguments.forget_starts);
+    }
     let encryption = match Encryption::load(&config) {
         Ok(encryption) => encryption,
         Err(error) => {
@@ -155,6 +168,25 @@ fn run_node(arguments: &Arguments, clock: Arc<dyn Clock>) -> ExitCode {
         }
         Err(error) => {
             log.last_words(&format!("holdfastd: {error:#}"));
+            ExitCode::from(1)
+        }
+    }
+}
+
+/// Clears the refusal of the stopped node in `data_dir`, and reports what has changed.
+fn clear_refusal(data_dir: &Path, forget_starts: bool) -> ExitCode {
+    // The file is replaced, and the node could not read one that root has created.
+    let owner = std::fs::metadata(data_dir.join(Kind::Identity.file_name())).map(|file| file.uid());
+    if let Some(owner) = owner.ok().filter(|owner| *owner != rustix::process::geteuid().as_raw()) {
+        complain(&format!("the node's files belong to user {owner}; run the command as that user"));
+        return ExitCode::from(1);
+    }
+    let forgotten = if forget_starts { "forgot the starts of the other nodes\n" } else { "" };
+    match holdfast_node::clear_refusal(&*machine::disk(data_dir), data_dir, forget_starts) {
+        Ok(Some(reason)) => print(&format!("cleared the refusal: {reason}\n{forgotten}")),
+        Ok(None) => print(&format!("this node has no stored refusal\n{forgotten}")),
+        Err(error) => {
+            complain(&error.to_string());
             ExitCode::from(1)
         }
     }

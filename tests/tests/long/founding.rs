@@ -120,7 +120,7 @@ fn a_wiped_node_joins_its_cluster_as_a_new_one_and_cannot_found_a_second_cluster
 }
 
 /// Replaces the directory `to` by a copy of `from`.
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         std::fs::remove_dir_all(to)?;
     }
@@ -145,7 +145,7 @@ async fn is_refused(cluster: &mut Cluster, i: usize) -> Result<()> {
 }
 
 #[test]
-fn a_node_whose_disk_was_rolled_back_is_refused_for_ever() {
+fn a_node_whose_disk_was_rolled_back_stays_refused() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.node_mut(2).stop().await?;
         let (data, old) = (cluster.node(2).data(), cluster.node(2).folder().join("old"));
@@ -182,7 +182,7 @@ fn snapshot(cluster: &Cluster, i: usize) -> Result<PathBuf> {
 }
 
 #[test]
-fn a_node_restored_from_a_snapshot_of_its_running_machine_is_refused_for_ever() {
+fn a_node_restored_from_a_snapshot_of_its_running_machine_stays_refused() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.cli().run("put before v")?.expect_code(0)?;
         let old = snapshot(cluster, 2)?;

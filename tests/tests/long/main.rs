@@ -9,6 +9,7 @@ mod authority;
 mod balance;
 mod borders;
 mod clocks;
+mod clones;
 mod crashes;
 mod cut_off;
 mod damage;

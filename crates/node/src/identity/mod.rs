@@ -11,23 +11,24 @@
 //! * The record of a node only advances: by meeting the node, or by hearing of it.
 //! Source: `sealed` draws the file.
 
+mod copies;
 mod fence;
 mod past;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Disk, Entropy};
 use holdfast_model::{ClusterId, NodeId, StoreId};
 use holdfast_wire::peer::v1::RecoveryRecord;
 use holdfast_wire::system::v1::{Identity as Record, KnownNode, Start};
-use past::ReportedStart;
 
 use crate::sealed::{self, Kind, SealedError};
 
+pub(crate) use copies::Claim;
 pub use fence::Fence;
 
 /// Maximum number of nodes taken over at once from what a peer has heard.
@@ -120,6 +121,49 @@ pub enum IdentityError {
         /// The lowest end it may have.
         known: u64,
     },
+    /// The directory lacks what the node did at another address.
+    #[error(
+        "node {} last ran at {address}, and this data directory lacks what it did there: either \
+         one of the two directories is a copy, or its disk was rolled back; keep both, and start \
+         the node with the one that was used at {address}",
+        .node.0
+    )]
+    RanElsewhere {
+        /// The refused node.
+        node: NodeId,
+        /// The peer address of its latest known start.
+        address: String,
+    },
+    /// The node is a copy, or has run together with one.
+    #[error(
+        "node {} was started from a copy of the cluster's data: the original of node {} is at \
+         {address}; to clone a cluster, restore a backup into a new one",
+        .node.0,
+        .original.0
+    )]
+    Copied {
+        /// The refused node.
+        node: NodeId,
+        /// The node that exists twice.
+        original: NodeId,
+        /// The peer address of the original.
+        address: String,
+    },
+    /// The peer and this node belong to different copies of one cluster. Neither has to stop.
+    #[error(
+        "node {} at {address} and this node belong to different copies of the cluster, and ignore \
+         each other; stop the nodes that run on copied data directories",
+        .node.0
+    )]
+    Diverged {
+        /// The peer.
+        node: NodeId,
+        /// Its peer address.
+        address: String,
+    },
+    /// The previous start of the peer may still run. Try again.
+    #[error("another process is still connected as node {}", .0.0)]
+    StillConnected(NodeId),
     /// This directory belongs to a cluster already.
     #[error("this node belongs to cluster {0}")]
     Taken(ClusterId),
@@ -135,8 +179,12 @@ impl IdentityError {
             Self::Wiped(node)
             | Self::RolledBack { node, .. }
             | Self::Forgot { node, .. }
+            | Self::RanElsewhere { node, .. }
+            | Self::Copied { node, .. }
             | Self::Behind { node, .. } => Some(*node),
-            Self::Taken(_) | Self::Storage(_) => None,
+            Self::Diverged { .. } | Self::StillConnected(_) | Self::Taken(_) | Self::Storage(_) => {
+                None
+            }
         }
     }
 }
@@ -154,6 +202,8 @@ pub struct Identity {
     /// By node: the boot id of the connected start, and the durable end of its journal.
     heard: Mutex<BTreeMap<NodeId, (u64, HeardEnd)>>,
     fence: Fence,
+    /// The peer address of this start, once the cluster is known to have it too.
+    home: OnceLock<String>,
 }
 
 impl Identity {
@@ -179,7 +229,8 @@ impl Identity {
         let record = Mutex::new(record);
         let heard = Mutex::default();
         let saving = Mutex::default();
-        Ok(Self { disk, dir, record, saving, boot_id: entropy.u64(), heard, fence })
+        let home = OnceLock::new();
+        Ok(Self { disk, dir, record, saving, boot_id: entropy.u64(), heard, fence, home })
     }
 
     /// Returns the nodes and ranges that recoveries have closed this node to.
@@ -278,36 +329,17 @@ impl Identity {
         peer: &Introduction,
         heard: &[KnownNode],
     ) -> Result<Option<Vec<KnownNode>>, IdentityError> {
-        let own = heard.iter().find(|k| k.node_id == record.node_id && k.node_id != 0);
-        if let Some(own) = own {
-            let latest = ReportedStart {
-                node: NodeId(record.node_id),
-                store_id: &record.store_id,
-                boot_counter: record.boot_counter,
-                boot_id: self.boot_id,
-                starts: &record.starts,
-            };
-            latest.check(own)?;
+        if let Some(objection) = self.objection(record, peer, heard)? {
+            return Err(objection);
         }
         let others = heard.iter().take(HEARD_MAX);
         let others = others.filter(|k| ![0, record.node_id, peer.node.0].contains(&k.node_id));
         let others: Vec<_> = others.filter(|other| !self.hears(other)).collect();
         let remembered = self.remembered(record);
         let mut known = remembered.clone();
-        let store_id = peer.store.to_bytes();
-        let reported = ReportedStart {
-            node: peer.node,
-            store_id: &store_id,
-            boot_counter: peer.boot_counter,
-            boot_id: peer.boot_id,
-            starts: &peer.starts,
-        };
         match known.iter_mut().find(|k| k.node_id == peer.node.0) {
-            Some(old) => {
-                reported.check(old)?;
-                *old = reported.remembered(Some(old), &peer.peer_address);
-            }
-            None => known.push(reported.remembered(None, &peer.peer_address)),
+            Some(old) => *old = peer.remembered(Some(old)),
+            None => known.push(peer.remembered(None)),
         }
         others.into_iter().for_each(|other| past::hear(&mut known, other));
         Ok((known != remembered).then_some(known))
@@ -366,13 +398,14 @@ impl Identity {
         self.remembered(&self.record.lock())
     }
 
-    /// Returns why this directory must not be used any more, if another node has refused it.
+    /// Returns why this directory must not be used, if it was refused.
     pub fn refusal(&self) -> Option<String> {
         let refusal = self.record.lock().refusal.clone();
         (!refusal.is_empty()).then_some(refusal)
     }
 
-    /// Stores, durably, that this directory must not be used any more. Blocks for a sync.
+    /// Stores, durably, that this directory must not be used until an operator clears the refusal.
+    /// Blocks for a sync.
     ///
     /// # Errors
     /// [`IdentityError::Storage`]: the next start has to be refused by another node again.
@@ -515,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_hears_of_a_later_start_of_its_own_is_refused_for_ever() {
+    fn a_node_that_hears_of_a_later_start_of_its_own_stores_the_refusal() {
         let disk = Arc::new(SimDisk::new());
         let identity = open(&disk, 1);
         identity.join(ClusterId(5), NodeId(1)).unwrap();

@@ -11,7 +11,7 @@
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{KnownNode, Start};
 
-use super::IdentityError;
+use super::{IdentityError, Introduction};
 
 /// A start of a node, as the node itself reports it.
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +22,40 @@ pub(super) struct ReportedStart<'a> {
     pub(super) boot_id: u64,
     /// Its latest starts, oldest first; empty if the node does not report them.
     pub(super) starts: &'a [Start],
+    /// Empty if it is not known.
+    pub(super) peer_address: &'a str,
+}
+
+impl Introduction {
+    /// Checks this start against what is known of an earlier one, or of the same.
+    pub(super) fn check(&self, known: &KnownNode) -> Result<(), IdentityError> {
+        let reported = ReportedStart {
+            node: self.node,
+            store_id: &self.store.to_bytes(),
+            boot_counter: self.boot_counter,
+            boot_id: self.boot_id,
+            starts: &self.starts,
+            peer_address: &self.peer_address,
+        };
+        reported.check(known)
+    }
+
+    /// Returns the record of this start, given the node's previous record.
+    pub(super) fn remembered(&self, old: Option<&KnownNode>) -> KnownNode {
+        let start = self.starts.last().filter(|s| s.boot_id == self.boot_id);
+        let start = start.copied().unwrap_or_default();
+        let same = old.filter(|old| start_of(old) == (self.boot_counter, self.boot_id));
+        KnownNode {
+            node_id: self.node.0,
+            store_id: self.store.to_bytes().to_vec().into(),
+            boot_counter: self.boot_counter,
+            boot_id: self.boot_id,
+            peer_address: self.peer_address.clone(),
+            line: start.line,
+            journal_start: start.journal_end,
+            journal_end: start.journal_end.max(same.map_or(0, |old| old.journal_end)),
+        }
+    }
 }
 
 impl ReportedStart<'_> {
@@ -31,6 +65,14 @@ impl ReportedStart<'_> {
         if known.store_id != self.store_id && !holdfast_env::defect!(NODE_ID_REUSED) {
             return Err(IdentityError::Wiped(node));
         }
+        self.check_starts(known).map_err(|error| match is_elsewhere(known, self.peer_address) {
+            true => IdentityError::RanElsewhere { node, address: known.peer_address.clone() },
+            false => error,
+        })
+    }
+
+    fn check_starts(&self, known: &KnownNode) -> Result<(), IdentityError> {
+        let node = self.node;
         // Two starts with one counter: the disk was rolled back by one.
         let is_twin = self.boot_counter == known.boot_counter && self.boot_id != known.boot_id;
         if self.boot_counter < known.boot_counter || is_twin {
@@ -53,23 +95,12 @@ impl ReportedStart<'_> {
             _ => Ok(()),
         }
     }
+}
 
-    /// Returns the record of this start, given the node's previous record.
-    pub(super) fn remembered(&self, old: Option<&KnownNode>, peer_address: &str) -> KnownNode {
-        let start = self.starts.last().filter(|s| s.boot_id == self.boot_id);
-        let start = start.copied().unwrap_or_default();
-        let same = old.filter(|old| start_of(old) == (self.boot_counter, self.boot_id));
-        KnownNode {
-            node_id: self.node.0,
-            store_id: self.store_id.to_vec().into(),
-            boot_counter: self.boot_counter,
-            boot_id: self.boot_id,
-            peer_address: peer_address.to_owned(),
-            line: start.line,
-            journal_start: start.journal_end,
-            journal_end: start.journal_end.max(same.map_or(0, |old| old.journal_end)),
-        }
-    }
+/// Whether the `known` start had another peer address than `address`; false if either is unknown.
+pub(super) fn is_elsewhere(known: &KnownNode, address: &str) -> bool {
+    let known = &known.peer_address;
+    !known.is_empty() && !address.is_empty() && !known.eq_ignore_ascii_case(address)
 }
 
 fn start_of(known: &KnownNode) -> (u64, u64) {
@@ -98,6 +129,9 @@ pub(super) fn hear(known: &mut Vec<KnownNode>, other: &KnownNode) {
         std::cmp::Ordering::Greater => !contradicts(other, old),
     };
     if says_more {
-        *old = KnownNode { peer_address: std::mem::take(&mut old.peer_address), ..other.clone() };
+        // The address belongs to the start: it shows whether that was the start of a copy.
+        let is_kept = other.boot_id == old.boot_id || other.peer_address.is_empty();
+        let peer_address = if is_kept { &old.peer_address } else { &other.peer_address }.clone();
+        *old = KnownNode { peer_address, ..other.clone() };
     }
 }

@@ -8,14 +8,52 @@ use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::Deadline;
 
 use super::options::{timings, transport_options};
+use super::refusal::with_remedy;
 use super::{Node, StartError};
 use crate::config::Config;
+use crate::identity::IdentityError;
 use crate::peers::PeerVerdict;
 
 /// Pause between two checks whether it was reached.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Node {
+    /// Returns the id of this node and its peer address in the map, if it now advertises another
+    /// one and has peers.
+    pub(super) fn moved_from(&self) -> Option<(NodeId, String)> {
+        let (_, own) = self.identity.membership()?;
+        let map = self.map.load();
+        let known = &map.nodes.get(&own)?.peer_address;
+        let has_moved = *known != self.transport.description().peer_address;
+        (has_moved && map.nodes.len() > 1).then(|| (own, known.clone()))
+    }
+
+    /// Notes that the advertised address is the one at which the cluster knows this node.
+    pub(super) fn settle(&self) {
+        self.identity.settle_at(&self.transport.description().peer_address);
+    }
+
+    /// Checks that a node that has moved is not a copy of one that runs at its previous address.
+    /// This must precede any introduction, which would make the peers refuse the original.
+    pub(super) async fn check_original(&self) -> Result<(), StartError> {
+        let Some((node, address)) = self.moved_from() else { return Ok(()) };
+        match self.transport.node_at(&address).await {
+            Some(found) if self.identity.is_duplicated_by(&found) => {
+                let copied = IdentityError::Copied { node, original: node, address };
+                return Err(StartError::Refused(self.remember(copied.to_string()).await));
+            }
+            Some(found) if found.node == node => self.settle(),
+            // Copies that have met each other can no longer be taken for nodes that have moved.
+            _ => self.introduce_to_seeds().await,
+        }
+        Ok(())
+    }
+
+    async fn introduce_to_seeds(&self) {
+        let patience = timings(&self.config).boot_delay();
+        self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), patience).await;
+    }
+
     /// Introduces the node to all nodes it knows, before it takes part in anything. It waits for
     /// silent nodes as long as its vote has to wait anyway after a restart.
     pub(super) async fn introduce(&self) -> Result<(), StartError> {
@@ -23,7 +61,7 @@ impl Node {
         let patience = timings(&self.config).boot_delay();
         if map.nodes.len() <= 1 {
             // An old copy of the directory may not know that others have joined.
-            self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), patience).await;
+            self.introduce_to_seeds().await;
         }
         let nodes = to_meet(&map, self.identity.known_addresses());
         self.transport.introduce(&nodes, patience).await;
@@ -39,13 +77,9 @@ impl Node {
     /// entries. They learn the new address when the node introduces itself; those that are still
     /// starting forget it, so it does that again and again.
     pub(super) async fn check_address(&self) -> Result<(), StartError> {
-        let Some((_, own)) = self.identity.membership() else { return Ok(()) };
+        let Some((own, known)) = &self.moved_from() else { return Ok(()) };
         let map = self.map.load();
         let given = &self.transport.description().peer_address;
-        let known = map.nodes.get(&own).map(|node| &node.peer_address);
-        let Some(known) = known.filter(|known| *known != given && map.nodes.len() > 1) else {
-            return Ok(());
-        };
         let store = self.identity.store().to_bytes();
         let patience = Deadline::after(reached_max(&self.config));
         while !patience.has_passed() {
@@ -59,7 +93,7 @@ impl Node {
             }
             holdfast_runtime::sleep(LOOK_AGAIN).await;
         }
-        let others = map.nodes.values().filter(|node| node.id != own);
+        let others = map.nodes.values().filter(|node| node.id != *own);
         let asked = others.map(|node| self.transport.probe_member(node.id, &node.peer_address));
         if join_all(asked).await.iter().all(Result::is_err) {
             tracing::warn!(
@@ -75,7 +109,7 @@ impl Node {
 
     /// Returns once another node refuses this one, with the reason: the process must then end
     /// without taking part in anything more. Either data was lost or rolled back, which is stored
-    /// so that the directory never starts again; or the program is too old for the cluster.
+    /// until an operator clears it; or the program is too old for the cluster.
     pub async fn refused(&self) -> String {
         let mut verdict = self.transport.verdict();
         loop {
@@ -101,7 +135,7 @@ impl Node {
                  again"
             );
         }
-        refusal
+        with_remedy(&refusal)
     }
 }
 

@@ -19,6 +19,7 @@ mod options;
 mod parts;
 mod ports;
 mod prepare;
+mod refusal;
 mod start;
 mod stop;
 
@@ -45,6 +46,7 @@ use crate::registry::{Environment, Fatal, Registry, RegistryError};
 use crate::sealed::SealedError;
 
 pub use data_dir::{DataDir, DataDirError};
+pub use refusal::clear_refusal;
 
 /// Longest time that a busy reactor takes to answer.
 const REACTOR_ANSWERS_MAX: Duration = Duration::from_secs(5);
@@ -55,6 +57,9 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// A command for an existing node was given a directory without one.
+    #[error("{0} is not the data directory of a node; check --config or --data-dir")]
+    NoNode(std::path::PathBuf),
     /// A small file in it cannot be read.
     #[error(transparent)]
     File(#[from] SealedError),
@@ -71,8 +76,8 @@ pub enum StartError {
         /// The error; usually another process holds the port.
         source: std::io::Error,
     },
-    /// Another node knows that the data of this directory was lost or rolled back. The cluster goes
-    /// on without this node.
+    /// The directory is outdated or a copy, or its node was removed. The cluster continues without
+    /// it; see [`clear_refusal`].
     #[error("{0}")]
     Refused(String),
     /// The cluster is at a version that this program does not support. Start a newer one.

@@ -13,6 +13,7 @@ use holdfast_wire::v1;
 use tokio::sync::Semaphore;
 
 use super::listen::{BoundPort, bind, bind_clients};
+use super::refusal::with_remedy;
 use super::{DataDir, StartError, World, formats};
 use crate::config::Config;
 use crate::identity::Identity;
@@ -129,7 +130,7 @@ fn open_directory(
     let identity =
         Identity::open(environment.disk.clone(), &*environment.entropy, data_dir.to_owned())?;
     if let Some(reason) = identity.refusal() {
-        return Err(StartError::Refused(reason));
+        return Err(StartError::Refused(with_remedy(&reason)));
     }
     let map = load_map(environment, data_dir, &identity)?;
     Ok((lock, Arc::new(identity), map))

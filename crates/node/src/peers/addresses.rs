@@ -2,7 +2,8 @@
 //!
 //! The map has the address that the node had when it last wrote its record. A node that has moved
 //! cannot change the record before others reach it, if range 0 needs its vote. So an address that
-//! was reported for it since is tried as well.
+//! was reported for it since is tried as well. Only handshakes try addresses: at an abandoned one,
+//! a node of another copy of the cluster may respond, and would execute any other request.
 
 /// The addresses of one node.
 #[derive(Debug)]
@@ -11,15 +12,28 @@ pub(super) struct Addresses {
     /// The latest address that was reported for it; empty if there is none.
     reported: String,
     is_reported_next: bool,
+    confirmed: String,
 }
 
 impl Addresses {
-    /// Begins with the address of the map.
-    pub(super) fn new(mapped: &str) -> Self {
-        Self { mapped: mapped.to_owned(), reported: String::new(), is_reported_next: false }
+    /// Begins with the address of the map, and the one at which the node was last `met`.
+    pub(super) fn new(mapped: &str, met: Option<String>) -> Self {
+        let confirmed = met.clone().unwrap_or_else(|| mapped.to_owned());
+        let reported = met.unwrap_or_default();
+        Self { mapped: mapped.to_owned(), reported, is_reported_next: false, confirmed }
     }
 
-    /// Returns the address to call.
+    /// Returns the address at which the node was last met.
+    pub(super) fn confirmed(&self) -> &str {
+        &self.confirmed
+    }
+
+    /// Notes that a handshake at `address` has succeeded.
+    pub(super) fn confirm(&mut self, address: &str) {
+        address.clone_into(&mut self.confirmed);
+    }
+
+    /// Returns the address for the next handshake.
     pub(super) fn current(&self) -> &str {
         if self.is_reported_next { &self.reported } else { &self.mapped }
     }
@@ -51,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_node_that_cannot_be_reached_is_called_at_its_other_address_in_turn() {
-        let mut addresses = Addresses::new("a");
+        let mut addresses = Addresses::new("a", None);
         addresses.fail();
         assert_eq!(addresses.current(), "a", "there is no other");
         addresses.note_reported("b");
@@ -65,5 +79,13 @@ mod tests {
         addresses.fail();
         addresses.set_mapped("c");
         assert_eq!(addresses.current(), "c");
+    }
+
+    #[test]
+    fn requests_do_not_return_to_an_address_that_the_node_has_left() {
+        let mut addresses = Addresses::new("a", Some("b".into()));
+        assert_eq!((addresses.current(), addresses.confirmed()), ("a", "b"));
+        addresses.confirm("a");
+        assert_eq!(addresses.confirmed(), "a");
     }
 }

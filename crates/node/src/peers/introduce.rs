@@ -5,7 +5,8 @@
 //! itself, so its peers must. After every start a node introduces itself to all nodes it knows
 //! before it takes part in anything, and both sides of every introduction report the starts of
 //! every other node they know. A node that learns of a later start of its own, or that any node
-//! refuses, never takes part again: [`PeerVerdict::Refused`] is final and is stored.
+//! refuses, stops: [`PeerVerdict::Refused`] is stored until an operator clears it. Nodes of another
+//! copy of the cluster are no witnesses (`identity/copies.rs`).
 //!
 //! A copy of a disk that was taken while the node ran has the latest start, but has still forgotten
 //! everything after the copy. So every frame that a node sends reports how far its journal is
@@ -36,7 +37,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use futures_util::future::join_all;
 use holdfast_cluster::versions::AnnouncedVersions;
-use holdfast_model::{ClusterId, NodeId, StoreId};
+use holdfast_model::{ClusterId, NodeId};
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::{Frame, HandshakeRequest, HandshakeResponse};
@@ -67,7 +68,7 @@ pub enum PeerVerdict {
     /// Its program does not support the version that the cluster is at.
     Outdated(String),
     /// Another node knows that this node's data was lost or rolled back; the text names that node
-    /// and the reason. Final.
+    /// and the reason. Final for this process.
     Refused(String),
 }
 
@@ -90,7 +91,7 @@ impl Transport {
         let own = &inner.description.peer_address;
         let asked = addresses.iter().filter(|address| *address != own).map(|address| async move {
             let mut client = inner.dial(address)?;
-            shake(inner, &mut client, cluster, NodeId(0)).await.map(drop)
+            shake_at(inner, &mut client, address, cluster, NodeId(0)).await.map(drop)
         });
         // The verdict says whether one refuses.
         let _ = holdfast_runtime::timeout(patience, join_all(asked)).await;
@@ -122,10 +123,10 @@ impl Transport {
 impl Inner {
     /// Introduces this node to the one at `address` until that has accepted it or the verdict is
     /// known, at least once.
-    async fn accepted_by(&self, cluster: ClusterId, node: NodeId, address: &str) {
+    async fn accepted_by(self: &Arc<Self>, cluster: ClusterId, node: NodeId, address: &str) {
         let Ok(mut client) = self.dial(address) else { return };
         loop {
-            let shaken = shake(self, &mut client, cluster, node);
+            let shaken = shake_at(self, &mut client, address, cluster, node);
             match holdfast_runtime::timeout(self.options.connect_timeout, shaken).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(problem)) => tracing::debug!(%node, problem, "not introduced"),
@@ -175,8 +176,32 @@ impl Inner {
         });
     }
 
-    /// Stores a peer and what it knows of other nodes, on a thread that may wait for the disk.
+    /// Checks a peer, and stores it unless it is refused.
     pub(super) async fn meet(
+        self: &Arc<Self>,
+        peer: Introduction,
+        heard: Vec<KnownNode>,
+    ) -> Result<(), IdentityError> {
+        let claims = self.identity.claims(&peer, &heard, self.is_connected(peer.node))?;
+        if claims.is_empty() {
+            return self.store_peer(peer, heard).await;
+        }
+        // An abandoned address takes as long to time out as the handshake may last. So the check
+        // outlives the handshake, and the next one finds the peer stored.
+        let inner = self.clone();
+        let checked = holdfast_runtime::spawn(async move {
+            let met = async {
+                inner.check_claims(peer.node, claims).await?;
+                inner.store_peer(peer, heard).await
+            };
+            inner.tasks.stop_signal().or(met).await
+        });
+        let stopping = || Err(IdentityError::Storage("the node is stopping".into()));
+        checked.await.ok().flatten().unwrap_or_else(stopping)
+    }
+
+    /// Stores a peer and what it knows of other nodes, on a thread that may wait for the disk.
+    async fn store_peer(
         &self,
         peer: Introduction,
         heard: Vec<KnownNode>,
@@ -236,11 +261,26 @@ impl<S: Stream<Item = Frame> + Unpin> Stream for Signed<S> {
     }
 }
 
+/// As [`shake`], on a new connection to `address`. Unless `to` last ran there, the responder may be
+/// the original of a copy that this node has met. An older version would stop if it heard of that.
+pub(super) async fn shake_at(
+    inner: &Arc<Inner>,
+    client: &mut PeerClient<Channel>,
+    address: &str,
+    cluster: ClusterId,
+    to: NodeId,
+) -> Result<(HandshakeResponse, Reading), String> {
+    if to.0 == 0 || inner.identity.address_of(to).is_some_and(|known| known != address) {
+        inner.check_responder(&inner.identify(client, address).await?)?;
+    }
+    shake(inner, client, cluster, to).await
+}
+
 /// Introduces this node to `to` (0: any node) and checks the answer.
 ///
 /// Returns the answer with a reading of the other node's wall clock.
 pub(super) async fn shake(
-    inner: &Inner,
+    inner: &Arc<Inner>,
     client: &mut PeerClient<Channel>,
     cluster: ClusterId,
     to: NodeId,
@@ -256,26 +296,18 @@ pub(super) async fn shake(
     if let Some(problem) = problem {
         return Err(problem);
     }
+    let peer = inner.responder(&response).ok_or("the store id must be 16 bytes long")?;
+    inner.identity.check_witness(&peer, &response.known).map_err(|error| error.to_string())?;
     if let Some(problem) = inner.versions.mismatch(AnnouncedVersions::from(&response)) {
         if inner.versions.outdated(response.cluster_version).is_some() {
             inner.outdated(problem.clone());
         }
         return Err(problem);
     }
-    let node = NodeId(response.node_id);
     if !response.refusal.is_empty() {
-        inner.refused(node, &response.refusal);
+        inner.refused(peer.node, &response.refusal);
         return Err(response.refusal);
     }
-    let peer = Introduction {
-        node,
-        store: StoreId::from_bytes(&response.store_id)
-            .ok_or("the store id must be 16 bytes long")?,
-        boot_counter: response.boot_counter,
-        boot_id: response.boot_id,
-        peer_address: response.node.as_ref().map(|n| n.peer_address.clone()).unwrap_or_default(),
-        starts: response.starts.clone(),
-    };
     inner.meet(peer, response.known.clone()).await.map_err(|error| error.to_string())?;
     inner.newest_map.fetch_max(response.map_revision, Ordering::Relaxed);
     let reading = Reading::new(before, after, response.wall_ms);

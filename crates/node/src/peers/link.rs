@@ -18,7 +18,7 @@ use tonic::{Request, Streaming};
 use super::addresses::Addresses;
 use super::agreement::own_ahead_ms;
 use super::conn::Conn;
-use super::introduce::{Signed, shake};
+use super::introduce::{Signed, shake, shake_at};
 use super::transport::Inner;
 use super::walls::{PeerWall, Reading};
 use crate::identity::HeardEnd;
@@ -81,9 +81,9 @@ pub(super) struct Link {
 }
 
 impl PeerNode {
-    /// Returns the address to call, `host:port`.
+    /// Returns the address for requests that have no handshake of their own, `host:port`.
     pub(super) fn address(&self) -> String {
-        self.addresses.lock().current().to_owned()
+        self.addresses.lock().confirmed().to_owned()
     }
 
     /// Notes that it listens at `address`, so that a new attempt to connect need not wait.
@@ -206,18 +206,20 @@ fn jittered(inner: &Inner, wait: Duration) -> Duration {
 }
 
 async fn connect(
-    inner: &Inner,
+    inner: &Arc<Inner>,
     node: &PeerNode,
     reactor: usize,
     class: Class,
 ) -> Result<(Arc<Conn>, Streaming<Frame>, PeerClient<Channel>), String> {
     let limit = inner.options.connect_timeout;
-    let address = node.address();
+    let address = node.addresses.lock().current().to_owned();
     let mut client = inner.dial(&address)?;
     let (cluster, _) =
         inner.identity.membership().ok_or("this node does not belong to a cluster")?;
-    let shaken = holdfast_runtime::timeout(limit, shake(inner, &mut client, cluster, node.id));
+    let shaken = shake_at(inner, &mut client, &address, cluster, node.id);
+    let shaken = holdfast_runtime::timeout(limit, shaken);
     let (answer, reading) = shaken.await.map_err(|_| format!("{address} is not responding"))??;
+    node.addresses.lock().confirm(&address);
     *node.ports.lock() = answer.ports;
     *node.sizes.lock() = answer.sizes;
     node.map_revision.store(answer.map_revision, Ordering::Relaxed);
@@ -236,7 +238,7 @@ async fn connect(
 }
 
 /// Compares wall clocks at intervals; returns why that failed, which ends the connection.
-async fn measure(inner: &Inner, node: &PeerNode, mut client: PeerClient<Channel>) -> String {
+async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Channel>) -> String {
     loop {
         let is_known = node.wall.ahead_ms().is_some();
         holdfast_runtime::sleep(if is_known { MEASURE_INTERVAL } else { MEASURE_AGAIN }).await;

@@ -22,6 +22,7 @@ mod credits;
 mod inbound;
 mod introduce;
 mod link;
+mod originals;
 mod outbox;
 mod pace;
 mod serve;

@@ -118,7 +118,7 @@ impl PeerService {
     }
 
     /// Checks a node that claims to be of the same cluster, and stores it. Returns why it must
-    /// never take part again; empty if it may.
+    /// not take part; empty if it may.
     async fn check_introduction(&self, request: &wire::HandshakeRequest) -> Result<String, Status> {
         let own = self.check_cluster(&request.cluster_id)?;
         if request.to_node != 0 && request.to_node != own.0 {

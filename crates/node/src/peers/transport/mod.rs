@@ -202,6 +202,10 @@ impl Inner {
         self.cluster_clock.compare(|| self.nodes.load().values().map(clock_of).collect());
     }
 
+    pub(super) fn is_connected(&self, node: NodeId) -> bool {
+        self.nodes.load().get(&node).is_some_and(|n| n.is_present.load(Ordering::Acquire))
+    }
+
     pub(super) fn set_present(&self, node: &PeerNode, is_present: bool) {
         if node.is_present.swap(is_present, Ordering::AcqRel) == is_present {
             return;
@@ -375,7 +379,7 @@ impl Transport {
         let reactors = &self.inner.reactors;
         let node = Arc::new(PeerNode {
             id,
-            addresses: Mutex::new(Addresses::new(address)),
+            addresses: Mutex::new(Addresses::new(address, self.inner.identity.address_of(id))),
             links: (0..reactors.len()).map(|_| Default::default()).collect(),
             is_present: AtomicBool::new(false),
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
@@ -425,7 +429,7 @@ impl Transport {
 
     /// Whether `node` answers now.
     pub fn is_connected(&self, node: NodeId) -> bool {
-        self.inner.nodes.load().get(&node).is_some_and(|n| n.is_present.load(Ordering::Acquire))
+        self.inner.is_connected(node)
     }
 
     /// Whether `node` has not answered for longer than a momentary disturbance lasts.
@@ -528,19 +532,12 @@ impl Transport {
     /// Asks the node at `address` for its identity, without joining anything.
     ///
     /// # Errors
-    /// It does not answer, or speaks another protocol.
+    /// It does not answer, speaks another protocol, or belongs to another copy of the cluster.
     pub async fn probe(&self, address: &str) -> Result<wire::HandshakeResponse, String> {
         let mut client = self.dial(address)?;
-        let mut request = introduce::introduction(&self.inner, NodeId(0));
-        request.cluster_id = bytes::Bytes::new();
-        request.from_node = 0;
-        let call = client.handshake(request);
-        let answer = holdfast_runtime::timeout(self.inner.options.connect_timeout, call).await;
-        let response = answer
-            .map_err(|_| format!("{address} is not responding"))?
-            .map_err(|status| format!("{address}: {}", status.message()))?
-            .into_inner();
+        let response = self.inner.identify(&mut client, address).await?;
         // Neither its map nor its version may be taken over.
+        self.inner.check_responder(&response)?;
         if let Some(problem) = self.inner.lost_responder(&response) {
             return Err(format!("{address}: {problem}"));
         }

@@ -1,0 +1,240 @@
+//! Distinguishes the members of this cluster from nodes that run on copies of their directories.
+//!
+//! A copy has all the IDs of its original, and each looks rolled back to the peers of the other.
+//! They differ only in their starts since the copy was made, and in the addresses of those starts.
+//!
+//! Invariants:
+//! * Nothing here admits a peer: a node that doubts a witness exchanges nothing with it.
+//! * Nothing here changes the record.
+
+use holdfast_model::NodeId;
+use holdfast_wire::system::v1::{Identity as Record, KnownNode};
+
+use super::past::{ReportedStart, is_elsewhere};
+use super::{HEARD_MAX, Identity, IdentityError, Introduction};
+
+/// A start that a peer reports, which is a copy's if the original still runs.
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    /// The peer that reports it.
+    by: NodeId,
+    start: KnownNode,
+    /// The address at which this node knows the started node.
+    pub(crate) address: String,
+}
+
+impl Claim {
+    /// Checks the claim against the process that responds at its address.
+    pub(crate) fn check(&self, responder: &Introduction) -> Result<(), IdentityError> {
+        let is_refuted = responder.node.0 == self.start.node_id
+            && match self.is_of_peer() {
+                true => responder.boot_id != self.start.boot_id,
+                false => responder.check(&self.start).is_err(),
+            };
+        if is_refuted { Err(self.refuted()) } else { Ok(()) }
+    }
+
+    /// Whether it is the start of the peer itself.
+    pub(crate) fn is_of_peer(&self) -> bool {
+        self.by.0 == self.start.node_id
+    }
+
+    fn refuted(&self) -> IdentityError {
+        let original = NodeId(self.start.node_id);
+        IdentityError::Copied { node: self.by, original, address: self.address.clone() }
+    }
+}
+
+impl Identity {
+    /// Notes that the cluster knows this node at `address`, which it advertises. Until then, the
+    /// node may itself be the copy, and believes witnesses at any address.
+    pub(crate) fn settle_at(&self, address: &str) {
+        self.home.get_or_init(|| address.to_owned());
+    }
+
+    /// Checks whether what `peer` says about this node counts.
+    ///
+    /// # Errors
+    /// [`IdentityError`]: ignore the peer, including its refusal.
+    pub(crate) fn check_witness(
+        &self,
+        peer: &Introduction,
+        heard: &[KnownNode],
+    ) -> Result<(), IdentityError> {
+        self.objection(&self.record.lock(), peer, heard).map(drop)
+    }
+
+    /// Returns why this node must stop according to `peer`, or an error if `peer` is no witness.
+    pub(super) fn objection(
+        &self,
+        record: &Record,
+        peer: &Introduction,
+        heard: &[KnownNode],
+    ) -> Result<Option<IdentityError>, IdentityError> {
+        let known = self.remembered(record).into_iter().find(|k| k.node_id == peer.node.0);
+        let checked = known.as_ref().map_or(Ok(()), |known| peer.check(known));
+        let home = self.home.get().map_or("", String::as_str);
+        let latest = ReportedStart {
+            node: NodeId(record.node_id),
+            store_id: &record.store_id,
+            boot_counter: record.boot_counter,
+            boot_id: self.boot_id,
+            starts: &record.starts,
+            peer_address: home,
+        };
+        let own = heard.iter().find(|k| k.node_id == record.node_id && k.node_id != 0);
+        let Some(objection) = own.and_then(|own| latest.check(own).err()) else {
+            return checked.map(|()| None);
+        };
+        let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
+        let has_met_copy = own.is_some_and(|own| is_elsewhere(own, home));
+        if checked.is_err() || is_stranger && has_met_copy {
+            return Err(diverged(peer));
+        }
+        Ok(Some(objection))
+    }
+
+    /// Returns the claims to check before `peer` is met. There are none unless it has a new
+    /// address, or a new start while the previous one `is_connected`.
+    ///
+    /// # Errors
+    /// [`IdentityError::Copied`]: the record alone refutes a claim.
+    pub(crate) fn claims(
+        &self,
+        peer: &Introduction,
+        heard: &[KnownNode],
+        is_connected: bool,
+    ) -> Result<Vec<Claim>, IdentityError> {
+        let record = self.record.lock();
+        let find = |node| record.known.iter().find(|known| known.node_id == node);
+        let known = find(peer.node.0);
+        let is_stranger = known.is_none_or(|known| is_elsewhere(known, &peer.peer_address));
+        let is_met = known.is_some_and(|known| known.boot_id == peer.boot_id);
+        // A contradiction must stop a rolled-back node at once.
+        if is_met || self.objection(&record, peer, heard) != Ok(None) {
+            return Ok(Vec::new());
+        }
+        let claim = |start, known: &KnownNode| Claim {
+            by: peer.node,
+            start,
+            address: known.peer_address.clone(),
+        };
+        let own = known.filter(|_| is_stranger || is_connected);
+        let mut claims = Vec::from_iter(own.map(|known| claim(peer.remembered(None), known)));
+        for other in heard.iter().take(HEARD_MAX).filter(|_| is_stranger) {
+            let differs = |known: &&KnownNode| {
+                known.boot_id != other.boot_id && is_elsewhere(known, &other.peer_address)
+            };
+            let Some(known) = find(other.node_id).filter(differs) else { continue };
+            let claim = claim(other.clone(), known);
+            if known.boot_counter == other.boot_counter {
+                return Err(claim.refuted());
+            }
+            claims.push(claim);
+        }
+        Ok(claims)
+    }
+
+    /// Checks that `responder` is not a second process of this node, or of one at another address.
+    ///
+    /// # Errors
+    /// [`IdentityError::Diverged`]: send it nothing, and take nothing from it.
+    pub(crate) fn check_responder(&self, responder: &Introduction) -> Result<(), IdentityError> {
+        let is_duplicate = |known: &KnownNode| {
+            known.node_id == responder.node.0
+                && is_elsewhere(known, &responder.peer_address)
+                && responder.check(known).is_err()
+        };
+        if self.is_duplicated_by(responder) || self.known().iter().any(is_duplicate) {
+            return Err(diverged(responder));
+        }
+        Ok(())
+    }
+
+    /// Whether `responder` is another process with the store id of this one.
+    pub(crate) fn is_duplicated_by(&self, responder: &Introduction) -> bool {
+        responder.store == self.store() && responder.boot_id != self.boot_id
+    }
+
+    /// Returns the peer address of the latest known start of `node`.
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        let record = self.record.lock();
+        let known = record.known.iter().find(|known| known.node_id == node.0)?;
+        Some(known.peer_address.clone()).filter(|address| !address.is_empty())
+    }
+}
+
+fn diverged(peer: &Introduction) -> IdentityError {
+    IdentityError::Diverged { node: peer.node, address: peer.peer_address.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use holdfast_env::Disk;
+    use holdfast_env::sim::{SimDisk, SimEntropy};
+    use holdfast_model::{ClusterId, StoreId};
+
+    use super::*;
+
+    /// A start of `node` at the site "a" of the originals, or at another one.
+    fn start(node: u64, boot_counter: u64, site: char) -> Introduction {
+        Introduction {
+            node: NodeId(node),
+            store: StoreId(node.into()),
+            boot_counter,
+            boot_id: 100 * u64::from(site) + boot_counter,
+            peer_address: format!("{site}:{node}"),
+            starts: Vec::new(),
+        }
+    }
+
+    /// Node 1, which has met the fifth starts of nodes 2 and 3.
+    fn original() -> Identity {
+        let disk = Arc::new(SimDisk::new());
+        disk.create_dir_all("/n".as_ref()).unwrap();
+        let identity = Identity::open(disk, &SimEntropy::new(1), "/n".into()).unwrap();
+        identity.join(ClusterId(5), NodeId(1)).unwrap();
+        for node in [2, 3] {
+            identity.meet(&start(node, 5, 'a'), &[]).unwrap();
+        }
+        identity
+    }
+
+    /// Whether the node stops when `witness` reports a later start of it at `site`.
+    fn is_stopped(identity: &Identity, witness: &Introduction, site: char) -> bool {
+        let later = Introduction { store: identity.store(), ..start(1, 9, site) };
+        let before = identity.known();
+        let error = identity.meet(witness, &[later.remembered(None)]).unwrap_err();
+        assert_eq!(identity.known(), before);
+        error.refuses() == Some(NodeId(1))
+    }
+
+    #[test]
+    fn members_can_stop_a_node_and_copies_cannot() {
+        let identity = original();
+        assert!(is_stopped(&identity, &start(2, 6, 'b'), 'b'), "it has moved itself");
+        identity.settle_at("a:1");
+        assert!(is_stopped(&identity, &start(2, 6, 'a'), 'a'), "a rollback");
+        assert!(is_stopped(&identity, &start(2, 6, 'b'), 'a'), "a witness that has moved");
+        assert!(is_stopped(&identity, &start(2, 6, 'a'), 'b'), "a copy has taken its place");
+        assert!(!is_stopped(&identity, &start(2, 6, 'b'), 'b'), "a copy of the cluster");
+        assert!(!is_stopped(&identity, &start(4, 1, 'b'), 'b'), "a new node of that copy");
+        assert!(!is_stopped(&identity, &start(2, 4, 'a'), 'a'), "an outdated witness");
+    }
+
+    #[test]
+    fn a_peer_that_has_run_with_a_copy_of_a_third_node_is_refused() {
+        let identity = original();
+        let claims = |third: Introduction| {
+            identity.claims(&start(2, 6, 'b'), &[third.remembered(None)], false)
+        };
+        assert_eq!(claims(start(3, 5, 'b')).unwrap_err().refuses(), Some(NodeId(2)));
+        let claim = claims(start(3, 6, 'b')).unwrap().pop().unwrap();
+        assert_eq!(claim.address, "a:3");
+        assert_eq!(claim.check(&start(3, 5, 'a')).unwrap_err().refuses(), Some(NodeId(2)));
+        claim.check(&start(3, 6, 'b')).expect("both addresses lead to one process");
+        claim.check(&start(4, 1, 'a')).expect("another node has taken the address");
+    }
+}

@@ -1,0 +1,50 @@
+//! The operator's way to let a refused node start again.
+//!
+//! Invariant: only the file `IDENTITY` changes. The other nodes check the next start like any
+//! other, so a command on one node cannot bring a rolled-back disk back into the cluster.
+
+use std::path::Path;
+
+use holdfast_cluster::versions::NEWEST;
+use holdfast_env::Disk;
+use holdfast_wire::system::v1::{Identity, KnownNode};
+
+use super::{DataDir, StartError};
+use crate::sealed::{self, Kind};
+
+/// Deletes the stored refusal of the stopped node in `dir`, durably, and returns it. With
+/// `forget_starts`, the node also forgets the starts and journal positions of the other nodes.
+///
+/// # Errors
+/// [`StartError`]: the directory is in use, is not that of a node, or cannot be written.
+pub fn clear_refusal(
+    disk: &dyn Disk,
+    dir: &Path,
+    forget_starts: bool,
+) -> Result<Option<String>, StartError> {
+    let load = || -> Result<Identity, StartError> {
+        sealed::load(disk, dir, Kind::Identity)?.ok_or_else(|| StartError::NoNode(dir.to_owned()))
+    };
+    // Taking the lock would create a data directory at a mistyped path.
+    load()?;
+    let _lock = DataDir::open(disk, dir, NEWEST)?;
+    let mut record = load()?;
+    let refusal = std::mem::take(&mut record.refusal);
+    if forget_starts {
+        for known in &mut record.known {
+            let KnownNode { node_id, store_id, peer_address, .. } = std::mem::take(known);
+            *known = KnownNode { node_id, store_id, peer_address, ..KnownNode::default() };
+        }
+    }
+    sealed::store(disk, dir, Kind::Identity, &record)?;
+    Ok((!refusal.is_empty()).then_some(refusal))
+}
+
+/// Adds the way back to the reason for a refusal, which an older version may have stored.
+pub(super) fn with_remedy(reason: &str) -> String {
+    format!(
+        "{reason}; no data was deleted: if this refusal is wrong, stop all copies of the cluster's \
+         nodes and run `holdfastd --clear-refusal` with this node's configuration (see \
+         docs/how-to/resume-a-refused-node.md)"
+    )
+}
