@@ -22,10 +22,12 @@ SECONDS ?= 10
 KEYS ?= 10000000
 REPORT ?= $(TARGET)/bench-engine-report
 
+# With `PROFILE=quick` on the command line, campaigns check the invariants of openraft.
+CAMPAIGN_PROFILE := $(if $(findstring command,$(origin PROFILE)),$(PROFILE),release)
 # One selection of packages for all programs: with another one cargo would choose other features of
 # libraries, and build most crates once more.
-PROGRAMS := $(CARGO) build --release --workspace --bins --examples --quiet
-PROGRAM = "$(TARGET)/release/examples"
+PROGRAMS := $(CARGO) build --profile $(CAMPAIGN_PROFILE) --workspace --bins --examples --quiet
+PROGRAM = "$(TARGET)/$(CAMPAIGN_PROFILE)/examples"
 
 # `cargo doc` checks every crate that another one needs. It takes over what `cargo clippy` has just
 # checked if it names the same compiler with the same arguments, here `-D warnings`. With another

@@ -5,6 +5,7 @@ mod examples;
 mod histories;
 mod invariants;
 mod mutations;
+mod raft_checks;
 mod reference;
 mod searches;
 mod service;

@@ -8,6 +8,11 @@ fn manifest() -> String {
     std::fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest")
 }
 
+fn campaigns() -> String {
+    let manifest = std::fs::read_to_string(root().join("tests/campaigns/Cargo.toml"));
+    manifest.expect("the campaigns have a workspace of their own")
+}
+
 /// Returns the settings in a table of the manifest, one a line.
 fn table<'a>(manifest: &'a str, name: &str) -> Vec<&'a str> {
     let head = format!("[{name}]");
@@ -19,12 +24,22 @@ fn table<'a>(manifest: &'a str, name: &str) -> Vec<&'a str> {
 /// Libraries with the same settings are compiled once for both workspaces.
 #[test]
 fn tests_and_campaigns_are_built_alike() {
-    let campaigns = std::fs::read_to_string(root().join("tests/campaigns/Cargo.toml"));
-    let campaigns = campaigns.expect("the campaigns have a workspace of their own");
+    let campaigns = campaigns();
     let manifest = manifest();
     let quick = table(&manifest, "profile.quick");
     assert!(quick.contains(&"opt-level = 1"), "{quick:?}");
     assert_eq!(table(&campaigns, "profile.quick"), quick);
+}
+
+#[test]
+fn openraft_checks_its_invariants_in_every_test_profile() {
+    for (manifest, profile) in [(manifest(), "test"), (manifest(), "quick"), (campaigns(), "quick")]
+    {
+        let packages = table(&manifest, &format!("profile.{profile}.package"));
+        for setting in ["openraft.debug-assertions = true", "validit.debug-assertions = true"] {
+            assert!(packages.contains(&setting), "{setting} is not in {packages:?}");
+        }
+    }
 }
 
 #[test]
