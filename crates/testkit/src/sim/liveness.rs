@@ -72,12 +72,19 @@ struct Led {
     voters: Vec<usize>,
 }
 
-impl Liveness {
-    pub(super) fn new(options: &Options) -> Self {
+impl Options {
+    /// Whether requests must succeed while at most one node is faulty.
+    pub(super) fn requires_progress(&self) -> bool {
         // A range may depend on a single node while nodes join and leave, or if it was created
         // while one was down.
-        let is_replicated = options.spares == 0 && !options.has_bootstrap_faults;
-        let has_majority = is_replicated && options.trusts_clocks();
+        let is_replicated = self.spares == 0 && !self.has_bootstrap_faults;
+        self.is_audited && is_replicated && self.trusts_clocks()
+    }
+}
+
+impl Liveness {
+    pub(super) fn new(options: &Options) -> Self {
+        let has_majority = options.requires_progress();
         Self {
             probes: Probes {
                 progress: has_majority.then(Arc::default),

@@ -2,8 +2,8 @@
 //!
 //! The standard library keys its hash maps from `getrandom`, and tokio's scheduler uses them; h2
 //! and hyper read `clock_gettime`. On a [`Seeded`] thread both functions answer from the seed and
-//! from simulated time; on all other threads they are the system's own. This replaces tokio's
-//! unstable seeding, and covers what that does not.
+//! from simulated time; on all other threads they are the system's own. This covers what
+//! turmoil's seeding of tokio does not.
 //!
 //! Each run needs a thread of its own, because the standard library draws its keys once per thread.
 #![allow(unsafe_code)] // Symbols of the C library are replaced; see the SAFETY comments.

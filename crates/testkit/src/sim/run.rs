@@ -100,6 +100,13 @@ pub fn run_scripted(
 /// Runs `body` on a thread of its own, as [`Seeded`] requires.
 #[allow(clippy::disallowed_methods)] // The runtime's threads have no stack of this size.
 pub(super) fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> T {
+    // Not a compile error, because a build of the server may include this crate.
+    if cfg!(not(tokio_unstable)) {
+        panic!(
+            "the simulator was built without `--cfg tokio_unstable`, so a seed would not determine \
+             its run; unset RUSTFLAGS, or add that flag to it"
+        );
+    }
     let thread = std::thread::Builder::new().name("run".into()).stack_size(STACK_BYTES);
     let thread = thread.spawn(body).expect("the system gives a thread");
     thread.join().expect("a run reports its panics")
@@ -125,6 +132,7 @@ impl Storm {
     fn begin(seed: u64, options: Options) -> Self {
         let Options { faults, calm_max, overlap_max, is_enduring, is_patient, .. } = &options;
         let nemesis = Nemesis::new(seed ^ 0xfa_17, faults, *calm_max, *overlap_max);
+        let nemesis = if options.requires_progress() { nemesis.retransmitting() } else { nemesis };
         let nemesis = if *is_enduring { nemesis.enduring() } else { nemesis };
         let nemesis = if *is_patient { nemesis.patient() } else { nemesis };
         let nemesis = if options.waits_for_all { nemesis.waiting_for_all() } else { nemesis };

@@ -10,10 +10,13 @@ mod names;
 mod public_histories;
 #[allow(clippy::unwrap_used)]
 mod quotas;
+#[path = "../all/raft_checks.rs"]
+mod raft_checks;
 mod readiness;
 mod runs;
 mod scheduled;
 mod sectors;
+mod short_cuts;
 mod sim;
 #[allow(clippy::unwrap_used)]
 mod split_faults;

@@ -137,7 +137,7 @@ impl Nemesis {
         if is_up && is_due {
             self.cut_off(cluster, fault, transfer.machine);
             self.note(cluster, fault, FaultKind::SnapshotCut);
-            let later = self.below_ms(FAULT_MAX_MS);
+            let later = self.below_ms(FAULT_MAX_MS).max(self.lossy_cut_min);
             self.plan(cluster, fault, later, Action::EndLinks);
             // The fault ends after the transfer has had time to continue.
             self.plan(cluster, fault, later + TRANSFER_WITHIN, Action::Over);

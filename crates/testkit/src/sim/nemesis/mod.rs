@@ -9,6 +9,7 @@ mod aimed;
 mod clocks;
 mod many;
 mod points;
+mod short_cuts;
 mod strikes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +121,8 @@ pub struct Nemesis {
     count: u64,
     /// The link states that each fault demands.
     links: BTreeMap<u64, Vec<(usize, usize, LinkState)>>,
+    /// Duration from which a cut between nodes loses segments.
+    lossy_cut_min: Duration,
     /// The only machine that may lose its data.
     scapegoat: usize,
     /// Whether the scapegoat may have lost data.
@@ -158,6 +161,7 @@ impl Nemesis {
             agenda: BTreeMap::new(),
             count: 0,
             links: BTreeMap::new(),
+            lossy_cut_min: Duration::ZERO,
             is_damaged: false,
             is_lost: false,
             struck: Vec::new(),

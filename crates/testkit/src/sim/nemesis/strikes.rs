@@ -137,7 +137,7 @@ impl Nemesis {
         let half = order.len() / 2;
         let (minority, majority) = order.split_at(half);
         let clients: Vec<usize> = (cluster.nodes()..cluster.ends()).collect();
-        let links = match kind {
+        let mut links = match kind {
             FaultKind::Isolate => all(&order[..1], &order[1..], LinkState::Cut),
             FaultKind::Halves => all(minority, majority, LinkState::Cut),
             FaultKind::Bridge => all(minority, &majority[1..], LinkState::Cut),
@@ -149,9 +149,12 @@ impl Nemesis {
         let names: Vec<_> = order.iter().map(|machine| format!("n{}", machine + 1)).collect();
         cluster.say(format_args!("{kind} with {}", names.join(" ")));
         let is_installed = !links.is_empty();
+        let later = self.lasting(cluster, FAULT_MAX_MS);
+        for link in &mut links {
+            link.2 = self.state_for(cluster, *link, later);
+        }
         self.links.insert(fault, links);
         self.apply_links(cluster);
-        let later = self.lasting(cluster, FAULT_MAX_MS);
         self.plan(cluster, fault, later, Action::EndLinks);
         is_installed
     }
@@ -184,8 +187,10 @@ impl Nemesis {
             if a == b || a.min(b) >= cluster.nodes() {
                 continue;
             }
-            self.plan(cluster, fault, at, Action::CutLink(a, b, LinkState::Cut));
-            at += self.below_ms(FLAP_MAX_MS);
+            let down = self.below_ms(FLAP_MAX_MS);
+            let state = self.state_for(cluster, (a, b, LinkState::Cut), down);
+            self.plan(cluster, fault, at, Action::CutLink(a, b, state));
+            at += down;
             self.plan(cluster, fault, at, Action::EndLinks);
             at += self.below_ms(FLAP_MAX_MS);
         }
