@@ -8,6 +8,7 @@ use holdfast_admin as admin;
 use holdfast_model::{ClusterMap, KeyspaceId, NodeId, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
 use holdfast_wire::v1;
 use holdfast_wire::v1::cluster_client::ClusterClient;
+use holdfast_wire::v1::record_difference::{Change, Kind};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tonic::Status;
@@ -15,6 +16,7 @@ use tonic::transport::Channel;
 
 use crate::args::{Cli, Output};
 use crate::cluster::{STATUS_LIMIT, failed, keyspace_of, name_of};
+use crate::data::bytes_json;
 use crate::exit::{Exit, refused};
 use crate::output;
 
@@ -363,28 +365,91 @@ async fn ask(
 /// Returns the lines for people about a range: none if all of its replicas are equal.
 fn lines(range: RangeId, keyspace: &str, result: &v1::CheckResult) -> Vec<String> {
     let place = format!("range {} ({keyspace})", range.0);
-    let mut lines: Vec<String> = result
-        .differences
-        .iter()
-        .map(|v1::Difference { replica_id, node_id, parts }| {
-            let parts = match parts.is_empty() {
-                true => String::new(),
-                false => format!(" in {}", parts.join(", ")),
-            };
-            let consequence = &result.consequence;
-            format!("{place}: replica {replica_id} on node {node_id} differs{parts}; {consequence}")
-        })
-        .collect();
+    let mut lines = Vec::new();
+    for difference in &result.differences {
+        let v1::Difference { replica_id, node_id, parts, reference_node_id, .. } = difference;
+        let parts = match parts.is_empty() {
+            true => String::new(),
+            false => format!(" in {}", parts.join(", ")),
+        };
+        let consequence = &result.consequence;
+        lines.push(format!(
+            "{place}: replica {replica_id} on node {node_id} differs{parts}; {consequence}"
+        ));
+        if !difference.records.is_empty() {
+            lines.push(format!("  compared with node {reference_node_id}:"));
+            lines.extend(difference.records.iter().map(record_line));
+        }
+        if !difference.records_complete {
+            let obstacle = records_obstacle(difference);
+            lines.push(format!("  the list of records is incomplete: {obstacle}"));
+        }
+    }
     if !result.obstacle.is_empty() {
         lines.push(format!("{place}: not all replicas could be compared: {}", result.obstacle));
     }
     lines
 }
 
+fn record_line(record: &v1::RecordDifference) -> String {
+    let mut line = format!("    {:<7} {}", change(record), kind(record));
+    if !record.index_entry.is_empty() {
+        line += &format!(" [{}]", record.index_entry);
+    }
+    if !record.name.is_empty() {
+        line += &format!(": {}", output::escaped(&record.name));
+    }
+    line
+}
+
+fn kind(record: &v1::RecordDifference) -> &'static str {
+    match record.kind() {
+        Kind::Key => "key",
+        Kind::Lock => "lock",
+        Kind::Lease => "lease",
+        Kind::Session => "session",
+        Kind::Settings => "settings",
+        Kind::Unspecified => "record",
+    }
+}
+
+fn change(record: &v1::RecordDifference) -> &'static str {
+    match record.change() {
+        Change::Missing => "missing",
+        Change::Extra => "extra",
+        Change::Changed | Change::Unspecified => "changed",
+    }
+}
+
+/// Returns the reason why the list of records is incomplete; empty if it is complete.
+fn records_obstacle(difference: &v1::Difference) -> &str {
+    match difference.records_obstacle.as_str() {
+        "" if !difference.records_complete => {
+            "the leader runs a version that cannot list records; finish the upgrade"
+        }
+        obstacle => obstacle,
+    }
+}
+
+fn record_document(record: &v1::RecordDifference) -> serde_json::Value {
+    let mut object = serde_json::Map::new();
+    bytes_json(&mut object, "name", &record.name);
+    object.insert("kind".into(), json!(kind(record)));
+    object.insert("change".into(), json!(change(record)));
+    object.insert("index_entry".into(), json!(record.index_entry));
+    object.into()
+}
+
 fn document(range: RangeId, keyspace: &str, result: &v1::CheckResult) -> serde_json::Value {
     let differences = result.differences.iter().map(|difference| {
-        let v1::Difference { replica_id, node_id, parts } = difference;
-        json!({"replica": replica_id, "node": node_id, "parts": parts})
+        let v1::Difference { replica_id, node_id, parts, records, .. } = difference;
+        let records: serde_json::Value = records.iter().map(record_document).collect();
+        let reference = Some(difference.reference_node_id).filter(|node| *node != 0);
+        json!({
+            "replica": replica_id, "node": node_id, "parts": parts, "reference_node": reference,
+            "records": records, "records_complete": difference.records_complete,
+            "records_obstacle": records_obstacle(difference),
+        })
     });
     let differences: serde_json::Value = differences.collect();
     json!({
@@ -421,7 +486,7 @@ mod tests {
             obstacle: obstacle.to_owned(),
             differences: nodes
                 .iter()
-                .map(|node| v1::Difference { replica_id: 9, node_id: *node, parts: Vec::new() })
+                .map(|node| v1::Difference { replica_id: 9, node_id: *node, ..<_>::default() })
                 .collect(),
             consequence: String::new(),
         };

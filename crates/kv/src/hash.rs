@@ -100,9 +100,27 @@ fn users(hash: &mut Xxh3, auth: &AuthStore) {
     }
 }
 
-/// Sessions in order, each with the answers at or above its watermark, by number.
+/// A session's record, and its answers by number.
+type StoredSession = (SessionRecord, BTreeMap<u64, Remembered>);
+
+/// Sessions in order.
 pub(crate) fn sessions(hash: &mut Xxh3, records: Scan) -> Result<()> {
-    let mut table: BTreeMap<ClientId, (SessionRecord, BTreeMap<u64, Remembered>)> = BTreeMap::new();
+    session_table(records)?.iter().for_each(|(client, stored)| session(hash, *client, stored));
+    Ok(())
+}
+
+/// A session with the answers at or above its watermark, by number.
+pub(crate) fn session(hash: &mut Xxh3, client: ClientId, (record, answers): &StoredSession) {
+    field(hash, &client.to_bytes());
+    field(hash, &record.encode_to_vec());
+    for (_, answer) in answers.range(record.watermark..) {
+        field(hash, &answer.encode_to_vec());
+    }
+}
+
+/// Collects the records of each session.
+pub(crate) fn session_table(records: Scan) -> Result<BTreeMap<ClientId, StoredSession>> {
+    let mut table: BTreeMap<ClientId, StoredSession> = BTreeMap::new();
     for found in records {
         let (key, record) = found?;
         let (client, chunk) = session_from_key(&key)?;
@@ -115,14 +133,7 @@ pub(crate) fn sessions(hash: &mut Xxh3, records: Scan) -> Result<()> {
             }
         }
     }
-    for (client, (session, answers)) in table {
-        field(hash, &client.to_bytes());
-        field(hash, &session.encode_to_vec());
-        for (_, answer) in answers.range(session.watermark..) {
-            field(hash, &answer.encode_to_vec());
-        }
-    }
-    Ok(())
+    Ok(table)
 }
 
 fn scan(engine: &Engine, family: Family, point: ReadPoint) -> Result<Scan> {

@@ -52,7 +52,10 @@ pub use apply::KeyEighths;
 pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
 pub use command::{Command, Envelope, Item, Operation};
-pub use digest::{Digester, StatePart, differing_parts};
+pub use digest::{
+    DIFFERENCES_MAX, Descent, Differences, Digester, IndexEntry, Level, LevelReader, MerkleTree,
+    Mismatch, RecordName, RecordSubject, StatePart, Subtree, Subtrees, differing_parts,
+};
 pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
 pub use event::{Event, EventKind, Previous, RevisionEvents};

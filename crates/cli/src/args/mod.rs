@@ -389,6 +389,9 @@ pub enum Command {
     /// compared, the command prints which replica and which part of the range are affected, and
     /// what the cluster does about it. Exits with code 0 only if all replicas are identical.
     ///
+    /// It also lists up to 100 keys and other records that are missing, extra or changed, if you
+    /// may read them.
+    ///
     /// All keyspaces are checked unless --keyspace is given. Nodes read at the rate set by
     /// `engine.check_bytes_per_second`, and --timeout does not limit the duration of the check.
     Check {

@@ -711,11 +711,30 @@ impl cluster_server::Cluster for Node {
 
     /// Finds the range equal the first time, and later a replica that differs.
     async fn check(&self, _: Request<v1::CheckRequest>) -> Answer<Self::CheckStream> {
-        let difference =
-            v1::Difference { replica_id: 3, node_id: 3, parts: vec!["leases".to_owned()] };
+        use v1::record_difference::{Change, Kind};
+        let record = |name: &'static [u8], change: Change, entry: &str| v1::RecordDifference {
+            kind: Kind::Key.into(),
+            name: name.into(),
+            change: change.into(),
+            index_entry: entry.to_owned(),
+        };
+        let difference = v1::Difference {
+            replica_id: 3,
+            node_id: 3,
+            parts: vec!["leases".to_owned()],
+            records: vec![
+                record(b"a", Change::Missing, "attachment to lease 7"),
+                record(b"\xff\n", Change::Extra, ""),
+            ],
+            records_complete: true,
+            reference_node_id: 1,
+            ..<_>::default()
+        };
+        // As version 0.2.0 reports it.
+        let unlisted = v1::Difference { replica_id: 2, node_id: 2, ..<_>::default() };
         let mut result = v1::CheckResult { replicas: 3, ..<_>::default() };
         if self.checks.fetch_add(1, Ordering::SeqCst) > 0 {
-            result.differences.push(difference);
+            result.differences = vec![difference, unlisted];
             result.consequence = "no replica is replaced: the range is moving".to_owned();
         }
         let progress = v1::CheckResponse { read_bytes: 1, total_bytes: 2, result: None };

@@ -104,6 +104,19 @@ fn a_replica_that_differs_is_named_and_makes_the_check_a_failure() {
     let document = mock.holdfast(&["-o", "json", "check", "--range", "1"]).output().unwrap();
     let document: serde_json::Value = serde_json::from_slice(&document.stdout).unwrap();
     assert_eq!(document[0]["differences"][0]["node"], 3, "{document}");
+    let lines: Vec<&str> = said.lines().collect();
+    let listed = [
+        "  compared with node 1:",
+        "    missing key [attachment to lease 7]: a",
+        r"    extra   key: \xff\n",
+    ];
+    assert_eq!(lines[1..4], listed);
+    assert!(lines[5].contains("incomplete: the leader runs a version that cannot list"), "{said}");
+    let differences = &document[0]["differences"];
+    assert_eq!(differences[0]["records"][0]["name"], "a");
+    assert_eq!(differences[0]["records"][1]["name_base64"], "/wo=");
+    assert_eq!(differences[0]["records_complete"], true);
+    assert_eq!(differences[1]["records_complete"], false);
     for unknown in [["check", "--range", "7"], ["check", "--keyspace", "nowhere"]] {
         let refused = mock.holdfast(&unknown).output().unwrap();
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");

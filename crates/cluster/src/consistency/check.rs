@@ -3,27 +3,29 @@
 //! The leader chooses an entry that no replica has applied yet, has each of them hold its state
 //! right after it, and compares their digests. [`holdfast_placement::judge`] decides what a
 //! difference means. The result is recorded in range 0, so that it outlives this leader.
+//! Before that, a check on command searches the same states for the records that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{ApiError, Items};
 use holdfast_kv::command::Expire;
-use holdfast_kv::{Command, differing_parts};
+use holdfast_kv::{Command, Level, Subtree, Subtrees, differing_parts};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::{Comparison, Content, Judgement, judge};
 use holdfast_replica::Hosted;
 use holdfast_runtime::Deadline;
-use holdfast_wire::peer::v1::DigestRequest;
 use holdfast_wire::peer::v1::digest_response::State as Answered;
+use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
 use holdfast_wire::v1;
 
+use super::descent::{Holders, Listing, list_records};
 use super::digest::DigestReader;
 use super::divergence::{Baseline, Divergence, Verdicts};
 use crate::deps::{Digests, LocalReplicas, OtherNodes, SystemDeps};
@@ -108,8 +110,19 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The contents of members, or why there are none.
-type Contents = Vec<(ReplicaId, Result<Content, Failure>)>;
+/// A state that a replica holds until this is dropped.
+struct Hold {
+    /// The last entry that the state includes.
+    index: LogIndex,
+    _answers: Digests,
+}
+
+/// The content of a member and the hold on its state, or why there is no content.
+type Read = Result<(Content, Option<Hold>), Failure>;
+/// The contents of members.
+type Contents = Vec<(ReplicaId, Read)>;
+/// The states that members hold.
+type Holds = BTreeMap<ReplicaId, Hold>;
 
 /// A range with its members at the beginning of a comparison.
 struct Compared<'a> {
@@ -220,7 +233,7 @@ impl Checker {
         }
         let span = hosted.range_config().map(|config| config.span);
         let members = hosted.replica.membership().members;
-        let compared = match members.len() {
+        let (compared, holds) = match members.len() {
             // Nothing to compare with, and nothing that could differ.
             0 | 1 => {
                 let result = v1::CheckResult { replicas: 1, ..v1::CheckResult::default() };
@@ -232,6 +245,11 @@ impl Checker {
             replicas: u32::try_from(compared.contents.len()).unwrap_or(u32::MAX),
             obstacle: compared.absent.join("; "),
             ..v1::CheckResult::default()
+        };
+        // The range may change meanwhile, so the remedy is chosen afterwards.
+        let listings = match is_manual {
+            true => self.search(&compared, holds, progress).await,
+            false => BTreeMap::new(),
         };
         let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
         match judgement {
@@ -248,7 +266,7 @@ impl Checker {
                 Ok(Some(v1::CheckResult { obstacle, ..result }))
             }
             Judgement::Different { replicas, model, remedy } => {
-                let differences = differences(&compared, span, &replicas, model);
+                let differences = differences(&compared, span, &replicas, model, listings);
                 let remedy = match remedy {
                     Ok(remedy) => self.check_moves().await.map(|()| remedy),
                     Err(doubt) => Err(doubt.to_string()),
@@ -266,6 +284,51 @@ impl Checker {
                 }))
             }
         }
+    }
+
+    /// Searches the held states for the records that differ, and releases them.
+    async fn search(
+        &self,
+        compared: &Compared<'_>,
+        holds: Holds,
+        progress: &Progress,
+    ) -> BTreeMap<ReplicaId, Listing> {
+        let Judgement::Different { replicas, model, .. } = self.judge_contents(compared, false)
+        else {
+            return BTreeMap::new();
+        };
+        let range = compared.hosted.group.range;
+        // No verdict is recorded if the caller leaves during the search.
+        tracing::warn!(%range, ?replicas, "searching for the records in which replicas differ");
+        let index = holds.values().next().map_or(0, |hold| hold.index.0);
+        let holders: Holders<'_> =
+            holds.keys().map(|id| (*id, &compared.contents[id].digests[..])).collect();
+        let read = |replica: ReplicaId, level: &Level| {
+            let node = compared.members[&replica];
+            let prefixes = level.prefixes.iter().copied().collect();
+            let Level { depth_bits, step_bits, .. } = *level;
+            let level = Some(TreeLevel { prefixes, depth_bits, step_bits });
+            let request = DigestRequest { index, level, ..self.request(range, replica) };
+            let failed = move |failure| format!("node {}: {failure}", node.0);
+            self.subtrees(node, request, progress).map(move |read| read.map_err(failed)).boxed()
+        };
+        list_records(&holders, &replicas, model.is_some(), &read).await
+    }
+
+    /// Has a replica read the level in `request`.
+    async fn subtrees(
+        &self,
+        node: NodeId,
+        request: DigestRequest,
+        progress: &Progress,
+    ) -> Result<Subtrees, Failure> {
+        let replica = ReplicaId(request.replica_id);
+        let mut answers = self.ask(node, request).await?.later;
+        let subtrees = follow(replica, &mut answers, progress).await?.subtrees.into_iter();
+        let subtrees = subtrees.map(|one| {
+            (one.prefix, Subtree { hash: one.hash, records: one.records, key: one.key })
+        });
+        Ok(subtrees.collect())
     }
 
     /// Judges a comparison. Without a command, one replica a day may be replaced, so the revision
@@ -313,14 +376,15 @@ impl Checker {
         members: BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
         progress: &Progress,
-    ) -> Result<Compared<'a>, ApiError> {
+    ) -> Result<(Compared<'a>, Holds), ApiError> {
         let range = hosted.group.range;
         let mut turns = self.take_turns(range, &members, is_manual).await?;
         let mut ahead = 1;
         for _ in 0..ENTRIES_MAX {
             let absent = obstacles(&members, &turns);
             if !is_manual && !absent.is_empty() {
-                return Ok(Compared { hosted, members, contents: BTreeMap::new(), absent });
+                let contents = BTreeMap::new();
+                return Ok((Compared { hosted, members, contents, absent }, Holds::new()));
             }
             progress.0.lock().clear();
             let found = self.compare_at(hosted, &members, ahead, is_manual, progress).await?;
@@ -335,14 +399,18 @@ impl Checker {
                 continue;
             }
             let (mut contents, mut absent) = (BTreeMap::new(), Vec::new());
+            let mut holds = Holds::new();
             for (replica, content) in found {
                 let node = members.get(&replica).copied().unwrap_or_default();
                 match content {
-                    Ok(content) => drop(contents.insert(replica, content)),
+                    Ok((content, hold)) => {
+                        contents.insert(replica, content);
+                        holds.extend(hold.map(|hold| (replica, hold)));
+                    }
                     Err(failure) => absent.push(format!("node {}: {failure}", node.0)),
                 }
             }
-            return Ok(Compared { hosted, members, contents, absent });
+            return Ok((Compared { hosted, members, contents, absent }, holds));
         }
         Err(ApiError::NotReady("the replicas could not be compared at the same log entry".into()))
     }
@@ -359,7 +427,7 @@ impl Checker {
         // Two leaders that wait for each other's nodes do not ask again at the same time.
         let mut pause = Duration::from_millis(1_000 + 61 * (range.0 % 32));
         while !deadline.has_passed() {
-            let turns = self.ask_all(range, members, LogIndex(0)).await;
+            let turns = self.ask_all(range, members, LogIndex(0), false).await;
             if !is_worth_waiting(&turns, is_manual) {
                 return Ok(turns);
             }
@@ -372,16 +440,19 @@ impl Checker {
         Err(ApiError::NotReady("the range's nodes are busy checking other ranges".into()))
     }
 
-    /// Asks the nodes of all members for their contents after the entry at `index`.
+    /// Asks the nodes of all members for their contents after the entry at `index`, or for their
+    /// turns if that is 0. With `hold`, they keep their states afterwards.
     async fn ask_all(
         &self,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
         index: LogIndex,
+        hold: bool,
     ) -> AllAnswers {
         let asked = members.iter().map(|(replica, node)| (*replica, *node));
         let asked = asked.map(|(replica, node)| async move {
-            (replica, self.ask(range, replica, node, index).await)
+            let request = DigestRequest { index: index.0, hold, ..self.request(range, replica) };
+            (replica, self.ask(node, request).await)
         });
         join_all(asked).await.into_iter().collect()
     }
@@ -398,7 +469,7 @@ impl Checker {
     ) -> Result<Contents, ApiError> {
         let last = hosted.replica.status().last_log.map_or(0, |index| index.0);
         let index = LogIndex(last + ahead);
-        let asked = self.ask_all(hosted.group.range, members, index).await;
+        let asked = self.ask_all(hosted.group.range, members, index, is_manual).await;
         let ends = |failure: &Failure| failure.ends_comparison(is_manual);
         if asked.values().any(|answers| answers.as_ref().is_err_and(ends)) {
             let failed = asked.into_iter().filter_map(|(id, answers)| Some((id, answers.err()?)));
@@ -407,7 +478,7 @@ impl Checker {
         reach(hosted, index).await?;
         let read = asked.into_iter().map(|(replica, answers)| async move {
             let content = match answers {
-                Ok(answers) => content(replica, answers.later, progress).await,
+                Ok(answers) => content(replica, index, answers.later, progress).await,
                 Err(failure) => Err(failure),
             };
             (replica, content)
@@ -415,20 +486,18 @@ impl Checker {
         Ok(read_together(read.collect(), is_manual).await)
     }
 
-    /// Has a replica wait for the entry at `index`, or for the choice of one if that is 0.
-    async fn ask(
-        &self,
-        range: RangeId,
-        replica: ReplicaId,
-        node: NodeId,
-        index: LogIndex,
-    ) -> Result<Answers, Failure> {
-        let request = DigestRequest {
+    /// Returns the request for a replica's turn.
+    fn request(&self, range: RangeId, replica: ReplicaId) -> DigestRequest {
+        DigestRequest {
             cluster_id: self.own.cluster().to_bytes().to_vec().into(),
             range_id: range.0,
             replica_id: replica.0,
-            index: index.0,
-        };
+            ..DigestRequest::default()
+        }
+    }
+
+    /// Sends a request to the node of a replica, and waits until that has accepted it.
+    async fn ask(&self, node: NodeId, request: DigestRequest) -> Result<Answers, Failure> {
         let mut later = if node == self.own.id() {
             self.digests.clone().digest_here(request)
         } else if self.transport.is_connected(node) {
@@ -486,10 +555,7 @@ fn last(result: v1::CheckResult) -> v1::CheckResponse {
 }
 
 /// Waits for the next answer of a replica.
-async fn next(
-    answers: &mut Digests,
-    patience: Duration,
-) -> Result<holdfast_wire::peer::v1::DigestResponse, Failure> {
+async fn next(answers: &mut Digests, patience: Duration) -> Result<DigestResponse, Failure> {
     let absent = |why: &str| Failure::Absent(why.to_owned());
     let answer = holdfast_runtime::timeout(patience, answers.next()).await;
     let answer = answer.map_err(|_| absent("it is not responding"))?;
@@ -504,7 +570,7 @@ async fn next(
 /// Reads replicas at the same time. The first failure that ends the comparison is the last result,
 /// and the other nodes stop reading.
 async fn read_together(
-    mut reading: FuturesUnordered<impl Future<Output = (ReplicaId, Result<Content, Failure>)>>,
+    mut reading: FuturesUnordered<impl Future<Output = (ReplicaId, Read)>>,
     is_manual: bool,
 ) -> Contents {
     let mut found = Vec::new();
@@ -518,24 +584,32 @@ async fn read_together(
     found
 }
 
-/// Follows a replica until it has read everything.
+/// Waits for the content of a replica after the entry at `index`.
 async fn content(
     replica: ReplicaId,
+    index: LogIndex,
     mut answers: Digests,
     progress: &Progress,
-) -> Result<Content, Failure> {
+) -> Read {
+    let DigestResponse { digests, version, lineage, held, .. } =
+        follow(replica, &mut answers, progress).await?;
+    Ok((Content { digests, version, lineage }, held.then_some(Hold { index, _answers: answers })))
+}
+
+/// Follows a replica until it has read everything, and returns the answer with the result.
+async fn follow(
+    replica: ReplicaId,
+    answers: &mut Digests,
+    progress: &Progress,
+) -> Result<DigestResponse, Failure> {
     loop {
-        let answer = next(&mut answers, SILENCE_MAX).await?;
+        let answer = next(answers, SILENCE_MAX).await?;
         match answer.state() {
             Answered::Unspecified => {
                 let bytes = (answer.read_bytes, answer.total_bytes);
                 progress.0.lock().insert(replica, bytes);
             }
-            Answered::Done => {
-                let digests = answer.digests;
-                let version = answer.version;
-                return Ok(Content { digests, version, lineage: answer.lineage });
-            }
+            Answered::Done => return Ok(answer),
             Answered::Passed => return Err(Failure::Passed),
             Answered::Busy => return Err(Failure::Busy),
         }
@@ -556,13 +630,14 @@ async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns where the replicas differ from the model; nothing more than their names without one.
+/// Returns the parts in which the replicas differ from the model, and their listed records.
 /// `before` is the span of the range before the comparison.
 fn differences(
     compared: &Compared<'_>,
     before: Option<Span>,
     replicas: &BTreeSet<ReplicaId>,
     model: Option<ReplicaId>,
+    mut listings: BTreeMap<ReplicaId, Listing>,
 ) -> Vec<v1::Difference> {
     let span = compared.hosted.range_config().map(|config| config.span);
     // After a split, it is not known of which span the digests are.
@@ -574,17 +649,25 @@ fn differences(
         let parts = model.zip(digests(id)).map(|(model, own)| differing_parts(span, model, own));
         parts.unwrap_or_default().iter().map(ToString::to_string).collect()
     };
-    let difference = |id: &ReplicaId| v1::Difference {
-        replica_id: id.0,
-        node_id: compared.members.get(id).map_or(0, |node| node.0),
-        parts: parts(id),
+    let node = |id: ReplicaId| compared.members.get(&id).map_or(0, |node| node.0);
+    let difference = |id: &ReplicaId| {
+        let mut difference = v1::Difference {
+            replica_id: id.0,
+            node_id: node(*id),
+            parts: parts(id),
+            ..v1::Difference::default()
+        };
+        if let Some(listing) = listings.remove(id) {
+            difference.reference_node_id = listing.reference().map_or(0, node);
+            listing.add_to(&mut difference);
+        }
+        difference
     };
     replicas.iter().map(difference).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
     use futures_util::future::{pending, ready};
 
     use super::*;

@@ -2,6 +2,9 @@
 //!
 //! The state is held from the entry on that the leader has chosen, and read at a byte rate. One
 //! replica of a node is read at a time. Everything ends when the leader drops the answers.
+//!
+//! On request the state is held beyond its digests, so that further requests can read levels of its
+//! Merkle tree.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -10,12 +13,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
-use holdfast_kv::Digester;
+use holdfast_kv::{Digester, Level, LevelReader, MerkleTree};
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_replica::Hosted;
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::digest_response::State;
-use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room};
+use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room, Subtree, TreeLevel};
 
 use crate::deps::{CheckOptions, Digests, LocalReplicas, SystemDeps};
 use crate::versions::VERSION;
@@ -29,10 +32,16 @@ const FLUSH_MAX: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(100);
 /// Longest time for which a state is held. Files that were replaced meanwhile take up space.
 const HELD_MAX: Duration = Duration::from_secs(4 * 3600);
+/// Interval at which a state that is only held is checked against that limit and the free space.
+const HELD_STEP: Duration = Duration::from_secs(1);
 
 /// The right of a replica to be read. It lasts until its last holder is dropped.
 #[derive(Debug)]
-struct Turn(ReplicaId);
+struct Turn {
+    replica: ReplicaId,
+    /// The state that a request of this turn holds, with the index of its entry.
+    held: Mutex<(u64, Weak<MerkleTree>)>,
+}
 
 /// The current turn: one replica of a node is read at a time.
 #[derive(Default)]
@@ -45,14 +54,14 @@ impl Turns {
         if present.strong_count() > 0 {
             return None;
         }
-        let turn = Arc::new(Turn(replica));
+        let turn = Arc::new(Turn { replica, held: Mutex::default() });
         *present = Arc::downgrade(&turn);
         Some(turn)
     }
 
     /// Returns the current turn if it is that of `replica`.
     fn turn_of(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
-        self.0.lock().upgrade().filter(|turn| turn.0 == replica)
+        self.0.lock().upgrade().filter(|turn| turn.replica == replica)
     }
 }
 
@@ -64,6 +73,9 @@ enum Stage {
     /// The replica has not applied the entry yet.
     Waiting(Reading, BoxFuture<'static, Option<Digester>>),
     Reading(Reading, Box<Digester>),
+    /// The digests are sent, and the leader may request levels.
+    Holding(Reading, Arc<MerkleTree>),
+    Descending(Reading, Box<LevelReader>),
     Over,
 }
 
@@ -71,7 +83,9 @@ enum Stage {
 struct Reading {
     reader: Arc<DigestReader>,
     hosted: Arc<Hosted>,
-    _turn: Arc<Turn>,
+    turn: Arc<Turn>,
+    /// Whether the state is held after its digests are sent.
+    holds: bool,
     lineage: u64,
     since: Duration,
     read_bytes: u64,
@@ -118,6 +132,8 @@ impl DigestReader {
                 Stage::Reserved(turn) => expire(turn).await.map(Some),
                 Stage::Waiting(reading, captured) => reading.wait(captured).await.map(Some),
                 Stage::Reading(reading, digester) => reading.read_on(digester).await.map(Some),
+                Stage::Holding(reading, tree) => reading.hold(tree).await.map(Some),
+                Stage::Descending(reading, level) => reading.read_level(level).await.map(Some),
                 Stage::Over => Ok(None),
             }
         };
@@ -146,7 +162,7 @@ fn check_room(reader: &DigestReader) -> Result<(), String> {
     }
 }
 
-/// Gives the replica its turn, or has it hold its state after the entry.
+/// Gives the replica its turn, has it hold its state after the entry, or begins to read a level.
 fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
     // Before the others hold and flush their states for a comparison without this one.
     check_room(&reader)?;
@@ -163,22 +179,35 @@ fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
     let Some(turn) = reader.turns.turn_of(replica) else {
         return again(State::Busy);
     };
+    if let Some(level) = &request.level {
+        let level = Box::new(level_reader(&turn, request.index, level)?);
+        return Ok((answer, Stage::Descending(Reading::new(reader, hosted, turn, false), level)));
+    }
     let Some(captured) = hosted.replica.capture(LogIndex(request.index)) else {
         return again(State::Passed);
     };
-    let reading = Reading {
-        // After the question: no state is captured that came with a later snapshot.
-        lineage: reader.lineage(&hosted),
-        since: reader.clock.monotonic(),
-        reader,
-        hosted,
-        _turn: turn,
-        read_bytes: 0,
-    };
+    // After the question, for its lineage: no state is captured that came with a later snapshot.
+    let reading = Reading::new(reader, hosted, turn, request.hold);
     Ok((answer, Stage::Waiting(reading, captured)))
 }
 
+/// Returns the reader of a level of the state that is held for the entry at `index`.
+fn level_reader(turn: &Turn, index: u64, level: &TreeLevel) -> Result<LevelReader, &'static str> {
+    let (held_index, tree) = turn.held.lock().clone();
+    let tree = tree.upgrade().filter(|_| held_index == index);
+    let tree = tree.ok_or("it no longer holds the state that was compared")?;
+    let prefixes = level.prefixes.iter().copied().collect();
+    let level = Level { prefixes, depth_bits: level.depth_bits, step_bits: level.step_bits };
+    LevelReader::new(tree, level).ok_or("the requested level of the Merkle tree is invalid")
+}
+
 impl Reading {
+    fn new(reader: Arc<DigestReader>, hosted: Arc<Hosted>, turn: Arc<Turn>, holds: bool) -> Self {
+        let lineage = reader.lineage(&hosted);
+        let since = reader.clock.monotonic();
+        Self { reader, hosted, turn, holds, lineage, since, read_bytes: 0 }
+    }
+
     fn progress(&self) -> DigestResponse {
         let total_bytes = self.hosted.data_bytes();
         let read_bytes = self.read_bytes.min(total_bytes);
@@ -193,40 +222,90 @@ impl Reading {
         }
     }
 
-    async fn read_on(mut self, mut digester: Box<Digester>) -> Next {
-        let begin = self.reader.clock.monotonic();
+    /// Checks that the state may still be held. Returns for how long it has been.
+    fn check_limits(&self) -> Result<Duration, String> {
         check_room(&self.reader)?;
-        if begin.saturating_sub(self.since) > HELD_MAX {
+        let held = self.reader.clock.monotonic().saturating_sub(self.since);
+        if held > HELD_MAX {
             return Err(
                 "reading its replica takes too long; increase engine.check_bytes_per_second".into(),
             );
         }
+        Ok(held)
+    }
+
+    async fn read_on(mut self, mut digester: Box<Digester>) -> Next {
+        let held = self.check_limits()?;
         // Memtables that are read stay in memory until the end, and new writes need the room.
         if !digester.leave_memory() {
-            if begin.saturating_sub(self.since) > FLUSH_MAX {
+            if held > FLUSH_MAX {
                 return Err("its memtables are not being flushed".into());
             }
             holdfast_runtime::sleep(STEP).await;
             return Ok((self.progress(), Stage::Reading(self, digester)));
         }
-        let bytes = self.reader.checks.bytes_in(STEP);
-        let job = move || {
-            let read = digester.read_on(usize::try_from(bytes).unwrap_or(usize::MAX));
-            (digester, read)
+        let (digester, digests) = self.step(digester, Digester::read_on).await?;
+        let Some(digests) = digests else {
+            return Ok((self.progress(), Stage::Reading(self, digester)));
         };
-        let done = self.reader.pool.run(job).await.map_err(|error| error.to_string())?;
-        let (digester, read) = done;
-        if let Some(digests) = read.map_err(|error| error.to_string())? {
-            let state = State::Done.into();
-            let version = VERSION.into();
-            let lineage = self.lineage;
-            let answer = DigestResponse { state, digests, version, lineage, ..self.progress() };
+        let answer = DigestResponse { digests, held: self.holds, ..self.done() };
+        if !self.holds {
             return Ok((answer, Stage::Over));
         }
-        self.read_bytes += bytes;
-        let took = self.reader.clock.monotonic().saturating_sub(begin);
-        holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
-        Ok((self.progress(), Stage::Reading(self, digester)))
+        let index = digester.index().0;
+        let tree = Arc::new(digester.into_tree());
+        *self.turn.held.lock() = (index, Arc::downgrade(&tree));
+        Ok((answer, Stage::Holding(self, tree)))
+    }
+
+    /// Keeps the state until the leader drops the answers, or a limit is reached.
+    async fn hold(self, _tree: Arc<MerkleTree>) -> Next {
+        loop {
+            holdfast_runtime::sleep(HELD_STEP).await;
+            self.check_limits()?;
+        }
+    }
+
+    async fn read_level(mut self, level: Box<LevelReader>) -> Next {
+        self.check_limits()?;
+        let (level, subtrees) = self.step(level, LevelReader::read_on).await?;
+        let Some(subtrees) = subtrees else {
+            return Ok((self.progress(), Stage::Descending(self, level)));
+        };
+        let subtrees = subtrees.into_iter().map(|(prefix, subtree)| {
+            let holdfast_kv::Subtree { hash, records, key } = subtree;
+            Subtree { prefix, hash, records, key }
+        });
+        Ok((DigestResponse { subtrees: subtrees.collect(), ..self.done() }, Stage::Over))
+    }
+
+    /// Reads from `source` for one step, at the configured rate.
+    async fn step<S: Send + 'static, T: Send + 'static>(
+        &mut self,
+        mut source: Box<S>,
+        read: fn(&mut S, usize) -> holdfast_kv::Result<Option<T>>,
+    ) -> Result<(Box<S>, Option<T>), String> {
+        let begin = self.reader.clock.monotonic();
+        let bytes = self.reader.checks.bytes_in(STEP);
+        let job = move || {
+            let result = read(&mut source, usize::try_from(bytes).unwrap_or(usize::MAX));
+            (source, result)
+        };
+        let (source, result) =
+            self.reader.pool.run(job).await.map_err(|error| error.to_string())?;
+        let result = result.map_err(|error| error.to_string())?;
+        if result.is_none() {
+            self.read_bytes += bytes;
+            let took = self.reader.clock.monotonic().saturating_sub(begin);
+            holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
+        }
+        Ok((source, result))
+    }
+
+    /// Returns the last answer, without its result.
+    fn done(&self) -> DigestResponse {
+        let state = State::Done.into();
+        DigestResponse { state, version: VERSION.into(), lineage: self.lineage, ..self.progress() }
     }
 }
 

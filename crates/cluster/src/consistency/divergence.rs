@@ -290,7 +290,7 @@ mod tests {
 
     fn difference(node_id: u64, parts: &[&str]) -> v1::Difference {
         let parts = parts.iter().map(ToString::to_string).collect();
-        v1::Difference { replica_id: 1_000 + node_id, node_id, parts }
+        v1::Difference { replica_id: 1_000 + node_id, node_id, parts, ..<_>::default() }
     }
 
     /// Returns that the replica on a node differs, found after the replacement at revision 7.

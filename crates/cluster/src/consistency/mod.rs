@@ -1,6 +1,7 @@
 //! Consistency checks: compares the replicas of a range, and isolates one that has diverged.
 
 mod check;
+mod descent;
 mod digest;
 mod divergence;
 mod quarantine;

@@ -206,11 +206,40 @@ impl AdminService {
                 return Err(service.topology.not_leader(range, leader.or_else(published)));
             }
             let parts = service.cluster.check(range);
-            Ok(until_error(
-                parts.map(move |part| service.authorizer.allow_range(&call, range).and(part)),
-            ))
+            Ok(until_error(parts.map(move |part| {
+                let mut part = service.authorizer.allow_range(&call, range).and(part)?;
+                for difference in part.result.iter_mut().flat_map(|all| &mut all.differences) {
+                    service.withhold_records(&call.identity, range, difference);
+                }
+                Ok(part)
+            })))
         };
         begun.try_flatten_stream().boxed()
+    }
+
+    /// Removes the records that `who` may not read, and notes that the list is incomplete.
+    fn withhold_records(&self, who: &Identity, range: RangeId, difference: &mut v1::Difference) {
+        // Only administrators of the cluster can check the system range. Its keys name the nodes,
+        // keyspaces and users that they can list anyway.
+        if range == RangeId(0) {
+            return;
+        }
+        let replica = self.topology.local.replica(range);
+        let found = difference.records.len();
+        difference.records.retain(|record| {
+            replica.as_ref().is_some_and(|at| self.authorizer.allow_record(at, who, record).is_ok())
+        });
+        let withheld = found - difference.records.len();
+        if withheld > 0 {
+            let why = match replica {
+                Some(_) => "you have no permission to read them",
+                None => "the node can no longer check your permissions",
+            };
+            let separator = if difference.records_obstacle.is_empty() { "" } else { "; " };
+            difference.records_obstacle +=
+                &format!("{separator}{withheld} of {found} records are withheld because {why}");
+            difference.records_complete = false;
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use holdfast_model::limits::LEASES_LISTED_MAX;
 use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
+use holdfast_wire::v1::{RecordDifference, record_difference::Kind};
 use tokio::sync::watch::Receiver;
 
 use super::Authorizer;
@@ -211,6 +212,29 @@ impl Authorizer {
         let auth = replica.reader().auth().map_err(engine_error)?;
         let caller = self.checked_caller(replica.options().range, &auth, who)?;
         caller.map_or(Ok(()), |caller| caller.reads(&interval.start, &interval.end))
+    }
+
+    /// Checks that `who` may learn the name of a record in which replicas differ.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_record(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        record: &RecordDifference,
+    ) -> Result<(), ApiError> {
+        let auth = replica.reader().auth().map_err(engine_error)?;
+        let caller = self.checked_caller(replica.options().range, &auth, who)?;
+        caller.map_or(Ok(()), |caller| match record.kind() {
+            Kind::Key => caller.reads_one(&record.name),
+            Kind::Lock => caller.sees_locks(EtcdKeys::One(record.name.clone())),
+            Kind::Settings => Ok(()),
+            // These may concern any key.
+            Kind::Lease | Kind::Session | Kind::Unspecified => {
+                caller.may_all(AuthAccess::Read)?.then_some(()).ok_or(ApiError::PermissionDenied)
+            }
+        })
     }
 
     /// Checks that `who` may still watch, after the rules of the cluster have changed. A keyspace

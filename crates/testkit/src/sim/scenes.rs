@@ -929,11 +929,11 @@ fn tamper(cluster: &Cluster, machine: usize, key: &'static str) {
     let point = hosted.engine.read_point();
     let record = engine.get(Family::Data, key.as_bytes(), point).expect("a disk that works");
     let record = record.expect("the key was written");
-    // A memtable has each version of a key once.
+    // A key has each version once, so this one joins the latest write, which was to another key.
     engine.seal();
     let value = [&record.value[..], b"!"].concat();
     let mut batch = Batch::new();
-    batch.put(Family::Data, key.into(), record.seq, record.ordinal, value.into());
+    batch.put(Family::Data, key.into(), point.revision.0, 1, value.into());
     engine.write(batch, point, 0).expect("the engine works");
 }
 

@@ -3,6 +3,8 @@
 #[allow(clippy::unwrap_used)]
 mod backups;
 mod campaigns;
+#[allow(clippy::unwrap_used)]
+mod divergence;
 mod halfway;
 mod health;
 mod lost_majority;

@@ -467,8 +467,38 @@ pub struct DigestRequest {
     /// Index of the entry; 0 = it is not chosen yet.
     #[prost(uint64, tag = "4")]
     pub index: u64,
+    /// Keeps the state after the digests are sent, until the call ends. Version 0.2.0 ignores it.
+    #[prost(bool, tag = "5")]
+    pub hold: bool,
+    /// Asks for subtrees of the state that is held for `index`, instead of digests.
+    #[prost(message, optional, tag = "6")]
+    pub level: ::core::option::Option<TreeLevel>,
+}
+/// Subtrees of a state's Merkle tree; see `crates/kv/src/digest/tree.rs`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TreeLevel {
+    /// The first `depth_bits` bits of the paths in each subtree.
+    #[prost(uint64, repeated, tag = "1")]
+    pub prefixes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "2")]
+    pub depth_bits: u32,
+    /// The bits by which the returned prefixes are longer; 0 asks for the keys of leaves.
+    #[prost(uint32, tag = "3")]
+    pub step_bits: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subtree {
+    #[prost(uint64, tag = "1")]
+    pub prefix: u64,
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+    /// The stored key of a leaf, if it was asked for.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DigestResponse {
     #[prost(enumeration = "digest_response::State", tag = "1")]
     pub state: i32,
@@ -485,6 +515,12 @@ pub struct DigestResponse {
     /// Another number as soon as the data may be a copy of another replica's.
     #[prost(fixed64, tag = "6")]
     pub lineage: u64,
+    /// STATE_DONE only: the state is held, so levels can be asked for.
+    #[prost(bool, tag = "7")]
+    pub held: bool,
+    /// STATE_DONE only: those of the level that are not empty.
+    #[prost(message, repeated, tag = "8")]
+    pub subtrees: ::prost::alloc::vec::Vec<Subtree>,
 }
 /// Nested message and enum types in `DigestResponse`.
 pub mod digest_response {

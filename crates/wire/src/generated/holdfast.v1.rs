@@ -6610,7 +6610,7 @@ pub struct CheckResult {
     pub consequence: ::prost::alloc::string::String,
 }
 /// A replica that differs from the majority or, if no majority agrees, from any other replica.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Difference {
     #[prost(uint64, tag = "1")]
     pub replica_id: u64,
@@ -6619,6 +6619,133 @@ pub struct Difference {
     /// Human-readable names of the parts of the state that differ. Empty if no majority agrees.
     #[prost(string, repeated, tag = "3")]
     pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Up to 100 records that differ, without those that the caller may not read.
+    #[prost(message, repeated, tag = "4")]
+    pub records: ::prost::alloc::vec::Vec<RecordDifference>,
+    /// Whether `records` lists every record that differs.
+    #[prost(bool, tag = "5")]
+    pub records_complete: bool,
+    /// The reason why it may not. A leader that runs version 0.2.0 gives neither records nor a reason.
+    #[prost(string, tag = "6")]
+    pub records_obstacle: ::prost::alloc::string::String,
+    /// The node of the reference replica, with which the records were compared, or 0. It belongs to
+    /// the majority if there is one.
+    #[prost(uint64, tag = "7")]
+    pub reference_node_id: u64,
+}
+/// A record in which a replica differs from the reference replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordDifference {
+    #[prost(enumeration = "record_difference::Kind", tag = "1")]
+    pub kind: i32,
+    /// The key, the name of the lock, or the ID of the lease or session in hexadecimal.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(enumeration = "record_difference::Change", tag = "3")]
+    pub change: i32,
+    /// If the record is an index entry that refers to `name`, a human-readable description of it.
+    #[prost(string, tag = "4")]
+    pub index_entry: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `RecordDifference`.
+pub mod record_difference {
+    /// The kind of thing that a record is about.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        /// Unknown, because the record's stored key is malformed.
+        Unspecified = 0,
+        Key = 1,
+        Lock = 2,
+        Lease = 3,
+        Session = 4,
+        /// The range's revision, clock, configuration, alarms and users, which count as one record.
+        Settings = 5,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::Key => "KIND_KEY",
+                Self::Lock => "KIND_LOCK",
+                Self::Lease => "KIND_LEASE",
+                Self::Session => "KIND_SESSION",
+                Self::Settings => "KIND_SETTINGS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_KEY" => Some(Self::Key),
+                "KIND_LOCK" => Some(Self::Lock),
+                "KIND_LEASE" => Some(Self::Lease),
+                "KIND_SESSION" => Some(Self::Session),
+                "KIND_SETTINGS" => Some(Self::Settings),
+                _ => None,
+            }
+        }
+    }
+    /// The way in which a record differs.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Change {
+        Unspecified = 0,
+        /// Only the reference replica has the record.
+        Missing = 1,
+        /// The reference replica does not have the record.
+        Extra = 2,
+        /// Both have the record, but its value or metadata differs.
+        Changed = 3,
+    }
+    impl Change {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "CHANGE_UNSPECIFIED",
+                Self::Missing => "CHANGE_MISSING",
+                Self::Extra => "CHANGE_EXTRA",
+                Self::Changed => "CHANGE_CHANGED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+                "CHANGE_MISSING" => Some(Self::Missing),
+                "CHANGE_EXTRA" => Some(Self::Extra),
+                "CHANGE_CHANGED" => Some(Self::Changed),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutRequest {

@@ -3,26 +3,38 @@
 //!
 //! They cover what `hash.rs` covers, divided into parts with the same borders on all replicas. So
 //! they are equal wherever the logical state is, whatever flushes and compactions have made of it.
+//! The parts are the top level of a Merkle tree, in which the records that differ can be found.
+
+mod descent;
+mod names;
+mod tree;
 
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use holdfast_lsm::{Family, HeldState, Record, Scan};
+use holdfast_lsm::{Family, HeldState};
 use holdfast_model::{LogIndex, Span};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::Result;
-use crate::foreign::is_owned;
-use crate::hash::{field, sessions, settings, word};
-use crate::reader::{Published, SharedState};
+use crate::hash::{sessions, settings};
+use crate::reader::SharedState;
+
+pub use descent::{Descent, Differences, Mismatch};
+pub use names::{IndexEntry, RecordName, RecordSubject};
+pub use tree::{DIFFERENCES_MAX, Level, LevelReader, MerkleTree, Subtree, Subtrees};
+use tree::{Walk, add_record};
 
 /// Parts into which the keys are divided: equal arcs of the range's span.
 const KEY_PARTS: usize = 64;
-/// The families that are read record by record; those after the keys are one part each.
-const FAMILIES: [Family; 4] = [Family::Data, Family::Expiry, Family::Lease, Family::Lock];
-/// Bytes that a record counts besides its key and value.
-const RECORD_BYTES: usize = 16;
+// The numbers of the other parts.
+const EXPIRY: usize = KEY_PARTS;
+const LEASES: usize = KEY_PARTS + 1;
+const LOCKS: usize = KEY_PARTS + 2;
+const SESSIONS: usize = KEY_PARTS + 3;
+const SETTINGS: usize = KEY_PARTS + 4;
+/// The number of parts.
+const PARTS: usize = SETTINGS + 1;
 
 /// A part of a range's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,36 +114,34 @@ fn arc(span: Span, number: usize) -> Span {
 /// The state of a range after one entry, and what has been read of it. Until it is dropped, the
 /// engine keeps that state in memory and on the disk.
 pub struct Digester {
-    held: HeldState,
-    published: Arc<Published>,
-    shared: Arc<SharedState>,
-    /// Number of the family that is being read.
-    family: usize,
-    scan: Option<Scan>,
-    keys: Vec<Xxh3>,
-    /// One for each family after the keys.
-    records: Vec<Xxh3>,
+    tree: MerkleTree,
+    walk: Walk,
+    /// One for each part.
+    hashes: Vec<Xxh3>,
 }
 
 impl Digester {
     /// Takes the state over, as it is between two calls of `apply`.
     pub(crate) fn new(held: HeldState, shared: Arc<SharedState>) -> Self {
-        let hashes = |count| (0..count).map(|_| Xxh3::new()).collect();
         let published = shared.published.load_full();
-        let keys = hashes(KEY_PARTS);
-        let records = hashes(FAMILIES.len() - 1);
-        Self { held, published, shared, family: 0, scan: None, keys, records }
+        let tree = MerkleTree { held, published, shared };
+        Self { tree, walk: Walk::over(0..PARTS), hashes: vec![Xxh3::new(); PARTS] }
+    }
+
+    /// Returns the state, for a search for the records that differ.
+    pub fn into_tree(self) -> MerkleTree {
+        self.tree
     }
 
     /// Returns the last entry that the state includes.
     pub fn index(&self) -> LogIndex {
-        self.held.point().index
+        self.tree.held.point().index
     }
 
     /// Lets go of the memory that the state takes, if all of it is in tables by now; returns
     /// whether it is. A caller that waits for this before it reads leaves the memory to new writes.
     pub fn leave_memory(&mut self) -> bool {
-        self.held.leave_memory()
+        self.tree.held.leave_memory()
     }
 
     /// Reads at least `bytes_max` bytes more, or the rest, and returns the digests once everything
@@ -141,58 +151,21 @@ impl Digester {
     /// As [`Reader::lease`](crate::Reader::lease).
     pub fn read_on(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {
         let read = self.read_records(bytes_max);
-        self.shared.noted(read)
+        self.tree.shared.noted(read)
     }
 
     fn read_records(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {
-        let mut bytes = 0;
-        while let Some(family) = FAMILIES.get(self.family).copied() {
-            if bytes >= bytes_max {
-                return Ok(None);
-            }
-            if self.scan.is_none() {
-                self.scan = Some(self.held.scan(family)?);
-            }
-            match self.scan.as_mut().and_then(Scan::next).transpose()? {
-                Some((key, record)) => {
-                    bytes += key.len() + record.value.len() + RECORD_BYTES;
-                    self.add(family, &key, &record);
-                }
-                None => {
-                    self.scan = None;
-                    self.family += 1;
-                }
-            }
+        let Self { tree, walk, hashes } = self;
+        let is_finished = walk.advance(tree, bytes_max, |part, key, record| {
+            add_record(&mut hashes[part], part, key, record);
+        })?;
+        if !is_finished {
+            return Ok(None);
         }
-        self.finish().map(Some)
-    }
-
-    fn add(&mut self, family: Family, key: &Bytes, record: &Record) {
-        let hash = match self.family.checked_sub(1) {
-            Some(_) if !is_owned(self.published.span(), family, key) => None,
-            Some(number) => self.records.get_mut(number),
-            None => {
-                let span = self.published.config.map(|config| config.span);
-                let part = span.and_then(|span| part_of(span, holdfast_model::position(key)));
-                part.and_then(|part| self.keys.get_mut(part))
-            }
-        };
-        // Records outside the span may be there or not.
-        let Some(hash) = hash else { return };
-        field(hash, key);
-        if self.family == 0 {
-            word(hash, record.seq);
-            word(hash, u64::from(record.ordinal));
-        }
-        field(hash, &record.value);
-    }
-
-    fn finish(&self) -> Result<Vec<u64>> {
-        let [mut of_sessions, mut of_settings] = [Xxh3::new(), Xxh3::new()];
-        sessions(&mut of_sessions, self.held.scan(Family::Session)?)?;
-        settings(&mut of_settings, self.held.point(), &self.published);
-        let last = [of_sessions, of_settings];
-        Ok(self.keys.iter().chain(&self.records).chain(&last).map(Xxh3::digest).collect())
+        hashes[SESSIONS..].fill(Xxh3::new());
+        sessions(&mut hashes[SESSIONS], tree.held.scan(Family::Session)?)?;
+        settings(&mut hashes[SETTINGS], tree.held.point(), &tree.published);
+        Ok(Some(hashes.iter().map(Xxh3::digest).collect()))
     }
 }
 

@@ -1,0 +1,109 @@
+//! The search for the records in which the Merkle trees of some replicas differ.
+//!
+//! Each round divides the subtrees that differ, until none has more than one record on any replica.
+//! Only the last round requests keys, and so only those of records that differ.
+//!
+//! At most [`DIFFERENCES_MAX`] subtrees are followed. So a round descends by at least 9 of the 56
+//! bits below a part, and there are at most eight rounds with the last one.
+
+use std::collections::BTreeSet;
+
+use super::names::RecordName;
+use super::tree::{DIFFERENCES_MAX, Level, PART_BITS, SUBTREES_MAX, Subtree, Subtrees};
+
+/// The state of the search.
+#[derive(Debug)]
+pub struct Descent {
+    level: Level,
+    /// Whether every subtree that differs was followed.
+    is_complete: bool,
+}
+
+/// The way in which a replica's record differs from that of the reference replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mismatch {
+    /// Only the reference has the record.
+    Missing,
+    /// The reference does not have the record.
+    Extra,
+    /// Both have it, with different contents.
+    Changed,
+}
+
+/// The records in which two replicas differ.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Differences {
+    /// At most [`DIFFERENCES_MAX`] records, sorted by name.
+    pub records: Vec<(RecordName, Mismatch)>,
+    /// Whether the replicas are known to differ in no other record.
+    pub is_complete: bool,
+}
+
+impl Descent {
+    /// Begins at the parts in which the digests of the replicas differ.
+    pub fn new(digests: &[&[u64]]) -> Self {
+        let differs = |part: &usize| !are_equal(digests.iter().map(|all| all.get(*part)));
+        let prefixes = (0..super::PARTS).filter(differs).map(|part| part as u64).collect();
+        Self { level: children(prefixes, PART_BITS), is_complete: true }
+    }
+
+    /// Returns the level that all replicas have to read next.
+    pub fn level(&self) -> &Level {
+        &self.level
+    }
+
+    /// Whether the results of [`Self::level`] are for [`Self::differences`], and not for
+    /// [`Self::descend`].
+    pub fn is_at_leaves(&self) -> bool {
+        self.level.step_bits == 0
+    }
+
+    /// Continues with the subtrees in which the results of the replicas differ.
+    pub fn descend(&mut self, results: &[Subtrees]) {
+        let at = |prefix: u64| results.iter().map(move |subtrees| subtrees.get(&prefix));
+        let is_leaf = |prefix: &u64| at(*prefix).flatten().all(|subtree| subtree.records == 1);
+        let all = results.iter().flat_map(Subtrees::keys).copied();
+        let differing: BTreeSet<u64> = all.filter(|prefix| !are_equal(at(*prefix))).collect();
+        let depth_bits = self.level.depth_bits + self.level.step_bits;
+        // Records with the same path cannot be told apart.
+        let separable = differing.iter().filter(|prefix| depth_bits < u64::BITS || is_leaf(prefix));
+        let prefixes: BTreeSet<u64> = separable.copied().take(DIFFERENCES_MAX).collect();
+        self.is_complete &= prefixes.len() == differing.len();
+        self.level = match prefixes.iter().all(is_leaf) {
+            true => Level { prefixes, depth_bits, step_bits: 0 },
+            false => children(prefixes, depth_bits),
+        };
+    }
+
+    /// Compares the leaves of a replica with those of the `reference`.
+    pub fn differences(&self, reference: &Subtrees, own: &Subtrees) -> Differences {
+        let mut records = Vec::new();
+        for prefix in &self.level.prefixes {
+            let name = |leaf: &Subtree| RecordName::of(self.level.part(*prefix), &leaf.key);
+            match (reference.get(prefix), own.get(prefix)) {
+                (expected, found) if expected == found => {}
+                (Some(expected), Some(found)) if expected.key == found.key => {
+                    records.push((name(found), Mismatch::Changed));
+                }
+                (expected, found) => {
+                    records.extend(expected.map(|leaf| (name(leaf), Mismatch::Missing)));
+                    records.extend(found.map(|leaf| (name(leaf), Mismatch::Extra)));
+                }
+            }
+        }
+        let is_complete = self.is_complete && records.len() <= DIFFERENCES_MAX;
+        records.sort();
+        records.truncate(DIFFERENCES_MAX);
+        Differences { records, is_complete }
+    }
+}
+
+/// Returns the widest level below some subtrees.
+fn children(prefixes: BTreeSet<u64>, depth_bits: u32) -> Level {
+    let step_bits = (SUBTREES_MAX / prefixes.len().max(1)).ilog2().min(u64::BITS - depth_bits);
+    Level { prefixes, depth_bits, step_bits }
+}
+
+fn are_equal<T: PartialEq>(mut all: impl Iterator<Item = T>) -> bool {
+    all.next().is_none_or(|first| all.all(|other| other == first))
+}
