@@ -214,10 +214,16 @@ fn without_third_node(map: &ClusterMap, assessment: &Assessment) -> Option<Strin
     let wants_more = |id: &RangeId| {
         map.keyspace_of_range(*id).is_some_and(|keyspace| keyspace.replication_factor > 1)
     };
+    // The map shows a promotion later than the leader does. If a range has replicas on three
+    // running nodes and its leader misses no voter, its learners have been promoted.
+    let lacks_node = |id: &RangeId| {
+        let replicas = map.ranges.get(id).into_iter().flat_map(|range| range.replicas.iter());
+        replicas.filter(|replica| presence(assessment, replica.node) != Presence::Down).count() < 3
+    };
     let single = assessment.ranges.iter().filter(|(id, range)| {
         range.leader.is_some() && range.voters == 1 && range.missing_voters == 0 && wants_more(id)
     });
-    let ids: Vec<u64> = single.map(|(id, _)| id.0).collect();
+    let ids: Vec<u64> = single.filter(|(id, _)| lacks_node(id)).map(|(id, _)| id.0).collect();
     of_ranges(&ids, ["depends on one node", "depend on one node"])
 }
 

@@ -200,6 +200,28 @@ fn ranges_that_lack_voters_or_have_lagging_ones_are_findings() {
 }
 
 #[test]
+fn one_voter_in_the_map_is_a_warning_only_without_a_third_replica() {
+    let findings = |nodes: &[u64]| {
+        let mut cluster = Cluster::new(3, &[nodes]);
+        let replicas = nodes.iter().map(|&id| Replica { id, node_id: id, voter: id == 1 });
+        let replicas = replicas.collect();
+        let range = Range { id: 1, keyspace_id: 1, epoch: 2, replicas, ..Range::default() };
+        cluster.map.put_range(range.try_into().unwrap());
+        let keyspace = holdfast_wire::v1::Keyspace {
+            id: 1,
+            name: "default".into(),
+            replication_factor: 3,
+            history: Some(holdfast_model::History::Latest.into()),
+            ..<_>::default()
+        };
+        cluster.map.keyspaces.insert("default".into(), keyspace.try_into().unwrap());
+        texts(&cluster.assess()).join("; ")
+    };
+    assert_eq!(findings(&[1, 2]), "range 1 depends on one node");
+    assert_eq!(findings(&[1, 2, 3]), "", "the map does not show the promotions yet");
+}
+
+#[test]
 fn the_problems_and_warnings_of_a_node_are_those_of_the_cluster() {
     let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
     cluster.node(1).warnings = vec!["the certificate expires".into()];

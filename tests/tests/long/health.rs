@@ -305,7 +305,9 @@ fn a_cluster_that_grows_from_one_node_is_not_healthy_while_it_depends_on_it() {
         .await?;
         let overview = http_get(&cluster.node(1).http, "/console/api/overview")?.body;
         ensure!(overview.contains("\"level\":\"warn\""), "{overview}");
-        cli.run("cluster wait")?.expect_code(0)?;
+        let waited = cli.run("cluster wait")?.expect_code(0)?;
+        let mut warnings = waited.stderr.lines().filter(|line| line.contains("warning"));
+        ensure!(!warnings.any(|line| line.contains("on one node")), "{waited:?}");
         cluster.node_mut(1).kill()?;
         agree(cluster, &cli, &[2, 3], |status| status.says("all ranges available")).await
     });
