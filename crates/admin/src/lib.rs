@@ -14,7 +14,7 @@ mod requests;
 mod search;
 
 pub use requests::{
-    FetchedMap, Member, channel, connect, fetch_map, first_of, map, map_of, moves, show, status,
-    with_token, within,
+    FetchedMap, Member, channel, cluster_at, connect, fetch_map, first_of, map, map_of, moves,
+    show, status, with_token, within,
 };
 pub use search::use_endpoints;

@@ -221,6 +221,17 @@ pub async fn status(address: &str, timeout: Duration) -> Result<v1::StatusRespon
     Ok(answer.map_err(|status| told(address, &status))?.into_inner())
 }
 
+/// Returns the cluster of the node at `address`; `None` if it is unreachable or reports none. Needs
+/// no permission, and does not send the token.
+pub async fn cluster_at(address: &str, timeout: Duration) -> Option<ClusterId> {
+    let mut request = tonic::Request::new(v1::MapRequest {});
+    request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(cluster_id::NO_CLUSTER));
+    match connect(address, timeout).await.ok()?.map(request).await {
+        Ok(map) => ClusterId::from_bytes(&map.get_ref().cluster_id),
+        Err(status) => cluster_id::of_refusal(&status),
+    }
+}
+
 /// Returns the moves and the standing of all nodes, as the node at `address` knows them.
 pub async fn moves(address: &str, timeout: Duration) -> Result<v1::MovesResponse> {
     let mut client = connect(address, timeout).await?;

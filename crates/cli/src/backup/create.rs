@@ -8,6 +8,7 @@ use holdfast_admin::network;
 use holdfast_backup::Error;
 use holdfast_backup::create::{Event, Job, Observer, Options, Progress, Timetable};
 use holdfast_backup::format::Scope;
+use holdfast_client::Client;
 use holdfast_stores::Access;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 
 use super::args::{CreateArgs, JobArgs, RunArgs};
 use super::events::{self, Log};
+use super::replaced;
 use super::store::failure;
 use crate::args::{Cli, Output};
 use crate::exit::{self, Exit, refused};
@@ -37,7 +39,7 @@ struct Interrupt(watch::Receiver<Option<Exit>>);
 
 /// Creates one backup.
 pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
-    let mut job = job(cli, &arguments.job, "create")?;
+    let mut job = job(cli, &session::client(cli)?, &arguments.job, "create")?;
     // A wrong address fails now. A store that has responded once is waited for if it restarts.
     job.archive.clusters().await.map_err(failure)?;
     let display = Arc::new(Display::new(cli.output));
@@ -64,27 +66,33 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     Ok(if created.summary.missing_spans > 0 { Exit::No } else { Exit::Done })
 }
 
-/// Runs a schedule until a signal arrives.
+/// Runs a schedule until a signal arrives, or another cluster has replaced its own.
 pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
     let RunArgs { every, full_every, keep, points, .. } = *arguments;
     let points = (!points.is_zero()).then_some(points);
     let timetable = Timetable { every, full_every, keep, points };
     timetable.check().map_err(failure)?;
-    let mut job = job(cli, &arguments.job, "run")?;
+    let client = session::client(cli)?;
+    let mut job = job(cli, &client, &arguments.job, "run")?;
     let log = Arc::new(Log { form: cli.output, schedule: job.schedule.clone() });
     job.observer = log.clone();
-    job.run(timetable, Interrupt::listen()?.wait()).await.map_err(failure)?;
+    let stop = Interrupt::listen()?.wait();
+    tokio::select! {
+        stopped = job.run(timetable, stop) => stopped.map_err(failure)?,
+        // The claim and the marks are gone with the cluster, so there is nothing to release.
+        error = replaced::wait(cli, &client) => return Err(error),
+    }
     log.line("stopped", "stopped", json!({}));
     Ok(Exit::Done)
 }
 
-fn job(cli: &Cli, arguments: &JobArgs, command: &str) -> Result<Job> {
+fn job(cli: &Cli, client: &Client, arguments: &JobArgs, command: &str) -> Result<Job> {
     if arguments.prefix.is_some() && !cli.types_keyspace {
         return Err(refused("--prefix requires --keyspace, such as `--keyspace default`"));
     }
     let keyspaces = cli.types_keyspace.then(|| cli.keyspace.clone()).into_iter().collect();
     let scope = Scope { keyspaces, prefix: arguments.prefix.clone().unwrap_or_default().into() };
-    let source = Arc::new(session::client(cli)?.backups());
+    let source = Arc::new(client.backups());
     let archive = arguments.archive.open(Access::Write)?;
     let environment = network::environment();
     let mut job = Job::new(source, archive, scope, environment.clock, environment.entropy);

@@ -6,6 +6,7 @@ mod events;
 mod forget;
 mod list;
 mod prune;
+mod replaced;
 pub mod store;
 mod verify;
 
