@@ -58,7 +58,7 @@ pub mod versions;
 
 pub use admin::Admin;
 pub use backups::BackupSchedules;
-pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
+pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap, BootstrapSettings};
 pub use consistency::Verdicts;
 pub use deps::{
     Asked, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles, OtherNodes,

@@ -12,6 +12,7 @@
 //! | 3 | as 2, and the records and calls by which nodes join and leave, and replicas move |
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
+//! | 6 | as 5, and a bootstrap whose first map requires authentication |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
 //! behaviour 3, with which they can split.
@@ -51,6 +52,8 @@ pub(crate) const REACHED_RECORD: u32 = 5;
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
+/// The first version whose nodes require authentication during a bootstrap that enables it.
+pub(crate) const INITIAL_AUTH: u32 = 6;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.

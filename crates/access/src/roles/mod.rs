@@ -45,8 +45,9 @@ pub struct Roles {
     /// Whether callers have to be users: the same as in the rules, which cost more to load.
     are_enabled: AtomicBool,
     changes: watch::Sender<u64>,
-    /// The last revision of range 0 at which this node saw these users.
-    as_of: AtomicU64,
+    /// The first revision of range 0 whose users this node has not seen. That includes revision 0,
+    /// the map of the bootstrap, until the users were read.
+    unseen_from: AtomicU64,
     /// The time for which they count once range 0 has confirmed them; `None` = for good.
     staleness_max: Option<Duration>,
     /// The end of that time on the monotonic clock, milliseconds.
@@ -67,7 +68,7 @@ impl Roles {
             current: ArcSwapOption::empty(),
             are_enabled: AtomicBool::default(),
             changes: watch::Sender::new(0),
-            as_of: AtomicU64::default(),
+            unseen_from: AtomicU64::default(),
             staleness_max,
             fresh_until_ms: AtomicU64::default(),
         }
@@ -87,7 +88,7 @@ impl Roles {
             self.are_enabled.store(are_enabled, Ordering::Release);
         }
         // After the rules: from now on they count as those of that revision.
-        self.as_of.fetch_max(as_of, Ordering::AcqRel);
+        self.unseen_from.fetch_max(as_of.saturating_add(1), Ordering::AcqRel);
         if is_newer {
             self.changes.send_replace(revision);
         }
@@ -136,7 +137,7 @@ impl Roles {
                  cluster.auth_max_staleness_ms",
             );
         }
-        let is_newer = || map.revision.0 > self.as_of.load(Ordering::Acquire);
+        let is_newer = || map.revision.0 >= self.unseen_from.load(Ordering::Acquire);
         let is_in_doubt = map.has_users && !self.are_enabled() && is_newer();
         is_in_doubt.then_some("this node does not know the cluster's users yet")
     }
@@ -144,7 +145,7 @@ impl Roles {
     /// Whether every caller may do everything, also by a map of this revision: then there is no
     /// [`Roles::doubt`], and the rules refuse nothing. Cost: two atomic loads.
     pub fn are_open(&self, map: Revision) -> bool {
-        let is_known = map.0 <= self.as_of.load(Ordering::Acquire);
+        let is_known = map.0 < self.unseen_from.load(Ordering::Acquire);
         is_known && self.staleness_max.is_none() && !self.are_enabled()
     }
 
@@ -230,6 +231,7 @@ mod tests {
         let roles = Roles::default();
         let doubt = |map| roles.doubt(&map, || Duration::ZERO);
         assert!(doubt(map(1, true)).is_some(), "nothing was read since the start");
+        assert!(doubt(map(0, true)).is_some(), "the bootstrap enables authentication");
         assert_eq!(doubt(map(1, false)), None);
         roles.publish(None, 5);
         assert!(doubt(map(6, true)).is_some(), "another node has told of users");
@@ -243,7 +245,7 @@ mod tests {
     fn nothing_is_open_while_callers_have_to_be_users_or_may_have_to_be() {
         let record = |revision, enabled| AuthRecord { revision, enabled, ..<_>::default() };
         let roles = Roles::default();
-        assert!(roles.are_open(Revision(0)), "there is no cluster");
+        assert!(!roles.are_open(Revision(0)), "a bootstrap may enable authentication");
         assert!(!roles.are_open(Revision(1)), "nothing was read since the start");
         roles.publish(None, 5);
         assert!(roles.are_open(Revision(5)) && !roles.are_open(Revision(6)));

@@ -395,14 +395,20 @@ async fn users(
 ) -> Result<Users> {
     let manifest = catalog.manifest(&moment.backup.summary.id).await?;
     let saved = manifest.contents.users.as_ref();
-    Ok(match saved.filter(|saved| options.selection.is_none() && !saved.content.is_empty()) {
-        None => Users::None,
-        Some(_) if map.has_users => Users::Kept,
-        // Users can exist while authentication is disabled.
-        Some(saved) => match backups.export_users(<_>::default()).await?.content.is_empty() {
-            true => Users::Imported { count: saved.users, is_enabled: saved.enabled },
-            false => Users::Kept,
-        },
+    let saved = saved.filter(|saved| options.selection.is_none() && !saved.content.is_empty());
+    let Some(saved) = saved else { return Ok(Users::None) };
+    let present = match backups.export_users(<_>::default()).await {
+        // The caller is one of the cluster's users.
+        Err(holdfast_client::Error::PermissionDenied(_)) if map.has_users => {
+            return Ok(Users::Kept);
+        }
+        present => present?,
+    };
+    // A cluster can require authentication from its bootstrap on, before it has any user.
+    let awaits_users = present.enabled && present.users == 0 && present.content != saved.content;
+    Ok(match present.content.is_empty() || awaits_users {
+        true => Users::Imported { count: saved.users, is_enabled: saved.enabled },
+        false => Users::Kept,
     })
 }
 

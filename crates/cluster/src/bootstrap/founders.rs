@@ -34,6 +34,9 @@ type Probed = Result<HandshakeResponse, String>;
 impl Bootstrap {
     /// Bootstraps the cluster of the founders, or waits until this node is a member by other means.
     pub(crate) async fn follow_founders(self: Arc<Self>) {
+        if !self.follows_founders() && self.own.membership().is_none() {
+            return;
+        }
         let mut patience = None;
         while let Err(reason) = self.attempt(&mut patience).await {
             if self.own.set_awaited(&reason) && self.map.peek().revision.0 == 0 {
@@ -117,7 +120,7 @@ impl Bootstrap {
     }
 }
 
-fn cluster_of(response: &HandshakeResponse) -> Option<ClusterId> {
+pub(super) fn cluster_of(response: &HandshakeResponse) -> Option<ClusterId> {
     ClusterId::from_bytes(&response.cluster_id).filter(|cluster| cluster.0 != 0)
 }
 

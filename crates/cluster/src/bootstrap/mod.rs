@@ -6,8 +6,12 @@
 //!
 //! The plan names the newest version that all nodes support. A node reaches it before it creates
 //! its first replica, so a new cluster never looks like one in the middle of an upgrade.
+//!
+//! With `cluster.initial_auth`, the first map already says that the cluster has users. A node
+//! therefore serves only administrators until it has read range 0, where authentication is enabled.
 
 mod founders;
+mod guards;
 mod join;
 mod losses;
 mod seeds;
@@ -20,12 +24,12 @@ use futures_util::future::try_join_all;
 use holdfast_env::{Entropy, defect};
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, Reply};
-use holdfast_kv::command::Condition;
+use holdfast_kv::command::{AUTH_TOKEN_KEY_BYTES, Condition};
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_runtime::{Deadline, Pool};
 use holdfast_wire::peer::v1::{FoundRequest, FoundResponse, HandshakeResponse};
 use holdfast_wire::system::v1::{
-    Cluster, ClusterVersion, FoundingPlan, KeyspaceRecord, NodeRecord, RangeRecord,
+    AuthRecord, Cluster, ClusterVersion, FoundingPlan, KeyspaceRecord, NodeRecord, RangeRecord,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -35,7 +39,7 @@ use crate::shared::Shared;
 use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
 use crate::shared::own_node::OwnNode;
 use crate::system_range::follow::Follower;
-use crate::system_range::layout::{self, CLUSTER, Records, VERSION};
+use crate::system_range::layout::{self, AUTH, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
 use crate::system_range::{OTHERS_MAX, POLL, SystemRange, map_file};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS, Versions};
@@ -54,6 +58,17 @@ fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
 }
 
+/// The settings that decide whether and how an empty node bootstraps a cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BootstrapSettings {
+    /// Whether the ranges of the default keyspace split, in a bootstrap without a command.
+    pub splits: Splits,
+    /// Whether a new cluster begins with authentication enabled.
+    pub has_auth: bool,
+    /// The only cluster that this node may belong to.
+    pub expected: Option<ClusterId>,
+}
+
 /// Makes an empty node a member of a new cluster.
 pub struct Bootstrap {
     entropy: Arc<dyn Entropy>,
@@ -65,8 +80,7 @@ pub struct Bootstrap {
     description: v1::Node,
     seeds: Vec<String>,
     founders: Vec<String>,
-    /// The setting of the default keyspace in a bootstrap without a command.
-    splits: OnceLock<Splits>,
+    settings: OnceLock<BootstrapSettings>,
     versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
@@ -87,7 +101,7 @@ impl Bootstrap {
             description: deps.description.clone(),
             seeds: deps.seeds.clone(),
             founders: deps.founders.clone(),
-            splits: OnceLock::new(),
+            settings: OnceLock::new(),
             versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
@@ -96,15 +110,27 @@ impl Bootstrap {
         }
     }
 
-    /// Sets whether the ranges of the default keyspace split if this node bootstraps a cluster
-    /// alone or as a founder. Call it before the loops start. Later calls change nothing.
-    pub fn set_splits(&self, splits: Splits) {
-        let _ = self.splits.set(splits);
+    /// Applies the settings. Call it once, before the loops start.
+    pub fn configure(&self, settings: BootstrapSettings) {
+        let _ = self.settings.set(settings);
+        if self.own.membership().is_none() {
+            let is_alone = settings.expected.is_none() && self.seeds.is_empty();
+            self.own.set_awaited(if is_alone { seeds::NO_CLUSTER } else { "contacting its seeds" });
+        }
+    }
+
+    fn settings(&self) -> BootstrapSettings {
+        self.settings.get().copied().unwrap_or_default()
+    }
+
+    /// Whether this node, while it is empty, waits for the founders to bootstrap a cluster.
+    fn follows_founders(&self) -> bool {
+        !self.founders.is_empty() && self.settings().expected.is_none()
     }
 
     /// Returns the request of a bootstrap without a command.
     fn configured_request(&self) -> v1::InitRequest {
-        let splits = v1::Splits::from(self.splits.get().copied().unwrap_or_default());
+        let splits = v1::Splits::from(self.settings().splits);
         v1::InitRequest { splits: splits.into(), ..v1::InitRequest::default() }
     }
 
@@ -233,6 +259,7 @@ impl Bootstrap {
         addresses: Vec<String>,
         request: &v1::InitRequest,
     ) -> Result<FoundingPlan, ApiError> {
+        self.check_expected(None)?;
         let probes = addresses.iter().map(|address| self.transport.probe(address));
         let answers = try_join_all(probes).await.map_err(ApiError::NotReady)?;
         let own_store = self.files.store().to_bytes();
@@ -246,6 +273,7 @@ impl Bootstrap {
         let reached = addresses.iter().zip(&answers);
         try_join_all(reached.map(|(address, answer)| self.check_advertised(address, answer)))
             .await?;
+        self.check_founders(&addresses, None).await?;
         self.refuse_second_cluster(None).await?;
         let nodes: Vec<v1::Node> = (1..)
             .zip(&answers)
@@ -256,6 +284,7 @@ impl Bootstrap {
             given => given,
         };
         let version = answers.iter().map(|answer| AnnouncedVersions::from(answer).newest).min();
+        self.check_auth(self.settings().has_auth, version.unwrap_or(OLDEST))?;
         let splits = if version >= Some(SPLITS) { request.splits().into() } else { Splits::Never };
         let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
         let plan = FoundingPlan {
@@ -350,8 +379,12 @@ impl Bootstrap {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
+        // The settings may have changed since the plan was stored.
+        let has_auth = self.settings().has_auth;
+        self.check_expected(ClusterId::from_bytes(&plan.cluster_id))?;
+        self.check_auth(has_auth, plan.version)?;
         let lost = self.lost_founders(plan).await?;
-        let request = |node| request_for(&losses::plan_for(plan, &lost, node), node);
+        let request = |node| request_for(&losses::plan_for(plan, &lost, node), node, has_auth);
         let own_store = self.files.store().to_bytes();
         let others = plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses);
         let others = others.filter(|((node, store), _)| {
@@ -393,13 +426,27 @@ impl Bootstrap {
         if let Some(problem) = self.versions.outdated(request.version) {
             return Err(problem);
         }
-        if self.own.membership().is_none() {
-            self.refuse_second_cluster(Some(cluster)).await.map_err(|e| e.to_string())?;
-        }
+        self.check_plan(&map, request.version).await.map_err(|e| e.to_string())?;
         self.become_member(map, NodeId(request.node_id)).await?;
+        if !self.follows_founders() {
+            self.own.set_awaited("waiting for the bootstrap to finish");
+        }
         // Only now: the version of a node that belongs to another cluster must not change.
         self.begin_at(request.version).await?;
         self.registry.create(request.replicas).await
+    }
+
+    /// Checks that this node may take part in the bootstrap of the cluster of `map`.
+    async fn check_plan(&self, map: &ClusterMap, version: u32) -> Result<(), ApiError> {
+        let planned = Some(map.cluster);
+        self.check_expected(planned)?;
+        self.check_auth(map.has_users, version)?;
+        if self.own.membership().is_some() {
+            return Ok(());
+        }
+        let listed: Vec<_> = map.nodes.values().map(|node| node.peer_address.clone()).collect();
+        self.check_founders(&listed, planned).await?;
+        self.refuse_second_cluster(planned).await
     }
 
     /// Raises this node to the `version` that its cluster begins at, durably. Repeatable.
@@ -459,6 +506,9 @@ impl Bootstrap {
         }
         let absent = || Some(Condition::IfAbsent(()));
         let mut writes = Vec::new();
+        if self.settings().has_auth {
+            writes.push(put(Bytes::from_static(AUTH), self.first_auth().encode_to_vec(), absent()));
+        }
         for (node, store_id) in plan.nodes.iter().zip(&plan.store_ids) {
             let record = NodeRecord {
                 node: Some(node.clone()),
@@ -499,6 +549,14 @@ impl Bootstrap {
         store.write(writes, deadline).await?;
         let cluster = cluster_record(plan).encode_to_vec();
         store.write(vec![put(cluster_key, cluster, absent())], deadline).await
+    }
+
+    /// Returns the record of a cluster that requires authentication and has no users yet.
+    fn first_auth(&self) -> AuthRecord {
+        let mut key = vec![0; AUTH_TOKEN_KEY_BYTES];
+        self.entropy.fill(&mut key);
+        let token_key = key.into();
+        AuthRecord { enabled: true, revision: 1, is_head: true, token_key, ..AuthRecord::default() }
     }
 
     /// Reads the plan of a bootstrap that was begun here and is not finished.
@@ -610,7 +668,7 @@ fn cluster_record(plan: &FoundingPlan) -> Cluster {
 }
 
 /// Returns the bootstrap request for `node`.
-fn request_for(plan: &FoundingPlan, node: u64) -> FoundRequest {
+fn request_for(plan: &FoundingPlan, node: u64, has_auth: bool) -> FoundRequest {
     let map = v1::MapResponse {
         cluster_id: plan.cluster_id.clone(),
         revision: 0,
@@ -618,6 +676,7 @@ fn request_for(plan: &FoundingPlan, node: u64) -> FoundRequest {
         keyspaces: plan.keyspaces.clone(),
         ranges: plan.ranges.clone(),
         node_id: node,
+        has_users: has_auth,
         ..v1::MapResponse::default()
     };
     FoundRequest {

@@ -3,8 +3,9 @@
 //! A node whose directory was wiped looks like one that never belonged to a cluster, but its peers
 //! know better. So an empty node asks the peers named in its configuration before it bootstraps a
 //! cluster or takes part in bootstrapping one. If they have a cluster, it asks them to take it in,
-//! as a new node. Unreachable seeds prove nothing: `cluster init` continues without them, and
-//! a bootstrap without a command waits for them (`founders.rs`).
+//! as a new node. Unreachable seeds prove nothing: `cluster init` continues without them unless
+//! they are founders (`guards.rs`), and a bootstrap without a command waits for them
+//! (`founders.rs`).
 
 use std::future::ready;
 use std::sync::Arc;
@@ -37,6 +38,9 @@ const ROUNDS: usize = 2;
 const ROUNDS_IF_SILENT: usize = 5;
 /// Rounds after which the log says that no seed has answered.
 const ROUNDS_OF_SILENCE: usize = 5;
+
+/// The advice of an empty node that has no reason to believe that a cluster exists.
+pub(super) const NO_CLUSTER: &str = "run `holdfast cluster init` to bootstrap a cluster";
 
 /// A seed that belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +140,15 @@ impl Joiner {
             let problem = silent.join("; ");
             tracing::warn!(problem, "no node in cluster.seeds is reachable; check the addresses");
         }
-        let found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
+        let mut found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
+        let expected = self.bootstrap.settings().expected;
+        if !self.bootstrap.follows_founders() && self.own.membership().is_none() {
+            let reason = awaited(expected, &found, &silent);
+            if self.own.set_awaited(&reason) && expected.is_some() {
+                tracing::info!(reason, "this node is waiting for its cluster");
+            }
+        }
+        found.retain(|seed| expected.is_none_or(|expected| seed.cluster == expected));
         let Some(seed) = search.choose(&found, is_any_silent) else { return };
         // A node that is being bootstrapped is not taken in as well.
         let Ok(_turn) = self.bootstrap.in_progress.try_lock() else {
@@ -155,6 +167,28 @@ impl Joiner {
         {
             tracing::error!("{}", not_taken_in(seed, &refusal));
         }
+    }
+}
+
+/// Describes what an empty node waits for. `silent` has the errors of the unreachable seeds.
+fn awaited(expected: Option<ClusterId>, found: &[Seed], silent: &[String]) -> String {
+    // The order of the responses must not change the text.
+    let is_foreign = |seed: &Seed| expected.is_some_and(|expected| seed.cluster != expected);
+    let seed = found.iter().min_by_key(|seed| (is_foreign(seed), &seed.address));
+    let seen = match (seed, silent.iter().min()) {
+        (Some(seed @ Seed { address, cluster, .. }), _) if !is_foreign(seed) => {
+            return format!("waiting to join cluster {cluster}, to which {address} belongs");
+        }
+        (Some(seed), _) => format!("{} belongs to cluster {}", seed.address, seed.cluster),
+        (None, Some(problem)) => format!("a seed is unreachable and may have data: {problem}"),
+        (None, None) if expected.is_none() => NO_CLUSTER.to_owned(),
+        (None, None) => "no seed has its data; if it is permanently lost, unset cluster.id, \
+                         restart the nodes, and restore a backup"
+            .to_owned(),
+    };
+    match expected {
+        Some(expected) => format!("waiting for cluster {expected} (cluster.id), but {seen}"),
+        None => seen,
     }
 }
 
@@ -272,6 +306,21 @@ mod tests {
         let lost = Refusal { reason: "it has lost its data".into(), is_final: true };
         assert!(!Search::default().note(&lost, true));
         assert!(Search::default().note(&lost, false));
+    }
+
+    #[test]
+    fn a_bootstrap_is_advised_only_if_no_cluster_can_exist() {
+        let (found, silent) = ([seed("a", 7), seed("b", 8)], ["c is down".to_owned()]);
+        assert_eq!(awaited(None, &[], &[]), NO_CLUSTER);
+        for (reason, part) in [
+            (awaited(None, &[], &silent), "may have data: c is down"),
+            (awaited(None, &found, &silent), "to which a belongs"),
+            (awaited(Some(ClusterId(8)), &found, &[]), "to which b belongs"),
+            (awaited(Some(ClusterId(9)), &found, &[]), "but a belongs to cluster"),
+            (awaited(Some(ClusterId(9)), &[], &[]), "restore a backup"),
+        ] {
+            assert!(reason.contains(part) && !reason.contains("cluster init"), "{reason}");
+        }
     }
 
     #[test]

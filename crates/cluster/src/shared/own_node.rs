@@ -38,7 +38,7 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    /// The reason why a node with founders has not read range 0 yet.
+    /// The reason why this node has not read range 0 yet.
     awaited: Mutex<Option<String>>,
 }
 
@@ -53,9 +53,8 @@ impl OwnNode {
         self.awaited.lock().replace(reason.to_owned()).as_deref() != Some(reason)
     }
 
-    /// Returns what this node last waited for, if it has founders. That is outdated once the node
-    /// has read range 0.
-    pub(crate) fn awaited(&self) -> Option<String> {
+    /// Returns what this node last waited for. That is outdated once it has read range 0.
+    pub fn awaited(&self) -> Option<String> {
         let awaited = self.awaited.lock().clone();
         awaited.filter(|_| matches!(self.phase(), Phase::Empty | Phase::Serving))
     }

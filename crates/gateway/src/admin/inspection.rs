@@ -20,9 +20,9 @@ impl AdminService {
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity)?;
         if map.cluster.0 == 0 {
-            let text = "this node does not belong to a cluster yet; run `holdfast cluster init` to \
-                 bootstrap one";
-            return Err(ApiError::NotReady(text.into()));
+            // The node's refusal says what it waits for.
+            self.topology.local.admit()?;
+            return Err(ApiError::NotReady("this node does not belong to a cluster yet".into()));
         }
         Ok(map)
     }

@@ -204,6 +204,7 @@ impl Config {
         self.validate_names()?;
         self.node.validate()?;
         self.cluster.validate()?;
+        self.validate_initial_auth()?;
         self.runtime.validate()?;
         self.raft.validate()?;
         self.peers.validate()?;
@@ -218,6 +219,18 @@ impl Config {
         })?;
         self.log.validate()?;
         self.shutdown.validate()
+    }
+
+    fn validate_initial_auth(&self) -> Result<(), ConfigError> {
+        let accepts_root =
+            self.tls.files().is_some() && self.tls.client_certificates != ClientCertificates::None;
+        if self.cluster.initial_auth && !accepts_root {
+            let problem = "requires TLS with client certificates, because only the certificate of \
+                           root can administer a new cluster; set tls.dir, and \
+                           tls.client_certificates to \"required\" or \"optional\"";
+            return Err(ConfigError::invalid("cluster.initial_auth", problem));
+        }
+        Ok(())
     }
 
     fn validate_addresses(&self) -> Result<(), ConfigError> {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_cluster::BootstrapSettings;
 use holdfast_gateway::audit::{Level, Settings, ShownKeys, WhenFull};
-use holdfast_model::Splits;
 use holdfast_model::limits::{PEER_MESSAGE_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
+use holdfast_model::{ClusterId, Splits};
+use holdfast_wire::cluster_id;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, check_reachable};
@@ -144,6 +146,10 @@ pub struct ClusterSection {
     pub seeds: Vec<String>,
     /// Peer addresses of the nodes that bootstrap a cluster once all of them are up and empty.
     pub founders: Vec<String>,
+    /// The ID of the only cluster that the node may belong to; empty = any.
+    pub id: String,
+    /// Whether a cluster that this node bootstraps begins with authentication enabled.
+    pub initial_auth: bool,
     /// Whether the ranges of `default` split in a cluster that is bootstrapped without a command.
     pub splits: SplitsSetting,
     /// Largest difference of wall clocks assumed between nodes.
@@ -163,6 +169,8 @@ impl Default for ClusterSection {
         Self {
             seeds: Vec::new(),
             founders: Vec::new(),
+            id: String::new(),
+            initial_auth: false,
             splits: SplitsSetting::Auto,
             max_clock_offset_ms: 500,
             balance_leaders: true,
@@ -178,6 +186,19 @@ impl ClusterSection {
     pub fn seeds_and_founders(&self) -> Vec<String> {
         let founders = self.founders.iter().filter(|founder| !self.seeds.contains(founder));
         self.seeds.iter().chain(founders).cloned().collect()
+    }
+
+    /// Returns the only cluster that the node may belong to; `None` = any.
+    pub(crate) fn expected(&self) -> Option<ClusterId> {
+        cluster_id::parse(self.id.as_bytes()).filter(|id| *id != cluster_id::NO_CLUSTER)
+    }
+
+    pub(crate) fn bootstrap(&self) -> BootstrapSettings {
+        BootstrapSettings {
+            splits: self.splits.into(),
+            has_auth: self.initial_auth,
+            expected: self.expected(),
+        }
     }
 
     fn validate_founders(&self) -> Result<(), ConfigError> {
@@ -197,6 +218,14 @@ impl ClusterSection {
         within("cluster.seeds", self.seeds.len(), 0, 1_000)?;
         self.seeds.iter().try_for_each(|seed| check_reachable("cluster.seeds", seed))?;
         self.validate_founders()?;
+        if !self.id.is_empty() && self.expected().is_none() {
+            let problem = format!(
+                "must be the 32 hexadecimal digits that `holdfast cluster map` prints as \
+                 \"cluster\", got {:?}",
+                self.id
+            );
+            return Err(ConfigError::invalid("cluster.id", problem));
+        }
         within("cluster.max_clock_offset_ms", self.max_clock_offset_ms, 1, 60_000)?;
         within("cluster.dead_after_ms", self.dead_after_ms, 10_000, 7 * DAY_MS)?;
         if self.check_interval_ms > 0 {

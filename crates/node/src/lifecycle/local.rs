@@ -45,7 +45,11 @@ impl LocalNode for ThisNode {
         match self.system.own.phase() {
             Phase::Serving => Ok(()),
             Phase::Empty => {
-                Err(ApiError::NotReady("this node does not belong to a cluster yet".into()))
+                let reason = self.system.own.awaited().map(|reason| format!(": {reason}"));
+                let reason = reason.unwrap_or_default();
+                Err(ApiError::NotReady(format!(
+                    "this node does not belong to a cluster yet{reason}"
+                )))
             }
             state => Err(ApiError::NotReady(format!("this node is {}", state.name()))),
         }

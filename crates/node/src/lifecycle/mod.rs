@@ -95,6 +95,17 @@ pub enum StartError {
         /// The configured address.
         given: String,
     },
+    /// The data directory belongs to another cluster than the configured one.
+    #[error(
+        "the data directory belongs to cluster {found}, but cluster.id is {expected}; correct \
+         cluster.id or node.data_dir"
+    )]
+    OtherCluster {
+        /// The cluster of the data directory.
+        found: holdfast_model::ClusterId,
+        /// The configured cluster.
+        expected: holdfast_model::ClusterId,
+    },
     /// `--single` does not fit the data or the configuration.
     #[error("--single: {0}")]
     Single(String),

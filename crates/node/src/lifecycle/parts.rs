@@ -124,7 +124,7 @@ pub(super) fn system(
         auth_staleness_max: prepared.config.cluster.auth_staleness_max(),
         certificates: Arc::new(move || encryption.expiries()),
     });
-    system.bootstrap.set_splits(prepared.config.cluster.splits.into());
+    system.bootstrap.configure(prepared.config.cluster.bootstrap());
     system
 }
 

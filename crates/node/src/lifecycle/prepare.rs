@@ -93,6 +93,11 @@ pub(super) async fn prepare(
     let newest = world.newest_version;
     let opened = pool.run(move || open_directory(&environment, &dir, newest)).await;
     let (lock, identity, map) = opened.map_err(|e| StartError::System(e.to_string()))??;
+    if let (Some((found, _)), Some(expected)) = (identity.membership(), config.cluster.expected())
+        && found != expected
+    {
+        return Err(StartError::OtherCluster { found, expected });
+    }
     if single {
         check_single(&config, &map, identity.membership().is_some())?;
     }
@@ -156,6 +161,11 @@ fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<()
              is ever lost"
         );
         return Ok(());
+    }
+    if !is_member && config.cluster.expected().is_some() {
+        let text = "cluster.id is set, but the data directory is empty; check node.data_dir and \
+                    its volume, or unset cluster.id to bootstrap a new cluster";
+        return Err(StartError::Single(text.into()));
     }
     if !is_member && !config.cluster.founders.is_empty() {
         let text = "cluster.founders is set, which also bootstraps a cluster; start this node \

@@ -1,0 +1,70 @@
+//! The conditions under which the settings of a node allow a bootstrap.
+//!
+//! The node that makes the plan checks them, and so does every node that takes part. One node with
+//! other settings therefore cannot draw the rest into a cluster that they would refuse.
+
+use futures_util::future::join_all;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::ClusterId;
+
+use super::founders::cluster_of;
+use super::{Bootstrap, refused};
+use crate::versions::INITIAL_AUTH;
+
+impl Bootstrap {
+    /// Checks `cluster.id`. `planned` is the new cluster, if it has an ID yet.
+    pub(super) fn check_expected(&self, planned: Option<ClusterId>) -> Result<(), ApiError> {
+        match self.settings().expected {
+            Some(expected) if Some(expected) != planned => Err(refused(format!(
+                "cannot bootstrap a new cluster: this node expects cluster {expected}; if that \
+                 cluster is permanently lost, unset cluster.id and restart the node"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks `cluster.initial_auth` against a new cluster that begins at `version`.
+    pub(super) fn check_auth(&self, has_auth: bool, version: u32) -> Result<(), ApiError> {
+        if self.settings().has_auth && !has_auth {
+            return Err(refused(
+                "cluster.initial_auth is set on this node, but not on the one that bootstraps the \
+                 cluster; set it on all nodes",
+            ));
+        }
+        if has_auth && version < INITIAL_AUTH {
+            return Err(refused(format!(
+                "cluster.initial_auth requires cluster version {INITIAL_AUTH}, but a node supports \
+                 only version {version}; upgrade all nodes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that no founder can have data of another cluster than `planned`. Those among the
+    /// `listed` addresses are checked when the plan is made.
+    pub(super) async fn check_founders(
+        &self,
+        listed: &[String],
+        planned: Option<ClusterId>,
+    ) -> Result<(), ApiError> {
+        let mut others = self.founders.clone();
+        others.retain(|founder| !listed.contains(founder));
+        let probed = join_all(others.iter().map(|address| self.transport.probe(address))).await;
+        for (address, response) in others.iter().zip(probed) {
+            let problem = match response.as_ref().map(cluster_of) {
+                Ok(Some(cluster)) if Some(cluster) != planned => {
+                    format!("belongs to cluster {cluster}, which this node will join automatically")
+                }
+                Ok(_) => continue,
+                Err(problem) => format!(
+                    "is unreachable and may have data ({problem}); start it, or remove it from \
+                     cluster.founders if it is permanently lost"
+                ),
+            };
+            return Err(refused(format!(
+                "cannot bootstrap a new cluster: the founder {address} {problem}"
+            )));
+        }
+        Ok(())
+    }
+}
