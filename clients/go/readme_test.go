@@ -9,11 +9,13 @@ import (
 	"testing"
 )
 
-// testReadme joins the README's examples into one program, in a new project that requires this module
+func testReadme(t *testing.T, nodes *cluster, _ *Client) { runExamples(t, nodes, "README.md") }
+
+// runExamples joins a README's examples into one program, in a new project that requires this module
 // in the way that the README describes, and compares its output with their comments.
-func testReadme(t *testing.T, nodes *cluster, _ *Client) {
+func runExamples(t *testing.T, nodes *cluster, path string) {
 	var blocks []string
-	readme := string(must(os.ReadFile("README.md")))
+	readme := string(must(os.ReadFile(path)))
 	for _, match := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readme, -1) {
 		blocks = append(blocks, match[1])
 	}
