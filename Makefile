@@ -132,7 +132,7 @@ conformance: ## compare the etcd API with a real etcd server (SEEDS=10 ONLY=suit
 	@CARGO="$(CARGO)" tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \
 		$(if $(filter-out 0 no false,$(TLS)),-tls)
 
-upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=0.1.0 SEED=)
+upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=0.2.0 SEED=)
 	@$(PROGRAMS)
 	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
 		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)

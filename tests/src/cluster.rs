@@ -330,6 +330,14 @@ impl Cluster {
         self.root.join(KEPT)
     }
 
+    /// Unpacks `archive` into [`Cluster::folder`], without giving its data to the nodes.
+    ///
+    /// # Errors
+    /// If the directory exists, or GNU tar fails.
+    pub fn unpack(&self, archive: &Path) -> Result<()> {
+        unpack(archive, &self.root)
+    }
+
     /// Returns the number of nodes.
     pub fn size(&self) -> usize {
         self.nodes.len()

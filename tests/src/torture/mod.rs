@@ -19,6 +19,7 @@
 mod etcd;
 mod examples;
 mod growth;
+mod guide;
 mod hashes;
 mod order;
 mod released_cli;
@@ -44,6 +45,7 @@ use order::Order;
 
 pub use examples::{Example, RELEASED_EXAMPLES, examples_run_through_splits};
 pub use growth::{Grown, Growth};
+pub use guide::back_up_as_documented;
 pub use run::{Strike, run};
 pub use sdk::run_sdk;
 pub use sum::RunCounts;

@@ -1,6 +1,6 @@
 //! The command line client of an earlier release, in a keyspace whose ranges split.
 //!
-//! It knows nothing about splits. No command may fail, and no write may run twice.
+//! It may know nothing about splits. No command may fail, and no write may run twice.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -60,7 +60,7 @@ const PAUSES_PER_TURNOVER: u32 = 4;
 /// Time between the cuts of the backup schedule, in longest pauses of a client.
 const PAUSES_PER_CUT: u32 = 80;
 /// The first cluster version with backups.
-const BACKUPS_VERSION: u32 = 5;
+pub(super) const BACKUPS_VERSION: u32 = 5;
 
 /// One nemesis, or two at once.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,8 @@
 //!  1 1 1 → 2 1 1 → 2 2 1 → 2 2 2 → 1 2 2 → 1 1 2 → 1 1 1 → 2 1 1 → 2 2 1 → 2 2 2 → finalized
 //! ```
 //!
+//! First, the older command line client runs the backup step of the upgrade guide.
+//!
 //! Every arrow is a separate run with that mixture of versions. It has a load of every kind in a
 //! keyspace that is created and dropped, and clients of the etcd API. Every node leads every range
 //! once, a node that was down receives a snapshot, and the hashes of all replicas are compared.
@@ -21,6 +23,7 @@ use holdfast_client::{SplitChanges, Splits};
 
 use super::etcd::Traffic;
 use super::examples::{Example, built_with, examples_run_through_splits};
+use super::guide::back_up_as_documented;
 use super::hashes;
 use super::released_cli::runs_through_splits;
 use super::run::{Strike, run};
@@ -80,6 +83,10 @@ async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<S
         .set("journal.retention_range_bytes=1048576");
     let mut cluster = Cluster::start(&options).await?;
     let mut users = Users::create(&cluster).await?;
+    let version = cluster.status(1).await?.cluster_version;
+    let older = cluster.cli().with_program(&cli);
+    older.run("put before-upgrade yes")?.expect_code(0)?;
+    say(&back_up_as_documented(&older, version, &cluster.folder())?);
     let mut sum = Sum::new(seed);
     for number in 1..=ROLLS * NODES {
         let seed = seed.wrapping_mul(1_000_003).wrapping_add(number as u64);

@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::wait::eventually;
 
 /// The first cluster version that has users.
-const FIRST_VERSION: u32 = 4;
+pub(super) const FIRST_VERSION: u32 = 4;
 /// Number of users without credentials: their migration takes several transactions.
 const FILLERS: usize = 300;
 /// The password of `root`.
@@ -58,17 +58,19 @@ impl Users {
         disable(cluster, &root).await
     }
 
-    /// Runs `finalize` while users are enabled, and checks them during and after their migration.
-    /// Returns a description.
+    /// Runs `finalize` while users are enabled, and checks them during and after their migration,
+    /// which only the first version with users needs. Returns a description.
     pub(super) async fn migrate(
         &mut self,
         cluster: &Cluster,
         finalize: fn(&Cli) -> Result<String>,
     ) -> Result<String> {
+        let needs_migration = cluster.status(1).await?.cluster_version == FIRST_VERSION;
         let root = enable(cluster)?;
         let before = eventually(CHANGE_LIMIT, async || self.check(cluster, &root)).await?;
         let finalized = finalize(&cluster.cli().with_token(&root))?;
-        let migrated = cluster.users_migrated();
+        let migrated =
+            async { if needs_migration { cluster.users_migrated().await } else { Ok(()) } };
         tokio::pin!(migrated);
         // The wait has a limit. The last check begins after the migration.
         let mut is_migrated = false;
@@ -80,7 +82,7 @@ impl Users {
         self.change(cluster, &root)?;
         eventually(CHANGE_LIMIT, async || self.check(cluster, &root)).await?;
         disable(cluster, &root).await?;
-        Ok(format!("{finalized}; {} users were migrated", FILLERS + 2))
+        Ok(format!("{finalized}; {} users are unchanged", FILLERS + 2))
     }
 
     /// Replaces the user with an API key by another one, each time through another node.

@@ -191,7 +191,7 @@ fn every_released_key_of_the_configuration_is_there() -> Result<()> {
 
 #[test]
 fn the_released_configuration_files_are_accepted() -> Result<()> {
-    for release in ["5b9a5c7", "fcd813d4"] {
+    for release in ["5b9a5c7", "fcd813d4", "7ea52f5a"] {
         let file = format!("{}/released/reference-{release}.toml", env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(binary("holdfastd"));
         command.args(["--config", &file, "--check-config"]);

@@ -39,7 +39,9 @@ mod readiness;
 mod reclaim;
 mod recovery;
 mod released;
-mod released_fcd813d4;
+#[path = "../../released/types-7ea52f5a.rs"]
+mod released_types;
+mod released_with_users;
 mod removals;
 mod replacement;
 mod restarts;

@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_tests::torture::back_up_as_documented;
 use holdfast_tests::{Cluster, Options, scenario};
 use holdfast_wire::etcd::DESCRIPTORS;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
@@ -108,6 +109,7 @@ fn data_of_the_released_version_is_served_and_written_on() {
     scenario(Options::kept(3, ARCHIVE), async |cluster| {
         dumps_are_equal(cluster, None)?;
         etcd_is_equal(cluster, 0).await?;
+        back_up_as_documented(&cluster.cli(), 1, &cluster.folder())?;
         let client = cluster.client().await?;
         for keyspace in KEYSPACES {
             client.keyspace(keyspace).put(KEY, "yes").await?;

@@ -1,12 +1,13 @@
-//! Data of release fcd813d4 is still served, before and after the upgrade is finalized; see
-//! `tests/data/README.md`.
+//! Data of versions 0.1.0 and 0.2.0 is still served, before and after the upgrade is finalized, and
+//! their backups can be restored; see `tests/data/README.md`.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
+use holdfast_tests::torture::back_up_as_documented;
+use holdfast_tests::{Cli, Cluster, Options, Running, eventually, scenario};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
 use holdfast_wire::etcd::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest};
@@ -15,20 +16,38 @@ use tonic::Request;
 
 use crate::released::{OLD_REVISION, all_at, channel, counts_at, expected, range_of};
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-fcd813d4.tar.gz");
-/// The keyspaces whose keys are listed in the archive.
-const KEYSPACES: [&str; 5] = ["default", "latest", "limited", "team", "tiered"];
+const V0_1: Release = Release {
+    archive: concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-fcd813d4.tar.gz"),
+    version: 4,
+    keyspaces: &["default", "latest", "limited", "team", "tiered"],
+};
+const V0_2: Release = Release {
+    archive: concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-7ea52f5a.tar.gz"),
+    version: 5,
+    keyspaces: &["default", "grown", "latest", "limited", "team", "tiered"],
+};
+/// The recorded revisions of the keyspace `etcd`. A backup has only the first, which is the newest.
+const ETCD_STATES: [(i64, &str); 2] = [(0, "etcd.json"), (OLD_REVISION, "etcd-rev5.json")];
 /// The password of both users.
 const PASSWORD: &str = "fixture";
-/// The cluster version of the release.
-const VERSION: u64 = 4;
 /// The format in which tables are rewritten after the upgrade.
 const FORMAT_WITH_SUMS: u64 = 3;
 /// Longest time until nodes that were started serve.
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// The data that a release has written.
+#[derive(Clone, Copy)]
+struct Release {
+    archive: &'static str,
+    /// Its cluster version.
+    version: u32,
+    /// The keyspaces whose keys are listed in the archive.
+    keyspaces: &'static [&'static str],
+}
+
 /// The callers of the test. Their tokens are from before the upgrade.
 struct Callers {
+    release: Release,
     root: Cli,
     root_token: String,
     reader_token: String,
@@ -37,13 +56,19 @@ struct Callers {
 }
 
 impl Callers {
-    async fn login(cluster: &Cluster) -> Result<Self> {
+    async fn login(cluster: &Cluster, release: Release) -> Result<Self> {
         let cli = cluster.cli();
         let root_token = eventually(LIMIT, async || cli.login("root", PASSWORD)).await?;
         let reader_token = eventually(LIMIT, async || cli.login("reader", PASSWORD)).await?;
         let fencing_token = fs::read_to_string(cluster.folder().join("fencing-token"))?;
         let fencing_token = fencing_token.trim().parse()?;
-        Ok(Self { root: cli.with_token(&root_token), root_token, reader_token, fencing_token })
+        Ok(Self {
+            release,
+            root: cli.with_token(&root_token),
+            root_token,
+            reader_token,
+            fencing_token,
+        })
     }
 
     /// Returns the JSON document that a command of `root` prints.
@@ -63,9 +88,15 @@ impl Callers {
     async fn find_everything(&mut self, cluster: &Cluster) -> Result<()> {
         eventually(LIMIT, async || self.root.run("cluster wait --healthy")?.expect_code(0)).await?;
         self.keys_are_equal(cluster)?;
-        self.etcd_is_equal(cluster).await?;
+        self.etcd_is_equal(cluster, &ETCD_STATES).await?;
         self.users_are_equal(cluster)?;
         self.settings_are_equal().await?;
+        let removed = &self.json("cluster moves")?["nodes"][3];
+        ensure!(removed["node"] == 4 && removed["state"] == "removed", "{removed}");
+        self.fencing_token_rises()
+    }
+
+    fn fencing_token_rises(&mut self) -> Result<()> {
         let locked = self.root.run("--timeout 30s lock held -- printenv HOLDFAST_FENCING_TOKEN")?;
         let next: u64 = locked.expect_code(0)?.text().trim().parse()?;
         ensure!(next > self.fencing_token, "fencing token {next} after {}", self.fencing_token);
@@ -77,9 +108,10 @@ impl Callers {
         let parse = |text: &str| -> Result<Vec<Value>> {
             text.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
         };
-        for keyspace in KEYSPACES {
+        for keyspace in self.release.keyspaces {
             let old = parse(&expected(cluster, &format!("{keyspace}.jsonl"))?)?;
-            let scanned = self.root.run(&format!("-o json --keyspace {keyspace} scan"))?;
+            let scanned =
+                self.root.run(&format!("--timeout 30s -o json --keyspace {keyspace} scan"))?;
             let found = parse(&scanned.expect_code(0)?.text())?;
             ensure!(found.len() == old.len(), "{keyspace} has {} keys", found.len());
             for (mut found, old) in found.into_iter().zip(old) {
@@ -92,10 +124,10 @@ impl Callers {
         Ok(())
     }
 
-    async fn etcd_is_equal(&self, cluster: &Cluster) -> Result<()> {
-        let channel = channel(cluster, 2).await?;
+    async fn etcd_is_equal(&self, cluster: &Cluster, states: &[(i64, &str)]) -> Result<()> {
+        let channel = channel(cluster, cluster.size().min(2)).await?;
         let id = i64::from_str_radix(expected(cluster, "leases.txt")?.trim(), 16)?;
-        for (revision, name) in [(0, "etcd.json"), (OLD_REVISION, "etcd-rev5.json")] {
+        for &(revision, name) in states {
             let mut old = range_of(&expected(cluster, name)?)?;
             // The archive has the id of the lease rounded to a floating-point number here.
             old.kvs.iter_mut().filter(|kv| kv.lease != 0).for_each(|kv| kv.lease = id);
@@ -159,7 +191,7 @@ impl Callers {
         Ok(())
     }
 
-    /// Checks the quotas, the keyspace that was dropped and the node that was removed.
+    /// Checks the quotas and the keyspace that was dropped.
     async fn settings_are_equal(&self) -> Result<()> {
         let limits = ["quota_bytes", "quota_keys", "operations_per_second", "live_keys"];
         // Nodes count the keys in the background.
@@ -172,8 +204,6 @@ impl Callers {
         .await?;
         let refused = self.root.run("--keyspace dropped get key")?.expect_code(2)?;
         ensure!(refused.stderr.contains("unknown keyspace"), "{refused:?}");
-        let removed = &self.json("cluster moves")?["nodes"][3];
-        ensure!(removed["node"] == 4 && removed["state"] == "removed", "{removed}");
         Ok(())
     }
 }
@@ -184,16 +214,52 @@ fn start_all(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn data_of_fcd813d4_is_served_before_and_after_the_upgrade_is_finalized() {
+    is_served(V0_1);
+}
+
+#[test]
+fn data_of_7ea52f5a_is_served_before_and_after_the_upgrade_is_finalized() {
+    is_served(V0_2);
+}
+
+#[test]
+fn backups_of_7ea52f5a_are_restored_into_a_new_cluster() {
+    scenario(Options::single(), async |cluster| {
+        cluster.unpack(Path::new(V0_2.archive))?;
+        fs::write(cluster.folder().join("key"), "0".repeat(64))?;
+        for line in ["backup verify backups", "restore backups --yes"] {
+            let mut command = cluster.cli().command(line.split(' '));
+            command.args(["--backup-key", "key"]).current_dir(cluster.folder());
+            Running::start(command, b"")?.finish()?.expect_code(0)?;
+        }
+        // The users existed at the time of the backups, but authentication was enabled later.
+        cluster.cli().run("auth enable")?.expect_code(0)?;
+        let mut callers = Callers::login(cluster, V0_2).await?;
+        callers.keys_are_equal(cluster)?;
+        callers.etcd_is_equal(cluster, &ETCD_STATES[..1]).await?;
+        callers.users_are_equal(cluster)?;
+        callers.settings_are_equal().await?;
+        callers.fencing_token_rises()
+    });
+}
+
+fn is_served(release: Release) {
     // The cluster answers only users, so the test itself waits for the nodes.
-    scenario(Options::kept(3, ARCHIVE).left_empty(), async |cluster| {
+    scenario(Options::kept(3, release.archive).left_empty(), async |cluster| {
         start_all(cluster)?;
-        let mut callers = Callers::login(cluster).await?;
+        let mut callers = Callers::login(cluster, release).await?;
         callers.find_everything(cluster).await.context("before finalizing")?;
-        ensure!(callers.json("cluster upgrade")?["cluster_version"] == VERSION);
+        ensure!(callers.json("cluster upgrade")?["cluster_version"] == release.version);
+        back_up_as_documented(&callers.root, release.version, &cluster.folder())?;
 
         let finalized = callers.json("cluster upgrade --finalize")?;
-        ensure!(finalized["cluster_version"].as_u64() > Some(VERSION), "{finalized}");
-        cluster.users_migrated().await?;
+        ensure!(
+            finalized["cluster_version"].as_u64() > Some(release.version.into()),
+            "{finalized}"
+        );
+        if release.version == V0_1.version {
+            cluster.users_migrated().await?;
+        }
         eventually(LIMIT, async || {
             callers.tables_have_sums(&cluster.node(2).data().join("ranges"))
         })

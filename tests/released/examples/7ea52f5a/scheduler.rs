@@ -1,0 +1,169 @@
+//! A job scheduler with leader election, watched configuration and a fenced lock.
+//!
+//! `scheduler schedule NAME` adds jobs to a queue while it is the leader. `scheduler work NAME`
+//! runs them while it holds a lock. Both run until they are stopped or replaced.
+//! `docs/tutorial.md` explains the program and shows how to run it.
+#![allow(clippy::print_stdout, clippy::disallowed_methods)]
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use holdfast_client::{Client, Compare, Entry, Error, LockGuard, Operation, Relation, Revision};
+use tokio::time::sleep;
+
+const INTERVAL: &str = "{cron}/interval";
+const QUEUE: &str = "{cron}/queue/";
+const REPORT: &str = "{cron}/report";
+const QUEUE_FENCE: &str = "{cron}/fence/queue";
+const REPORT_FENCE: &str = "{cron}/fence/report";
+
+/// Time for which a leadership or a lock lasts after its last renewal.
+const TTL: Duration = Duration::from_secs(5);
+/// Maximum time that a standby scheduler waits to be elected before it exits.
+const STANDBY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Time between two jobs if the configuration is missing or invalid.
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
+/// Time that the simulated work of one job takes.
+const JOB_TIME: Duration = Duration::from_millis(500);
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let mut arguments = std::env::args().skip(1);
+    let (role, name) = (arguments.next(), arguments.next());
+    let client = holdfast_examples::connect().await?;
+    match (role.as_deref(), name) {
+        (Some("schedule"), Some(name)) => schedule(&client, &name).await,
+        (Some("work"), Some(name)) => work(&client, &name).await,
+        _ => bail!("usage: scheduler schedule NAME | scheduler work NAME"),
+    }
+}
+
+/// Waits to be elected, then adds jobs to the queue until the leadership is lost.
+async fn schedule(client: &Client, name: &str) -> Result<()> {
+    println!("{name}: standing by");
+    let election = client.election("scheduler").ttl(TTL).patience(STANDBY_MAX);
+    let leadership = election.campaign(name.to_owned()).await?;
+    let token = leadership.fencing_token();
+    println!("{name}: elected with token {token}");
+
+    let current = client.get(INTERVAL).send().await?;
+    let next = Revision(current.origin.point.revision.0 + 1);
+    let mut changes = client.watch(INTERVAL).from_revision(next).start().await?;
+    let mut interval = parse_interval(&current.entry.unwrap_or_default());
+    println!("{name}: interval is {interval:?}");
+
+    let mut number = 0;
+    loop {
+        tokio::select! {
+            () = leadership.lost() => bail!("{name} is no longer the leader"),
+            batch = changes.next() => {
+                for event in batch?.events {
+                    interval = parse_interval(&event.entry);
+                    println!("{name}: interval is {interval:?}");
+                }
+            }
+            () = sleep(interval) => {
+                number += 1;
+                enqueue(client, name, token, number).await?;
+            }
+        }
+    }
+}
+
+/// Parses a positive number of seconds. The entry of a deleted key has an empty value.
+fn parse_interval(entry: &Entry) -> Duration {
+    match String::from_utf8_lossy(&entry.value).parse::<u32>() {
+        Ok(seconds) if seconds > 0 => Duration::from_secs(seconds.into()),
+        _ => INTERVAL_DEFAULT,
+    }
+}
+
+/// Adds a job to the queue, whose keys sort in the order in which they were added.
+async fn enqueue(client: &Client, name: &str, token: u64, number: u64) -> Result<()> {
+    let job = format!("{name}-{number}");
+    let put = Operation::put(format!("{QUEUE}{token:020}-{number:020}"), job.clone());
+    match write_fenced(client, QUEUE_FENCE, token, vec![put]).await {
+        Ok(true) => println!("{name}: queued job {job}"),
+        Ok(false) => bail!("{name} is no longer the leader"),
+        Err(error) if is_temporary(&error) => println!("{name}: job {job} may be skipped: {error}"),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// Waits for the lock, then runs jobs until a write is fenced off.
+async fn work(client: &Client, name: &str) -> Result<()> {
+    println!("{name}: standing by");
+    let guard = acquire(client, name).await?;
+    let token = guard.fencing_token();
+    println!("{name}: locked with token {token}");
+    loop {
+        match run_job(client, name, token).await {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(error) if is_temporary(&error) => println!("{name}: retrying: {error}"),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    println!("{name}: fenced off, token {token} is out of date");
+    Ok(())
+}
+
+/// Acquires the lock. One attempt waits until the client's deadline, so this keeps trying.
+async fn acquire(client: &Client, name: &str) -> Result<LockGuard, Error> {
+    loop {
+        match client.lock("report").ttl(TTL).value(name.to_owned()).acquire().await {
+            Err(error) if is_temporary(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Runs the oldest job. Returns whether its result was accepted.
+async fn run_job(client: &Client, name: &str, token: u64) -> Result<bool, Error> {
+    let entry = oldest_job(client).await?;
+    let job = String::from_utf8_lossy(&entry.value).into_owned();
+    sleep(JOB_TIME).await;
+    let report = Operation::put(REPORT, format!("job {job} by {name}"));
+    let writes = vec![report, Operation::delete(entry.key)];
+    let accepted = write_fenced(client, REPORT_FENCE, token, writes).await?;
+    if accepted {
+        println!("{name}: finished job {job}");
+    }
+    Ok(accepted)
+}
+
+/// Returns the first entry of the queue, and waits for one if the queue is empty.
+async fn oldest_job(client: &Client) -> Result<Entry, Error> {
+    // The watch starts before the scan, so a job that is added between the two is not missed.
+    let mut additions = client.watch_prefix(QUEUE).no_deletes().start().await?;
+    loop {
+        if let Some(entry) = client.scan(QUEUE).limit(1).collect().await?.pop() {
+            return Ok(entry);
+        }
+        additions.next().await?;
+    }
+}
+
+/// Applies `writes` unless `fence` holds a higher token. Returns whether they were applied.
+async fn write_fenced(
+    client: &Client,
+    fence: &'static str,
+    token: u64,
+    writes: Vec<Operation>,
+) -> Result<bool, Error> {
+    // Values are compared as bytes, so the token is padded to a fixed width.
+    let token = format!("{token:020}");
+    let is_outdated = Compare::value(fence, Relation::Greater, token.clone());
+    let mut txn = client.txn().when(is_outdated).or_else(Operation::put(fence, token));
+    for write in writes {
+        txn = txn.or_else(write);
+    }
+    Ok(!txn.await?.succeeded)
+}
+
+/// Whether the program can continue after `error`. Repeating a job is harmless here, so this
+/// includes writes whose outcome is unknown.
+fn is_temporary(error: &Error) -> bool {
+    error.is_retryable() || error.is_unknown()
+}
