@@ -27,6 +27,7 @@ mod keyspaces;
 mod late_maps;
 mod local;
 mod logs;
+mod lost_volumes;
 mod manual;
 mod metrics;
 mod minority;
