@@ -2,8 +2,21 @@
 
 # Number of nodes: 1 for development, or 3 and more. Raise it to grow the cluster.
 replicas: 3
-# Confirms that `replicas` may be lowered to this number. Drain the surplus nodes first.
+# Confirms that `replicas` may be lowered to this number. Drain the surplus nodes first. It
+# counts only in the upgrade that sets it.
 shrinkTo: 0
+# Confirms a risky change for this one revision of the release. The chart tells you when to set it.
+confirmRevision: 0
+# "RollingUpdate" restarts the pods one at a time after a change. With "OnDelete", a pod is updated
+# only when you delete it; use that to repair a pod that is not ready.
+updateStrategy: RollingUpdate
+
+# ID of the cluster, in quotes. Set it after the installation. If all volumes are lost, the pods
+# then wait for you instead of bootstrapping an empty cluster.
+clusterId: ""
+# Bootstraps the cluster with authentication enabled, so that only `root` has access until you add
+# users. It does not change an existing cluster; use `holdfast auth enable` there.
+initialAuth: false
 
 image:
   # The image is built from deploy/Containerfile. Push it to a registry that your cluster can reach.
@@ -58,6 +71,9 @@ tls:
   # Further host names of the cluster, such as that of a load balancer. They are added to the node
   # certificate, and the console accepts them.
   extraNames: []
+  # Name of a ConfigMap whose entry `ca.crt` has all trusted CAs. Empty means `ca.crt` in the Secret
+  # of each certificate. Replacing or renewing a CA without an outage needs such a bundle.
+  trustBundle: ""
   chart:
     # Validity of the node and client certificates. After half of it, `helm upgrade` renews them.
     # The CA is valid for 20 years.
@@ -76,9 +92,12 @@ tls:
     # contain one of them.
     allowedNames: ["holdfast://node"]
 
-# The Service for clients, with the client port 7401 and the HTTP port 7421.
+# The Service for clients, with the client port 7401.
 service:
   type: ClusterIP
+  # Also publishes the HTTP port 7421: the console, the REST API, and /metrics, which needs no
+  # certificate.
+  http: true
   annotations: {}
 
 # Whether nodes must run on different hosts ("required") or only should ("preferred"). Use
@@ -89,6 +108,9 @@ tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
+# Further volumes of the nodes, and their mounts, such as a file for `config.tls.revoked`.
+extraVolumes: []
+extraVolumeMounts: []
 
 # Applies to the nodes and to the backup pod. Set the three IDs to null if the platform assigns them.
 podSecurityContext:

@@ -20,23 +20,16 @@
 {{- if not (dig "limits" "memory" "" .Values.resources) -}}
   {{- fail "resources.limits.memory must be set, for example to 2Gi: without it, a node sizes its caches from the memory of the whole host" -}}
 {{- end -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int -}}
-{{- if and (lt $replicas $running) (ne $replicas (int .Values.shrinkTo)) -}}
-  {{- fail (printf "lowering replicas from %d to %d can make data unavailable; run `holdfast cluster drain ID --wait` for the nodes of pod %s-%d and above, then add --set shrinkTo=%d" $running $replicas $name $replicas $replicas) -}}
-{{- end -}}
-{{- $surplus := printf "data-%s-%d" $name $replicas -}}
-{{- if and (eq $running 0) (ne $replicas (int .Values.shrinkTo)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $surplus) -}}
-  {{- fail (printf "volume claim %s is left from an installation with more than %d replicas, whose data may be needed; set replicas to the previous number, or add --set shrinkTo=%d if its node was removed" $surplus $replicas $replicas) -}}
-{{- end -}}
 {{- end -}}
 
 {{- define "holdfast.checkConfig" -}}
 {{- $own := include "holdfast.settings" . | fromYaml -}}
-{{- $others := list "node.zone" "cluster.seeds" "advertise.client" "advertise.peer" "advertise.http" -}}
+{{- $others := list "node.zone" "cluster.seeds" "cluster.id" "cluster.initial_auth" "advertise.client" "advertise.peer" "advertise.http" -}}
+{{- $known := include "holdfast.knownKeys" . | splitList " " -}}
 {{- range $section, $keys := .Values.config -}}
-  {{- range $key, $_ := $keys -}}
+  {{- range $key, $value := $keys -}}
     {{- $path := printf "%s.%s" $section $key -}}
-    {{- if not (regexMatch "^[a-z_]+\\.[a-z0-9_]+$" $path) -}}
+    {{- if not (or (has $path $known) (kindIs "invalid" $value)) -}}
       {{- fail (printf "config has the invalid key %q; use the sections and keys of config/reference.toml, such as engine.cache_bytes" $path) -}}
     {{- end -}}
     {{- if or (has $path $others) (hasKey (get $own $section | default dict) $key) -}}
@@ -64,6 +57,12 @@
 {{- end -}}
 {{- if and $tls.certManager.issuerRef.name (ne $tls.source "certManager") -}}
   {{- fail (printf "tls.certManager.issuerRef.name has no effect while tls.source is %q; set tls.source=certManager" $tls.source) -}}
+{{- end -}}
+{{- if and $tls.trustBundle (eq $tls.source "none") -}}
+  {{- fail "tls.trustBundle has no effect while tls.source is \"none\"; remove it" -}}
+{{- end -}}
+{{- if and .Values.initialAuth (or (eq $tls.source "none") (eq (dig "tls" "client_certificates" "" .Values.config | toString) "none")) -}}
+  {{- fail "initialAuth needs client certificates, or no administrator could authenticate; neither tls.source nor config.tls.client_certificates may be \"none\"" -}}
 {{- end -}}
 {{- if and $tls.clients (has $tls.source (list "secret" "none")) -}}
   {{- fail (printf "tls.clients needs tls.source \"chart\" or \"certManager\", not %q; remove it" $tls.source) -}}

@@ -1,15 +1,5 @@
 {{/* The configuration file of the nodes. */}}
 
-{{/* The peer addresses of the first pods, as a JSON list. Takes a list of the root context and their number. */}}
-{{- define "holdfast.peers" -}}
-{{- $root := first . -}}
-{{- $peers := list -}}
-{{- range until (int (last .)) -}}
-{{- $peers = append $peers (printf "%s-%d.%s:7411" (include "holdfast.fullname" $root) . (include "holdfast.podDomain" $root)) -}}
-{{- end -}}
-{{- toJson $peers -}}
-{{- end -}}
-
 {{/* The settings that the chart determines, except the seeds, as YAML. */}}
 {{- define "holdfast.settings" -}}
 node:
@@ -23,10 +13,17 @@ listen:
   insecure: true
   {{- end }}
 cluster:
-  founders: {{ include "holdfast.peers" (list . (min 3 .Values.replicas)) }}
+  founders: {{ include "holdfast.addresses" (list . (min 3 .Values.replicas) 7411) | splitList "," | toJson }}
+  {{- /* An image of version 0.2.0 rejects these two keys, even with their defaults. */}}
+  {{- with .Values.clusterId }}
+  id: {{ quote . }}
+  {{- end }}
+  {{- if .Values.initialAuth }}
+  initial_auth: true
+  {{- end }}
 {{- if ne .Values.tls.source "none" }}
 tls:
-  ca: /etc/holdfast/tls/ca.crt
+  ca: {{ include "holdfast.caFile" . }}
   certificate: /etc/holdfast/tls/tls.crt
   key: /etc/holdfast/tls/tls.key
 peer_tls:
@@ -59,12 +56,21 @@ peer_tls:
 {{- end -}}
 {{- end -}}
 
-{{/* The file. Takes a list of the root context and the seeds. */}}
+{{/* The keys of config/reference.toml in the form section.key, separated by spaces. */}}
+{{- define "holdfast.knownKeys" -}}
+{{- $section := "" -}}
+{{- range .Files.Lines "files/reference.toml" -}}
+  {{- if hasPrefix "[" . -}}
+    {{- $section = regexFind "[a-z_]+" . -}}
+  {{- else if regexMatch "^[a-z0-9_]+ =" . -}}
+    {{- printf "%s.%s " $section (regexFind "[a-z0-9_]+" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The file. */}}
 {{- define "holdfast.toml" -}}
-{{- $root := first . -}}
-{{- $settings := include "holdfast.settings" $root | fromYaml -}}
-{{- $_ := set $settings.cluster "seeds" (last .) -}}
-{{- range $section, $keys := mergeOverwrite (deepCopy $root.Values.config) $settings }}
+{{- range $section, $keys := mergeOverwrite (deepCopy .Values.config) (include "holdfast.settings" . | fromYaml) }}
 [{{ $section }}]
 {{- range $key, $value := $keys }}
 {{- if not (kindIs "invalid" $value) }}

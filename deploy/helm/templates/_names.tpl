@@ -15,6 +15,14 @@
 {{ include "holdfast.fullname" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/* The addresses of the first pods, separated by commas. Takes a list of the root context, their number and a port. */}}
+{{- define "holdfast.addresses" -}}
+{{- $root := first . -}}
+{{- range until (int (index . 1)) -}}
+{{- if . }},{{ end }}{{ include "holdfast.fullname" $root }}-{{ . }}.{{ include "holdfast.podDomain" $root }}:{{ last $ }}
+{{- end -}}
+{{- end -}}
+
 {{/* The names under which clients reach any node, as a JSON list. */}}
 {{- define "holdfast.serviceNames" -}}
 {{- $name := include "holdfast.fullname" . -}}
@@ -86,9 +94,26 @@ securityContext:
     drop: [ALL]
 {{- end -}}
 
+{{/* The path of the trusted CAs. */}}
+{{- define "holdfast.caFile" -}}
+/etc/holdfast/{{ if .Values.tls.trustBundle }}trust{{ else }}tls{{ end }}/ca.crt
+{{- end -}}
+
+{{- define "holdfast.trustVolume" -}}
+{{- with .Values.tls.trustBundle -}}
+- {name: trust, configMap: {name: {{ quote . }}}}
+{{- end -}}
+{{- end -}}
+
+{{- define "holdfast.trustMount" -}}
+{{- if .Values.tls.trustBundle -}}
+- {name: trust, mountPath: /etc/holdfast/trust, readOnly: true}
+{{- end -}}
+{{- end -}}
+
 {{/* The environment with which the CLI uses the certificate in /etc/holdfast/tls. */}}
 {{- define "holdfast.clientEnvironment" -}}
-- {name: HOLDFAST_CA, value: /etc/holdfast/tls/ca.crt}
+- {name: HOLDFAST_CA, value: {{ include "holdfast.caFile" . }}}
 - {name: HOLDFAST_CERT, value: /etc/holdfast/tls/tls.crt}
 - {name: HOLDFAST_KEY, value: /etc/holdfast/tls/tls.key}
 {{- end -}}

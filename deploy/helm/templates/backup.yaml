@@ -36,7 +36,8 @@ spec:
             - {{ replace "$" "$$" . | quote }}
             {{- end }}
           env:
-            - {name: HOLDFAST_ENDPOINTS, value: "{{ include "holdfast.serviceHost" . }}:7401"}
+            # Without a majority, the Service has no ready pod, but a salvage must reach the nodes.
+            - {name: HOLDFAST_ENDPOINTS, value: {{ include "holdfast.addresses" (list . .Values.replicas 7401) | quote }}}
             {{- if $tls }}
             {{- include "holdfast.clientEnvironment" . | nindent 12 }}
             {{- end }}
@@ -50,6 +51,7 @@ spec:
             {{- if $tls }}
             - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}
             {{- end }}
+            {{- include "holdfast.trustMount" . | nindent 12 }}
             {{- if $backup.keySecret }}
             - {name: key, mountPath: /etc/holdfast/backup, readOnly: true}
             {{- end }}
@@ -65,6 +67,7 @@ spec:
             secretName: {{ $backup.clientSecret | default (printf "%s-client-root" (include "holdfast.fullname" .)) | quote }}
             defaultMode: 0440
         {{- end }}
+        {{- include "holdfast.trustVolume" . | nindent 8 }}
         {{- with $backup.keySecret }}
         - name: key
           secret: {secretName: {{ quote . }}, defaultMode: 0440}

@@ -15,6 +15,12 @@ upgrade changes a certificate only if its names or its CA changed, or half of it
   {{- end }}
   {{- $ca = genCA (printf "%s CA" $name) 7300 }}
 {{- end }}
+{{- with .Values.tls.trustBundle }}
+  {{- $bundle := lookup "v1" "ConfigMap" $.Release.Namespace . }}
+  {{- if and $bundle (not (contains (nospace $ca.Cert) (dig "data" "ca.crt" "" $bundle | nospace))) }}
+    {{- fail (printf "ca.crt in ConfigMap %s lacks the chart's CA, so the nodes would reject each other; add tls.crt of Secret %s-ca to it, or install without tls.trustBundle first" . $name) }}
+  {{- end }}
+{{- end }}
 # No pod mounts this Secret.
 apiVersion: v1
 kind: Secret

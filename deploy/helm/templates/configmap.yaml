@@ -1,7 +1,6 @@
-{{- $seeds := include "holdfast.peers" (list . .Values.replicas) | fromJsonArray -}}
+# The seeds are not in the pod template, so that adding nodes does not restart the others.
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "holdfast.metadata" (list . "") | nindent 2 }}
+metadata: {{- include "holdfast.metadata" (list . "-seeds") | nindent 2 }}
 data:
-  holdfast.toml: |
-    {{- include "holdfast.toml" (list . $seeds) | trim | nindent 4 }}
+  seeds: {{ include "holdfast.addresses" (list . .Values.replicas 7411) | quote }}

@@ -16,7 +16,11 @@ spec:
       tlsConfig:
         serverName: {{ include "holdfast.serviceHost" . }}
         ca:
+          {{- if .Values.tls.trustBundle }}
+          configMap: {name: {{ quote .Values.tls.trustBundle }}, key: ca.crt}
+          {{- else }}
           secret: {name: {{ include "holdfast.nodeSecret" . | quote }}, key: ca.crt}
+          {{- end }}
       {{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ quote $monitoring.job }}}

@@ -22,4 +22,6 @@ spec:
   selector: {{- include "holdfast.selector" (list . "node") | nindent 4 }}
   ports:
     - {name: client, port: 7401, targetPort: client}
+    {{- if dig "http" true .Values.service }}
     - {name: console, port: 7421, targetPort: console}
+    {{- end }}
