@@ -21,7 +21,8 @@ x-node: &node
     interval: 2s
     timeout: 5s
     retries: 5
-    start_period: 60s
+    # A node is not ready until it has copied its data. Its first success ends this period.
+    start_period: 24h
 
 # The settings are variables instead of flags, so that the health check sees them too.
 x-settings: &settings
