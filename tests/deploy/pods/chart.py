@@ -1,11 +1,13 @@
 """The part `chart`."""
 
+import chart_access
+import chart_disasters
 import chart_objects
 import chart_pods
-from containers import Network
-from kubernetes import start_api_server
+import chart_upgrades
+from kubernetes import CONTROL_PLANE
 from support import run_cases
 
-network = Network()
-start_api_server()
-run_cases([*chart_objects.CASES, *chart_pods.Cases(network).all()])
+CONTROL_PLANE.start()
+TOPICS = (chart_objects, chart_pods, chart_upgrades, chart_access, chart_disasters)
+run_cases([case for topic in TOPICS for case in topic.CASES])

@@ -3,8 +3,7 @@
 import json
 import tomllib
 
-from kubelet import secret_entries
-from kubernetes import CHART, NAME, RELEASE, Namespace
+from kubernetes import CHART, NAME, RELEASE, Namespace, secret_entries
 from support import HOLDFASTD, REPOSITORY, WORK, Json, equal, expect, refused, run, version
 
 MONITORING = {"podMonitor": True, "alerts": True, "dashboard": True, "labels": {"release": "p"}}
@@ -26,8 +25,10 @@ VARIANTS: list[Json] = [
             "certManager": {"issuerRef": {"name": "ca"}},
             "clients": ["invoices", "root"],
             "extraNames": ["db.example.org"],
+            "trustBundle": "trust",
         },
         "service": {"type": "LoadBalancer", "annotations": {"example.org/internal": "true"}},
+        "updateStrategy": "OnDelete",
         "hostSpread": "required",
         "nodeSelector": {"disk": "ssd"},
         "tolerations": [{"key": "database", "operator": "Exists"}],
@@ -54,6 +55,11 @@ BAD_VALUES: list[tuple[Json, str]] = [
     ({"resources": {"limits": None}}, "resources.limits.memory must be set"),
     ({"config": {"cluster": {"founders": []}}}, "config.cluster.founders is set by the chart"),
     ({"config": {"log": {"a = 1\nb": 2}}}, "invalid key"),
+    ({"config": {"engine": {"cache_byte": "1GiB"}}}, 'invalid key "engine.cache_byte"'),
+    ({"config": {"log": {"cache_bytes": "1GiB"}}}, 'invalid key "log.cache_bytes"'),
+    ({"clusterId": "5c1f"}, "clusterId"),
+    ({"initialAuth": True, "tls": {"source": "none"}}, "initialAuth needs client certificates"),
+    ({"tls": {"source": "none", "trustBundle": "b"}}, "tls.trustBundle has no effect"),
     ({"tls": {"source": "off"}}, "certManager"),
     ({"tls": {"extraNames": ["203.0.113.5"]}}, "not the IP address"),
     ({"tls": {"source": "secret"}}, "tls.secret.name must be"),
@@ -81,7 +87,7 @@ def bad_values_are_refused() -> None:
 
 def variants_pass_strict_validation_and_pod_security() -> None:
     namespace = Namespace("variants")
-    _define_custom_resources(namespace)
+    namespace.define_custom_resources()
     for values in VARIANTS:
         objects = namespace.validate(namespace.helm("template", values, "--kube-version=1.34.0"))
         workloads = [o for o in objects.values() if o["kind"] in ("StatefulSet", "Deployment")]
@@ -102,7 +108,7 @@ def packaged_chart_has_the_alerts_and_the_dashboard_of_config() -> None:
         packed = run("tar", "-xOf", WORK / f"holdfast-{version()}.tgz", f"holdfast/files/{name}")
         equal(packed, (REPOSITORY / "config" / name).read_text())
     namespace = Namespace("monitoring")
-    _define_custom_resources(namespace)
+    namespace.define_custom_resources()
     values = {"monitoring": MONITORING | {"job": "orders"}}
     objects = namespace.validate(namespace.helm("template", values))
     dashboard = objects[f"ConfigMap/{NAME}-dashboard"]["data"]["holdfast.json"]
@@ -123,13 +129,28 @@ def settings_reach_the_node_unchanged() -> None:
     namespace = Namespace("settings")
     manifests = namespace.helm("template", {"config": config, "tls": {"source": "none"}})
     path = WORK / "holdfast.toml"
-    path.write_text(namespace.validate(manifests)[f"ConfigMap/{NAME}"]["data"]["holdfast.toml"])
+    template = namespace.validate(manifests)[f"StatefulSet/{NAME}"]["spec"]["template"]
+    path.write_text(template["metadata"]["annotations"]["holdfast/config"])
     written = tomllib.loads(path.read_text())
     for section, keys in config.items():
         equal({key: written[section][key] for key in keys}, keys)
     hosts = [f"--set=advertise.{port}=example.org:1" for port in ("client", "peer", "http")]
     printed = tomllib.loads(run(HOLDFASTD, "--config", path, *hosts, "--print-config"))
     equal(printed["engine"]["cache_bytes"], 536870912)
+
+
+def config_accepts_the_keys_of_the_server() -> None:
+    config = tomllib.loads(run(HOLDFASTD, "--print-config"))
+    for section_of_the_chart in ("node", "listen", "advertise", "cluster", "tls", "peer_tls"):
+        del config[section_of_the_chart]
+    Namespace("keys").helm("template", {"config": config})
+
+
+def service_can_omit_the_http_port() -> None:
+    namespace = Namespace("ports")
+    for service, ports in (({}, [7401, 7421]), ({"http": False}, [7401])):
+        objects = namespace.validate(namespace.helm("template", {"service": service}))
+        equal([port["port"] for port in objects[f"Service/{NAME}"]["spec"]["ports"]], ports)
 
 
 def upgrades_keep_the_ca_and_renew_certificates_when_needed() -> None:
@@ -157,11 +178,8 @@ def upgrades_keep_the_ca_and_renew_certificates_when_needed() -> None:
     expect((same_ca, same_node) == (ca, renamed) and renewed != root, "only root was due")
 
     refused("--set shrinkTo=3", namespace.helm, "upgrade", {"replicas": 3})
+    namespace.kubectl("wait", "--for=create", f"pvc/data-{NAME}-3")
     run("helm", "uninstall", RELEASE, f"--namespace={namespace.name}")
-    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    left = json.dumps(claim | {"metadata": {"name": f"data-{NAME}-3"}, "spec": spec})
-    namespace.kubectl("apply", "--filename=-", stdin=left)
     refused("with more than 3 replicas", namespace.helm, "install", {})
     equal(after("install", {"shrinkTo": 3})[0], ca)
     namespace.kubectl("delete", "secret", f"{NAME}-ca")
@@ -178,37 +196,13 @@ def _pod(workload: Json) -> Json:
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}
 
 
-def _define_custom_resources(namespace: Namespace) -> None:
-    """Defines the kinds of other projects. Their `spec` is not validated."""
-    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    kinds = {
-        "Certificate": "cert-manager.io",
-        "PodMonitor": "monitoring.coreos.com",
-        "PrometheusRule": "monitoring.coreos.com",
-    }
-    definitions = [
-        {
-            "apiVersion": "apiextensions.k8s.io/v1",
-            "kind": "CustomResourceDefinition",
-            "metadata": {"name": f"{kind.lower()}s.{group}"},
-            "spec": {
-                "group": group,
-                "scope": "Namespaced",
-                "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-            },
-        }
-        for kind, group in kinds.items()
-    ]
-    namespace.kubectl("apply", "--filename=-", stdin="\n".join(map(json.dumps, definitions)))
-    namespace.kubectl("wait", "--for=condition=Established", "customresourcedefinitions", "--all")
-
-
 CASES = [
     chart_passes_lint_and_has_the_version_of_the_binaries,
     bad_values_are_refused,
     variants_pass_strict_validation_and_pod_security,
     packaged_chart_has_the_alerts_and_the_dashboard_of_config,
     settings_reach_the_node_unchanged,
+    config_accepts_the_keys_of_the_server,
+    service_can_omit_the_http_port,
     upgrades_keep_the_ca_and_renew_certificates_when_needed,
 ]

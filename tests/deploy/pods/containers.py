@@ -18,7 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from support import HOLDFAST, HOLDFASTD, LOGS, REPOSITORY, WORK, Failure, expect, run
+from support import HOLDFAST, LOGS, REPOSITORY, WORK, Failure, expect, run
 
 SUBNET = ipaddress.ip_network("10.63.0.0/16")
 GATEWAY = str(SUBNET[1])
@@ -53,6 +53,7 @@ class Spec:
     mounts: dict[str, tuple[Path, str]] = field(default_factory=dict)
     user: int = IMAGE.user
     group: int = IMAGE.group
+    binary: Path = HOLDFAST
 
 
 class Network:
@@ -60,6 +61,8 @@ class Network:
 
     def __init__(self) -> None:
         self._addresses = (str(address) for address in SUBNET.hosts() if str(address) != GATEWAY)
+        # Each pod starts and stops its containers in its own thread.
+        self.lock = threading.RLock()
         self.containers: list[Container] = []
         self.service_hosts: dict[str, str] = {}
         run("mount", "-t", "tmpfs", "tmpfs", "/run")
@@ -86,14 +89,15 @@ class Network:
         return address
 
     def publish_names(self) -> None:
-        hosts = {"localhost": "127.0.0.1", **self.service_hosts}
-        for container in self.containers:
-            hosts.update(dict.fromkeys(container.spec.host_names, container.address))
-        text = "".join(f"{address} {name}\n" for name, address in hosts.items())
-        for container in self.containers:
-            draft = container.root / "etc/hosts.new"
-            draft.write_text(text)
-            draft.replace(container.root / "etc/hosts")
+        with self.lock:
+            hosts = {"localhost": "127.0.0.1", **self.service_hosts}
+            for container in self.containers:
+                hosts.update(dict.fromkeys(container.spec.host_names, container.address))
+            text = "".join(f"{address} {name}\n" for name, address in hosts.items())
+            for container in self.containers:
+                draft = container.root / "etc/hosts.new"
+                draft.write_text(text)
+                draft.replace(container.root / "etc/hosts")
 
 
 class Container:
@@ -101,11 +105,13 @@ class Container:
 
     def __init__(self, network: Network, spec: Spec) -> None:
         self.network, self.spec = network, spec
-        self.address = network.attach()
+        with network.lock:
+            self.address = network.attach()
         self.root = WORK / "roots" / self.address
         self.log = LOGS / f"{spec.name}-{self.address}.log"
         script = self._prepare_root()
-        network.containers.append(self)
+        with network.lock:
+            network.containers.append(self)
         network.publish_names()
         namespaces = ["nsenter", f"--net=/run/netns/{self.address}", "unshare", "--mount"]
         command = [*namespaces, "sh", "-ec", f'{script}\nexec "$@"', "sh"]
@@ -120,8 +126,8 @@ class Container:
     def _prepare_root(self) -> str:
         """Fills the root directory, and returns the script that makes the mounts."""
         mounts = {
-            "/usr/bin/holdfast": (HOLDFAST, "ro"),
-            "/usr/bin/holdfastd": (HOLDFASTD, "ro"),
+            "/usr/bin/holdfast": (self.spec.binary, "ro"),
+            "/usr/bin/holdfastd": (self.spec.binary.with_name("holdfastd"), "ro"),
             "/proc": (Path("/proc"), "rw"),
             "/dev/null": (Path("/dev/null"), "rw"),
             "/dev/urandom": (Path("/dev/urandom"), "rw"),
@@ -155,13 +161,13 @@ class Container:
         unshare = shutil.which("unshare") or "unshare"
         return ["env", "-i", *variables, unshare, f"--root={self.root}", *identity, *command]
 
-    def execute(self, *command: str) -> str:
+    def execute(self, *command: str, stdin: str = "") -> str:
         """Runs a command inside, as `kubectl exec` does."""
         enter = ["nsenter", f"--target={self.process.pid}", "--net", "--mount"]
-        return run(*enter, *self._confined(list(command)))
+        return run(*enter, *self._confined(list(command)), stdin=stdin)
 
-    def holdfast(self, *arguments: str) -> str:
-        return self.execute("/usr/bin/holdfast", *arguments).strip()
+    def holdfast(self, *arguments: str, stdin: str = "") -> str:
+        return self.execute("/usr/bin/holdfast", *arguments, stdin=stdin).strip()
 
     def check_running(self) -> None:
         if (code := self.process.poll()) is not None:
@@ -181,13 +187,14 @@ class Container:
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
-        self.network.containers.remove(self)
+        with self.network.lock:
+            self.network.containers.remove(self)
         self.network.publish_names()
         run("ip", "netns", "delete", self.address)
 
 
-def forward(address: tuple[str, int], choose: Callable[[], tuple[str, int] | None]) -> None:
-    """Forwards each connection to the address that `choose` returns, without a second attempt."""
+def forward(address: tuple[str, int], choose: Callable[[], tuple[str, int] | None]) -> int:
+    """Forwards each connection to the address from `choose`, once. Returns the listening port."""
     listener = socket.create_server(address)
 
     def relay(client: socket.socket) -> None:
@@ -209,3 +216,4 @@ def forward(address: tuple[str, int], choose: Callable[[], tuple[str, int] | Non
             threading.Thread(target=relay, args=(listener.accept()[0],), daemon=True).start()
 
     threading.Thread(target=accept, daemon=True).start()
+    return int(listener.getsockname()[1])

@@ -8,10 +8,11 @@ source "$(dirname "${BASH_SOURCE[0]}")/../common.sh"
 launch() {
   if [[ $1 == --isolated ]]; then
     # Only PATH is inherited, so that no kubeconfig, profile or proxy of the caller applies.
-    exec env -i PATH="$PATH" HOME="$work" CASES="${CASES:-}" \
+    exec env -i PATH="$PATH" HOME="$work" CASES="${CASES:-}" CHART="${CHART:-}" \
+      RELEASED_BINARY="${RELEASED_BINARY:-}" \
       python3 -B -u "tests/deploy/pods/$part.py" "$HOLDFAST_BINARY" "$work" "$logs"
   fi
-  need python3:python3 ip:iproute2 nsenter:util-linux
+  need python3:python3 ip:iproute2 nsenter:util-linux openssl:openssl
   python3 -c 'import tomllib' 2>/dev/null || skip "it needs Python 3.11 or later"
   local tool prefix missing=() packages=()
   prefix=$(tests/target-dir)/test-deploy/$part-tools

@@ -5,15 +5,17 @@ import shlex
 import subprocess
 import sys
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 HOLDFAST, WORK, LOGS = (Path(argument) for argument in sys.argv[1:4])
 HOLDFASTD = HOLDFAST.with_name("holdfastd")
+RELEASED_HOLDFAST = Path(os.environ["RELEASED_BINARY"] or HOLDFAST).resolve()
 REPOSITORY = Path(__file__).resolve().parents[3]
 
-WAIT_SECONDS_MAX = 120
+WAIT_SECONDS_MAX = 180
 COMMAND_SECONDS_MAX = 240
 
 Json = dict[str, Any]
@@ -22,6 +24,10 @@ T = TypeVar("T")
 
 class Failure(Exception):
     """A check or a command failed."""
+
+
+class Skipped(Exception):
+    """A case cannot run here."""
 
 
 def expect(condition: object, problem: str) -> None:
@@ -50,15 +56,17 @@ def refused(message: str, action: Callable[..., object], *arguments: object) -> 
     try:
         action(*arguments)
     except Failure as failure:
-        output = str(failure).rpartition("\nexit code ")[0]
+        output = str(failure).rsplit("\nexit code ", 1)[0]
         expect(message in output, f"{message!r} is missing from: {failure}")
     else:
         raise Failure(f"{arguments} succeeded; expected the error {message!r}")
 
 
-def eventually(what: str, attempt: Callable[[], T], pause: float = 0.2) -> T:
+def eventually(
+    what: str, attempt: Callable[[], T], pause: float = 0.2, seconds_max: int = WAIT_SECONDS_MAX
+) -> T:
     """Repeats the attempt until it neither fails nor returns a false value."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    deadline = time.monotonic() + seconds_max
     last: object = None
     while time.monotonic() < deadline:
         try:
@@ -68,7 +76,7 @@ def eventually(what: str, attempt: Callable[[], T], pause: float = 0.2) -> T:
         except Failure as failure:
             last = failure
         time.sleep(pause)
-    raise Failure(f"waited {WAIT_SECONDS_MAX} s for {what}; last result: {last}")
+    raise Failure(f"waited {seconds_max} s for {what}; last result: {last}")
 
 
 def version() -> str:
@@ -76,13 +84,21 @@ def version() -> str:
 
 
 def run_cases(cases: Sequence[Callable[[], None]]) -> None:
-    """Runs the cases that CASES selects, until one fails."""
+    """Runs the cases that CASES selects, and fails if one of them does."""
     names = [case.__name__ for case in cases]
     selected = [name for name in os.environ["CASES"].split(",") if name] or names
     expect(set(selected) <= set(names), f"CASES must be some of: {', '.join(names)}")
-    for case in cases:
-        if case.__name__ in selected:
-            print(case.__name__)
-            started = time.monotonic()
+    failed = []
+    for case in (cases[names.index(name)] for name in selected):
+        print(case.__name__)
+        started = time.monotonic()
+        try:
             case()
             print(f"  ok ({time.monotonic() - started:.1f} s)")
+        except Skipped as reason:
+            print(f"  SKIPPED: {reason}")
+        except Exception:
+            traceback.print_exc()
+            failed.append(case.__name__)
+    if failed:
+        sys.exit(f"failed: {','.join(failed)}")
