@@ -229,6 +229,18 @@ pub trait NodeFiles: Send + Sync + 'static {
     /// It belongs to another one, or a disk operation failed.
     fn join(&self, cluster: ClusterId, node: NodeId) -> Result<(), String>;
 
+    /// Whether this node has joined a running cluster, and has not been ready since.
+    ///
+    /// # Errors
+    /// A disk operation failed.
+    fn is_newcomer(&self) -> Result<bool, String>;
+
+    /// Stores that durably. Repeating this changes nothing.
+    ///
+    /// # Errors
+    /// A disk operation failed; try again.
+    fn set_newcomer(&self, is_newcomer: bool) -> Result<(), String>;
+
     /// The peer addresses of all nodes that this one has met or heard of.
     fn known_addresses(&self) -> Vec<String>;
 

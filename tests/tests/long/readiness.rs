@@ -5,11 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use holdfast_tests::{Cluster, Options, eventually, http_get, scenario};
+use holdfast_wire::v1::{MapRequest, Range};
 
 /// Number of values of 1 MiB, and so the seconds that a copy takes.
 const VALUES: u64 = 8;
 /// Longest wait for readiness.
 const LIMIT: Duration = Duration::from_secs(180);
+/// The verdict of a ready node.
+const READY: &str = "readyz check passed";
 
 fn slow_copies() -> Options {
     Options::nodes(3)
@@ -26,22 +29,35 @@ fn value(number: u64) -> Bytes {
 }
 
 async fn fill(cluster: &Cluster) -> Result<()> {
-    let client = cluster.client().await?.with_deadline(LIMIT)?;
+    let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     for number in 0..VALUES {
         client.put(format!("{{big}}/{number}"), value(number)).await?;
     }
     Ok(())
 }
 
-async fn all_ready(cluster: &Cluster) -> Result<()> {
+/// Waits until the verbose `/readyz` of node `i` contains `text`, and returns all of it.
+async fn shows(cluster: &Cluster, i: usize, text: &str) -> Result<String> {
     eventually(LIMIT, async || {
-        for i in 1..=3 {
-            let ready = http_get(&cluster.node(i).http, "/readyz")?;
-            ensure!(ready.status == 200, "node {i}: {}", ready.body);
-        }
-        Ok(())
+        let body = http_get(&cluster.node(i).http, "/readyz?verbose")?.body;
+        ensure!(body.contains(text), "node {i}: {body}");
+        Ok(body)
     })
     .await
+}
+
+async fn all_ready(cluster: &Cluster) -> Result<()> {
+    for i in 1..=cluster.size() {
+        shows(cluster, i, READY).await?;
+    }
+    Ok(())
+}
+
+/// Whether `node` has a voter of any range, by the map of node `i`.
+async fn votes(cluster: &Cluster, i: usize, node: u64) -> Result<bool> {
+    let map = cluster.rpc(i).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let mut replicas = map.ranges.iter().flat_map(|range| &range.replicas);
+    Ok(replicas.any(|replica| replica.voter && replica.node_id == node))
 }
 
 #[test]
@@ -77,6 +93,56 @@ fn a_restarted_node_is_ready_only_with_the_writes_that_it_has_missed() {
             let own = own.iter().find(|own| own.range_id == due.range_id).context("no replica")?;
             ensure!(own.applied_index >= due.applied_index, "{own:?} is behind {due:?}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_replacement_at_another_address_still_waits_for_its_data_after_a_restart() {
+    scenario(slow_copies(), async |cluster| {
+        fill(cluster).await?;
+        cluster.node_mut(3).stop().await?;
+        let new = cluster.add_node().await?;
+        eventually(LIMIT, async || {
+            cluster.cli_at(1).run("cluster drain 3")?.expect_code(0)?;
+            ensure!(votes(cluster, new, 4).await?, "node 4 has no voter yet");
+            Ok(())
+        })
+        .await?;
+        cluster.node_mut(new).kill()?;
+        cluster.node_mut(new).start()?;
+        shows(cluster, new, READY).await?;
+        let map = cluster.rpc(new).await?.cluster().map(MapRequest {}).await?.into_inner();
+        let is_replaced = |range: &Range| range.replicas.iter().any(|r| r.voter && r.node_id == 4);
+        ensure!(map.ranges.iter().all(is_replaced), "ready with {:?}", map.ranges);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_third_node_waits_for_three_voters_although_it_does_not_reach_the_second() {
+    scenario(Options::nodes(1), async |cluster| {
+        let second = cluster.add_node().await?;
+        all_ready(cluster).await?;
+        cluster.node_mut(second).kill()?;
+        let third = cluster.add_node().await?;
+        let checks = shows(cluster, third, "[+]replicas ok").await?;
+        ensure!(checks.contains("has 1 of 3 voters"), "{checks}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_failed_node_does_not_keep_a_node_without_replicas_unready() {
+    scenario(slow_copies(), async |cluster| {
+        let new = cluster.add_node().await?;
+        all_ready(cluster).await?;
+        cluster.cli().run("cluster drain 4 --wait")?.expect_code(0)?;
+        cluster.node_mut(new).stop().await?;
+        cluster.node_mut(3).stop().await?;
+        cluster.node_mut(new).start()?;
+        let checks = shows(cluster, new, "[+]replicas ok").await?;
+        ensure!(checks.contains("[+]repairs ok"), "{checks}");
         Ok(())
     });
 }

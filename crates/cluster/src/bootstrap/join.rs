@@ -44,8 +44,9 @@ impl Joiner {
         // From the moment it belongs to the cluster, others write to it what this version allows.
         let files = self.files.clone();
         let version = seed.version;
-        let raised = self.pool.run(move || files.raise(version)).await;
-        raised.map_err(|error| error.to_string())??;
+        let raised =
+            self.pool.run(move || files.raise(version).and_then(|()| files.set_newcomer(true)));
+        raised.await.map_err(|error| error.to_string())??;
         self.bootstrap.become_member(map, node).await?;
         tracing::info!(cluster = %seed.cluster, %node, seed = seed.address, "joined the cluster");
         Ok(())

@@ -15,20 +15,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join;
+use futures_util::future::{join_all, join3};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
 use holdfast_gateway::MapCache;
 use holdfast_health::{Availability, count, voters};
 use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, ReplicaId, ReplicaRole};
 use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
-use holdfast_runtime::{Deadline, sleep, timeout};
+use holdfast_runtime::{Deadline, Pool, sleep, timeout};
 
 use super::vacancies::Vacancies;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
+use crate::shared::reports::Reporter;
 use crate::shared::voters::votes;
 use crate::system_range::follow::Follower;
 use crate::system_range::{POLL, SystemRange};
@@ -52,8 +53,9 @@ pub(crate) struct Settling {
     system_range: Arc<SystemRange>,
     follower: Arc<Follower>,
     fitness: Arc<Fitness>,
-    /// Whether the node started without data.
-    was_empty: bool,
+    reporter: Arc<Reporter>,
+    files: Arc<dyn NodeFiles>,
+    pool: Pool,
     /// Written by the loop and read by probes; `None` once the node has settled.
     progress: Mutex<Option<Progress>>,
 }
@@ -75,7 +77,11 @@ pub(super) struct Waits {
 struct Progress {
     /// Whether the map was confirmed by range 0 since the start.
     is_map_current: bool,
+    /// Whether the node has not been ready since it joined.
+    is_newcomer: bool,
     caught_up: BTreeSet<ReplicaId>,
+    /// The damaged replicas that all nodes report, if this one has any.
+    damaged: BTreeSet<ReplicaId>,
     /// The time since which each range has had no leader that this node knows of.
     leaderless: BTreeMap<RangeId, Duration>,
 }
@@ -91,7 +97,9 @@ impl Settling {
             system_range: shared.system_range.clone(),
             follower: shared.follower.clone(),
             fitness: shared.fitness.clone(),
-            was_empty: shared.own.membership().is_none(),
+            reporter: shared.reporter.clone(),
+            files: deps.files.clone(),
+            pool: deps.pool.clone(),
             progress: Mutex::new(Some(Progress::default())),
         }
     }
@@ -114,15 +122,26 @@ impl Settling {
         let mut maps = self.map.watch();
         // It fails only without a sender, which the cache holds.
         let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
+        let files = self.files.clone();
+        // In doubt, it waits for more.
+        let is_newcomer =
+            !matches!(self.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
+        self.update(|progress| progress.is_newcomer = is_newcomer);
         let began = self.clock.monotonic();
         while self.progress.lock().is_some() {
             self.note_leaders();
-            join(self.confirm_map(), self.confirm_voters()).await;
+            join3(self.confirm_map(), self.confirm_voters(), self.note_damage()).await;
             self.waits();
             sleep(POLL).await;
             let waited = self.clock.monotonic().saturating_sub(began);
             // A timeout only starts the next round.
             let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
+        }
+        let files = self.files.clone();
+        if is_newcomer
+            && let Ok(Err(error)) = self.pool.run(move || files.set_newcomer(false)).await
+        {
+            tracing::warn!(%error, "cannot record that the node has its data; check the disk");
         }
     }
 
@@ -141,9 +160,11 @@ impl Settling {
         for (range, group) in &own_voters {
             let name = || format!("replica {} of range {}", group.replica.0, range.id.0);
             if retired.contains(group) {
-                // Nothing can replace an only voter.
+                // Without an intact voter, there is no repair to wait for and no copy to protect.
+                let mut all = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
+                let has_source = all.any(|one| !progress.damaged.contains(&one.id));
                 let reason = || format!("{} is damaged, and has not been replaced yet", name());
-                waits.repairs.extend((voters(range).count() > 1).then(reason));
+                waits.repairs.extend(has_source.then(reason));
             } else if let Some(why) = closed.get(group) {
                 unopened.push(format!("{} is not open yet: {why}", name()));
             } else if progress.caught_up.contains(&group.replica) {
@@ -161,7 +182,7 @@ impl Settling {
             let records = self.system_range.load();
             let connected = self.transport.connected();
             let vacancies =
-                Vacancies::new(&map, &records, self.own.id(), &connected, self.was_empty);
+                Vacancies::new(&map, &records, self.own.id(), &connected, progress.is_newcomer);
             waits.repairs.extend(map.ranges.values().filter_map(|range| vacancies.lost(range)));
             waits.growth.extend(map.ranges.values().filter_map(|range| vacancies.missing(range)));
         }
@@ -196,7 +217,9 @@ impl Settling {
         }
         let view = self.fitness.view();
         let nodes: BTreeSet<_> = map.ranges.get(&range).into_iter().flat_map(voters).collect();
-        nodes.iter().all(|node| view.reaches(*node))
+        // A voter that does not run hears no leader, even if there is one.
+        let listens = !nodes.contains(&view.own) || self.registry.hosted().contains_key(&range);
+        listens && nodes.iter().all(|node| view.reaches(*node))
             || view.elsewhere(nodes) != Availability::Writable
     }
 
@@ -209,6 +232,16 @@ impl Settling {
             let since = |range| progress.leaderless.get(&range).copied().unwrap_or(now);
             progress.leaderless = leaderless.map(|range| (range, since(range))).collect();
         });
+    }
+
+    async fn note_damage(&self) {
+        if self.registry.retired().is_empty() {
+            return;
+        }
+        let nodes: Vec<_> = self.map.peek().nodes.keys().copied().collect();
+        let reports = join_all(nodes.into_iter().map(|node| self.reporter.report_of(node))).await;
+        let damaged = reports.into_iter().flatten().flat_map(|report| report.damaged_replica_ids);
+        self.update(|progress| progress.damaged = damaged.map(ReplicaId).collect());
     }
 
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_health::voters;
 use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId};
-use holdfast_placement::{Cause, NodeState};
+use holdfast_placement::NodeState;
 
 use crate::moves::{possible, wanted};
 use crate::system_range::convert;
@@ -23,36 +23,36 @@ pub(super) struct Vacancies {
     predecessors: BTreeSet<NodeId>,
     /// The unreachable nodes, if this one is new: it may replace one of them at another address.
     unreachable: BTreeSet<NodeId>,
-    /// The reachable nodes that accept replicas.
-    takers: BTreeSet<NodeId>,
+    /// The number of machines that accept replicas, whether or not this node reaches them.
+    takers: usize,
     /// The replication factors, by keyspace.
     wanted: BTreeMap<u64, usize>,
 }
 
 impl Vacancies {
-    /// Returns the view of node `own`, which `was_empty` at its start or not.
+    /// Returns the view of node `own`, which `is_newcomer` if it has not been ready since it joined.
     pub(super) fn new(
         map: &ClusterMap,
         records: &Records,
         own: NodeId,
         connected: &[NodeId],
-        was_empty: bool,
+        is_newcomer: bool,
     ) -> Self {
         let is_reached = |node: &NodeId| *node == own || connected.contains(node);
         let away = || map.nodes.keys().copied().filter(|node| !is_reached(node));
         let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
-        let has_joined = records.nodes.get(&own.0).is_some_and(|one| one.value.joined_at_ms != 0);
-        let is_new = has_joined && (was_empty || is_being_filled(map, records, own));
         let takes = |node: &NodeId| {
             let state = records.nodes.get(&node.0).map(|one| convert::node_state(&one.value));
             records.allows_moves() && matches!(state, Some(NodeState::Joining | NodeState::Active))
         };
         let weighted = map.nodes.values().filter(|node| node.weight_milli > 0).map(|node| node.id);
+        let takers: BTreeSet<_> = weighted.filter(takes).map(address).collect();
+        let may_replace = is_newcomer && takers.contains(&address(own));
         Self {
             own,
             predecessors: away().filter(|n| *n < own && address(*n) == address(own)).collect(),
-            unreachable: away().filter(|_| is_new).collect(),
-            takers: weighted.filter(is_reached).filter(takes).collect(),
+            unreachable: away().filter(|_| may_replace).collect(),
+            takers: takers.len(),
             wanted: wanted(records),
         }
     }
@@ -74,7 +74,7 @@ impl Vacancies {
             _ => VOTERS_SAFE.min(*self.wanted.get(&range.keyspace.0)?),
         };
         let present = voters(range).count();
-        let due = possible(present, wanted, self.takers.len());
+        let due = possible(present, wanted, self.takers);
         (present < due && !self.votes_in(range))
             .then(|| format!("range {} has {present} of {due} voters", range.id.0))
     }
@@ -82,13 +82,4 @@ impl Vacancies {
     fn votes_in(&self, range: &RangeDescriptor) -> bool {
         voters(range).any(|node| node == self.own)
     }
-}
-
-/// Whether `node` is the newest one, and has no voter yet or receives the replicas of a lost node.
-/// It is then still new after a restart.
-fn is_being_filled(map: &ClusterMap, records: &Records, node: NodeId) -> bool {
-    let mut moves = records.moves.values().map(|record| convert::planned_move(&record.value));
-    map.nodes.keys().next_back() == Some(&node)
-        && (map.ranges.values().flat_map(voters).all(|voter| voter != node)
-            || moves.any(|one| one.cause == Cause::Lost && one.add.values().any(|to| *to == node)))
 }

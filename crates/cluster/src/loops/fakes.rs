@@ -78,7 +78,12 @@ impl NodeFiles for Files {
         Arc::default()
     }
 
+    fn set_newcomer(&self, _: bool) -> Result<(), String> {
+        Ok(())
+    }
+
     never_called! {
+        is_newcomer() -> Result<bool, String>;
         known_nodes() -> Vec<KnownNode>;
         store_recovery(wire::RecoveryRecord) -> Result<(), String>;
         begin_founding(&FoundingPlan) -> Result<(), String>;

@@ -15,6 +15,9 @@ use super::data_dir;
 use crate::identity::Identity;
 use crate::sealed::{self, Kind};
 
+/// An empty file that exists from a join until the node is ready. Older versions ignore it.
+const NEWCOMER: &str = "NEWCOMER";
+
 /// The files of a node's data directory.
 pub(super) struct Files {
     pub disk: Arc<dyn Disk>,
@@ -34,6 +37,21 @@ impl NodeFiles for Files {
 
     fn join(&self, cluster: ClusterId, node: NodeId) -> Result<(), String> {
         self.identity.join(cluster, node).map_err(text)
+    }
+
+    fn is_newcomer(&self) -> Result<bool, String> {
+        self.disk.exists(&self.dir.join(NEWCOMER)).map_err(text)
+    }
+
+    fn set_newcomer(&self, is_newcomer: bool) -> Result<(), String> {
+        let path = self.dir.join(NEWCOMER);
+        if is_newcomer {
+            return self.disk.replace(&path, &[]).map_err(text);
+        }
+        if !self.is_newcomer()? {
+            return Ok(());
+        }
+        self.disk.remove_file(&path).and_then(|()| self.disk.sync_dir(&self.dir)).map_err(text)
     }
 
     fn known_addresses(&self) -> Vec<String> {

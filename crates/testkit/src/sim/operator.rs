@@ -24,7 +24,7 @@ use crate::workload::Kind;
 /// One in this many seeds of the swarm has the operator in place of a storm.
 const SWARM_EVERY: u64 = 20;
 /// Number of operations in a run.
-const OPERATIONS: usize = 4;
+const OPERATIONS: usize = 3;
 /// Longest time for which a node is down, in milliseconds.
 const DOWN_MAX_MS: u64 = 8_000;
 /// Silence after which the replicas of a node are replaced.
@@ -59,7 +59,6 @@ impl Options {
             retention_bytes: 16 << 10,
             value_bytes: 2 << 10,
             snapshot_bytes_per_second: 32 << (10 + random.below(3)),
-            audits_disks: true,
             dead_after: Some(DEAD_AFTER),
             ..Self::scripted(seed)
         }

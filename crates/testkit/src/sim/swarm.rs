@@ -68,7 +68,7 @@ impl Options {
     /// Returns the configuration of `seed` for undirected runs, such as those of a campaign.
     pub fn swarm(seed: u64) -> Self {
         if super::operator::is_in_swarm(seed) {
-            return Self::operated(seed);
+            return Self { audits_disks: true, ..Self::operated(seed) };
         }
         Self::without_splits(seed).with_random_splits(seed)
     }

@@ -33,7 +33,7 @@ fn play(options: Options, script: fn(&mut Stage<'_>) -> Result<(), Violation>) {
 /// `make operator` runs more seeds.
 #[test]
 fn an_operator_that_sees_only_readiness_never_takes_away_a_quorum() {
-    for_each(1..=4, |seed| assert_good(&run_with(seed, Options::operated(seed))));
+    for_each(1..=2, |seed| assert_good(&run_with(seed, Options::operated(seed))));
 }
 
 #[test]

@@ -331,7 +331,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         d::SLEEPER_TELLS_NO_TIME,
         &[replica("sleep", "no_key_expires_early_because_its_range_has_slept")],
     ),
-    (d::READY_WITHOUT_DATA, &[Scenario::Swarm { first: 1_019, last: 1_039 }]),
+    (d::READY_WITHOUT_DATA, &[Scenario::Swarm { first: 1_039, last: 1_079 }]),
     (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
         d::NAME_FREED_BEFORE_CLOSE,

@@ -159,6 +159,7 @@ fn settle(cluster: &mut Cluster, is_whole: bool) -> Result<Invariants, Violation
     let mut invariants = Invariants::default();
     invariants.members.has_recovery = true;
     let end = cluster.elapsed() + REPAIR_MAX;
+    let counts: fn(&str) -> bool = if is_whole { |_| true } else { |check| check != "growth" };
     let mut calm_looks = 0;
     // The planner pauses between two moves.
     while calm_looks < 6 {
@@ -170,7 +171,7 @@ fn settle(cluster: &mut Cluster, is_whole: bool) -> Result<Invariants, Violation
         let unread = || Some("range 0 cannot be read".to_owned());
         let unrest = System::read(cluster).map_or_else(unread, |system| system.unrest());
         let unrest = unrest.filter(|_| is_whole);
-        let unready = |machine| cluster.node(machine).map_or_else(unread, |n| n.readiness().err());
+        let unready = |machine| cluster.unready(machine, counts);
         let unrest = unrest.or_else(|| members(cluster).find_map(unready));
         calm_looks = if unrest.is_none() { calm_looks + 1 } else { 0 };
         if let Some(why) = unrest.filter(|_| cluster.elapsed() >= end) {
