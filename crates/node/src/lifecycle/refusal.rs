@@ -1,6 +1,6 @@
 //! The operator's way to let a refused node start again.
 //!
-//! Invariant: only the file `IDENTITY` changes. The other nodes check the next start like any
+//! Invariant: no log and no replica changes. The other nodes check the next start like any
 //! other, so a command on one node cannot bring a rolled-back disk back into the cluster.
 
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::path::Path;
 use holdfast_cluster::versions::NEWEST;
 use holdfast_env::Disk;
 use holdfast_wire::system::v1::{Identity, KnownNode};
+use holdfast_wire::v1::MapResponse;
 
 use super::{DataDir, StartError};
 use crate::sealed::{self, Kind};
@@ -29,6 +30,11 @@ pub fn clear_refusal(
     load()?;
     let _lock = DataDir::open(disk, dir, NEWEST)?;
     let mut record = load()?;
+    // The node may have adopted the map of a copy of the cluster, and would spread it as the newer
+    // one. With the lowest revision after the bootstrap, any other map replaces it.
+    if let Some(map) = sealed::load::<MapResponse>(disk, dir, Kind::Map)? {
+        sealed::store(disk, dir, Kind::Map, &MapResponse { revision: map.revision.min(1), ..map })?;
+    }
     let refusal = std::mem::take(&mut record.refusal);
     if forget_starts {
         for known in &mut record.known {

@@ -59,7 +59,10 @@ impl Inner {
     /// Checks that `response` is not from another copy of the cluster.
     pub(super) fn check_responder(&self, response: &HandshakeResponse) -> Result<(), String> {
         let Some(responder) = self.responder(response) else { return Ok(()) };
-        self.identity.check_responder(&responder).map_err(|error| error.to_string())
+        match self.identity.check_witness(&responder, &response.known) {
+            Err(error @ IdentityError::Diverged { .. }) => Err(error.to_string()),
+            _ => self.identity.check_responder(&responder).map_err(|error| error.to_string()),
+        }
     }
 
     /// Checks that no running original refutes the `claims` of `peer`.
