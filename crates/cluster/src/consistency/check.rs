@@ -3,7 +3,7 @@
 //! The leader chooses an entry that no replica has applied yet, has each of them hold its state
 //! right after it, and compares their digests. [`holdfast_placement::judge`] decides what a
 //! difference means. The result is recorded in range 0, so that it outlives this leader.
-//! Before that, a check on command searches the same states for the records that differ.
+//! Before a replica is replaced, a check on command searches for the records that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,6 +24,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::digest_response::State as Answered;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
 use holdfast_wire::v1;
+use tokio::sync::oneshot;
 
 use super::descent::{Holders, Listing, list_records};
 use super::digest::DigestReader;
@@ -114,7 +115,21 @@ impl fmt::Display for Failure {
 struct Hold {
     /// The last entry that the state includes.
     index: LogIndex,
-    _answers: Digests,
+    _release: oneshot::Sender<()>,
+}
+
+impl Hold {
+    /// Keeps polling `answers`, because only then does this node's own replica notice its limits.
+    fn new(index: LogIndex, mut answers: Digests) -> Self {
+        let (release, released) = oneshot::channel::<()>();
+        drop(holdfast_runtime::spawn(async move {
+            tokio::select! {
+                _ = released => {}
+                _ = answers.next() => {}
+            }
+        }));
+        Self { index, _release: release }
+    }
 }
 
 /// The content of a member and the hold on its state, or why there is no content.
@@ -220,7 +235,7 @@ impl Checker {
     async fn check_once(
         &self,
         range: RangeId,
-        baseline: Baseline,
+        mut baseline: Baseline,
         is_manual: bool,
         progress: &Progress,
     ) -> Result<Option<v1::CheckResult>, ApiError> {
@@ -248,7 +263,7 @@ impl Checker {
         };
         // The range may change meanwhile, so the remedy is chosen afterwards.
         let listings = match is_manual {
-            true => self.search(&compared, holds, progress).await,
+            true => self.search(&compared, holds, &mut baseline, progress).await,
             false => BTreeMap::new(),
         };
         let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
@@ -286,11 +301,13 @@ impl Checker {
         }
     }
 
-    /// Searches the held states for the records that differ, and releases them.
+    /// Searches the held states for the records that differ, and releases them. The difference is
+    /// recorded first, because the search takes long and stops if the caller leaves.
     async fn search(
         &self,
         compared: &Compared<'_>,
         holds: Holds,
+        baseline: &mut Baseline,
         progress: &Progress,
     ) -> BTreeMap<ReplicaId, Listing> {
         let Judgement::Different { replicas, model, .. } = self.judge_contents(compared, false)
@@ -298,9 +315,21 @@ impl Checker {
             return BTreeMap::new();
         };
         let range = compared.hosted.group.range;
-        // No verdict is recorded if the caller leaves during the search.
-        tracing::warn!(%range, ?replicas, "searching for the records in which replicas differ");
         let index = holds.values().next().map_or(0, |hold| hold.index.0);
+        let all: BTreeSet<ReplicaId> = compared.contents.keys().copied().collect();
+        let preliminary = Divergence {
+            range,
+            replicas: replicas.clone(),
+            agreeing: &all - &replicas,
+            differences: differences(compared, None, &replicas, None, BTreeMap::new()),
+            remedy: Err(format!(
+                "the check at log index {index} is in progress or was interrupted"
+            )),
+            last_replacement: 0,
+        };
+        if !holds.is_empty() {
+            self.verdicts.report_preliminary(preliminary, baseline).await;
+        }
         let holders: Holders<'_> =
             holds.keys().map(|id| (*id, &compared.contents[id].digests[..])).collect();
         let read = |replica: ReplicaId, level: &Level| {
@@ -593,7 +622,7 @@ async fn content(
 ) -> Read {
     let DigestResponse { digests, version, lineage, held, .. } =
         follow(replica, &mut answers, progress).await?;
-    Ok((Content { digests, version, lineage }, held.then_some(Hold { index, _answers: answers })))
+    Ok((Content { digests, version, lineage }, held.then(|| Hold::new(index, answers))))
 }
 
 /// Follows a replica until it has read everything, and returns the answer with the result.

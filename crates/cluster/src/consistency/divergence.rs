@@ -188,6 +188,22 @@ impl Verdicts {
         holdfast_runtime::spawn(work).await.unwrap_or_else(unknown)
     }
 
+    /// Records a difference whose remedy is not chosen yet, unless the range has a record already.
+    /// The text in place of the remedy must identify the comparison: `baseline` advances only to a
+    /// record with that text, so the final verdict replaces no other.
+    pub(crate) async fn report_preliminary(&self, divergence: Divergence, baseline: &mut Baseline) {
+        if baseline.record.is_some() {
+            return;
+        }
+        let Ok(consequence) = self.record_difference(divergence, baseline).await else { return };
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let Ok(records) = self.system_range.current_records(true, deadline).await else { return };
+        let current = Baseline::of(&records, baseline.range);
+        if current.record.as_ref().is_some_and(|one| one.value.sentence.ends_with(&consequence)) {
+            *baseline = current;
+        }
+    }
+
     async fn record_difference(
         &self,
         mut divergence: Divergence,

@@ -140,6 +140,25 @@ fn keys_are_listed_before_their_replica_is_replaced() {
 }
 
 #[test]
+fn difference_is_recorded_before_the_search() {
+    play(|cluster, leader| {
+        tamper(cluster, (leader + 1) % 3, &[(key(7), Changed)]);
+        let range_id = replica(cluster, leader).unwrap().group.range.0;
+        let (environment, addresses) = cluster.client_parts();
+        cluster.run_client("checker", PATIENCE, move |_| async move {
+            let endpoint = Endpoint::from_shared(format!("http://{}", addresses[leader])).unwrap();
+            let mut client = ClusterClient::new(net::channel(environment.net, &endpoint, PATIENCE));
+            let _responses = client.check(v1::CheckRequest { range_id }).await.unwrap();
+            sleep(PATIENCE).await;
+        });
+        cluster.run_until("the status shows an unfinished check", PATIENCE, |cluster| {
+            let problems = cluster.node(leader).unwrap().problems();
+            problems.iter().any(|problem| problem.contains("is in progress or was interrupted"))
+        })
+    });
+}
+
+#[test]
 fn two_replicas_are_compared_with_each_other_and_a_long_list_is_cut() {
     play(|cluster, leader| {
         cluster.kill((leader + 1) % 3);
