@@ -24,7 +24,7 @@ pub struct RangeConfig {
 }
 
 impl RangeConfig {
-    /// Returns the factor on the range's limits for sessions, watches and waiting requests. It does
+    /// Returns the factor on the range's limits for watches and waiting requests. It does
     /// not shrink with the span: either half of a split may inherit all of them.
     pub fn limit_factor(&self) -> usize {
         if self.may_split { SPLITTABLE_FACTOR } else { 1 }

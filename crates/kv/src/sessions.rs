@@ -9,7 +9,7 @@
 //! Invariants:
 //! * A session that has ended, or was never opened, remembers nothing and admits nothing.
 //! * The id of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
-//! * The table never grows beyond [`SESSION_TABLE_BYTES_MAX`], times the factor of its range.
+//! * The table never grows beyond [`SESSION_TABLE_BYTES_MAX`], times the factor of `scaled`.
 //! * The table after loading equals the table that was written.
 //! Source: Raft thesis §6.3.
 
@@ -22,6 +22,7 @@ use holdfast_env::defect;
 use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::limits::{
     REQUEST_DEADLINE_MAX, SESSION_IDLE_MAX, SESSION_UNANSWERED_MAX, SESSIONS_PER_RANGE_MAX,
+    SPLITTABLE_FACTOR,
 };
 use holdfast_model::{ClientId, LeaseId, RangeId};
 use smallvec::SmallVec;
@@ -33,7 +34,7 @@ use crate::records::{
     session_from_key, session_key, unseal,
 };
 use crate::working::Working;
-use crate::{RangeConfig, Refusal, Result};
+use crate::{Refusal, Result};
 
 /// Range time for which the id of an ended session is refused: no request that was sent while the
 /// session was open can be appended later.
@@ -70,8 +71,6 @@ pub(crate) struct Sessions {
     answers: u64,
     /// The apply behaviour of the range.
     pub apply_version: u32,
-    /// The factor on all limits, if the apply behaviour has one.
-    limit_factor: Option<u64>,
     /// Sessions that the entries being applied have changed, once for each change.
     dirty: SmallVec<[ClientId; 1]>,
     /// Answers of the entries being applied, each with its chunk, in the order they were given.
@@ -122,15 +121,13 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// Takes over the apply behaviour and the limits of the range.
-    pub fn configure(&mut self, config: Option<RangeConfig>) {
-        self.apply_version = config.map_or(0, |config| config.apply_version);
-        let scaled = config.filter(|config| config.apply_version >= SPLIT_LIMITS_APPLY_VERSION);
-        self.limit_factor = scaled.map(|config| config.limit_factor() as u64);
-    }
-
+    /// Returns a limit for the apply behaviour. Whether the range may split does not matter: that
+    /// can end at any time, and a table above its limit would refuse every write.
     fn scaled(&self, limit: u64) -> u64 {
-        limit * self.limit_factor.unwrap_or(1)
+        match self.apply_version >= SPLIT_LIMITS_APPLY_VERSION {
+            true => limit * SPLITTABLE_FACTOR as u64,
+            false => limit,
+        }
     }
 
     /// Loads a stored chunk, without the answers below the watermark.
@@ -443,7 +440,7 @@ mod tests {
         assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
         let retried = sessions.verdict(client, 1, 9);
         assert!(matches!(retried, Ok(Verdict::Answered(given, 1)) if given == answer));
-        sessions.limit_factor = Some(8);
+        sessions.apply_version = SPLIT_LIMITS_APPLY_VERSION;
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
     }
 }

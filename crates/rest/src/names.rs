@@ -31,7 +31,7 @@ const SHARES: u64 = RANGES_PER_KEYSPACE_MAX as u64;
 /// long enough, and its id stays refused for five more minutes.
 const KEPT_S: u32 = SESSION_IDLE_MAX.as_secs() as u32 + 5 * 60;
 
-/// The size of a share, which follows the number of sessions that its range can have.
+/// The size of a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ShareSize {
     Normal,

@@ -23,7 +23,7 @@ use crate::problem::{Effect, Problem};
 pub(crate) const FIRST: u64 = 1;
 /// The first cluster version in which each user has its own keys.
 const PER_USER_VERSION: u32 = 5;
-/// The first cluster version in which a range that may split has more sessions.
+/// The first cluster version in which a range has the sessions for a large share.
 const MORE_SESSIONS_VERSION: u32 = 6;
 
 /// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of

@@ -155,7 +155,7 @@ impl<'a> Applier<'a> {
         lag_ms: Option<i64>,
         tally: Tally,
     ) -> Self {
-        sessions.configure(published.config);
+        sessions.apply_version = published.config.map_or(0, |config| config.apply_version);
         (work.span, work.loose) = (published.span(), published.loose);
         Self {
             work,

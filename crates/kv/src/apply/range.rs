@@ -78,7 +78,7 @@ impl Applier<'_> {
             // Other keys are in it now.
             self.tally = Tally::default();
         }
-        self.sessions.configure(Some(config));
+        self.sessions.apply_version = config.apply_version;
         self.config = Some(config);
         self.config_changed = true;
         self.work.span = config.span;

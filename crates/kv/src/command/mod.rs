@@ -63,7 +63,7 @@ pub use transaction::{
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
-/// | 4 | a range that may split has larger limits for sessions, and stores its live data by arc |
+/// | 4 | sessions have larger limits; a range that may split stores its live data by arc |
 pub const APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range may split.

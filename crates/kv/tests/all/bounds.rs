@@ -95,7 +95,7 @@ fn a_full_session_table_refuses_open_and_keeps_the_living() {
     let first = world.one(SessionKeepAlive { client: client(0), watermark: 0 });
     assert!(matches!(first, Outcome::Session { .. }));
 
-    // A range that may split has room for more once all its replicas know that.
+    // The range has room for more once all its replicas know that.
     let open = |world: &mut World, more| {
         world.one(SessionOpen::new(client(SESSIONS_PER_RANGE_MAX + more)))
     };
@@ -103,6 +103,8 @@ fn a_full_session_table_refuses_open_and_keeps_the_living() {
     assert_eq!(open(&mut world, 0), refused);
     world.one(splittable(Span::ALL));
     assert!(matches!(open(&mut world, 0), Outcome::Session { .. }));
+    world.one(splittable(Span::ALL).with_may_split(false));
+    assert!(matches!(open(&mut world, 1), Outcome::Session { .. }), "the limit never falls");
 }
 
 #[test]
