@@ -87,7 +87,8 @@ impl Identity {
             return checked.map(|()| None);
         };
         let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
-        let has_met_copy = own.is_some_and(|own| is_elsewhere(own, home));
+        let is_own = |boot_id: u64| record.starts.iter().any(|start| start.boot_id == boot_id);
+        let has_met_copy = own.is_some_and(|own| is_elsewhere(own, home) && !is_own(own.boot_id));
         if checked.is_err() || is_stranger && has_met_copy {
             return Err(diverged(peer));
         }

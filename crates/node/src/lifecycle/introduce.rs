@@ -20,7 +20,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 impl Node {
     /// Returns the id of this node and its peer address in the map, if it now advertises another
     /// one and has peers.
-    pub(super) fn moved_from(&self) -> Option<(NodeId, String)> {
+    fn moved_from(&self) -> Option<(NodeId, String)> {
         let (_, own) = self.identity.membership()?;
         let map = self.map.load();
         let known = &map.nodes.get(&own)?.peer_address;
@@ -28,8 +28,18 @@ impl Node {
         (has_moved && map.nodes.len() > 1).then(|| (own, known.clone()))
     }
 
+    /// Settles, unless the map has another address for this node. A node that has moved may run on
+    /// an old copy, even if its map lists no peers, and must believe those that met it elsewhere.
+    pub(super) fn settle_unless_moved(&self) {
+        let map = self.map.load();
+        let known = self.identity.membership().and_then(|(_, own)| map.nodes.get(&own));
+        if known.is_none_or(|node| node.peer_address == self.transport.description().peer_address) {
+            self.settle();
+        }
+    }
+
     /// Notes that the advertised address is the one at which the cluster knows this node.
-    pub(super) fn settle(&self) {
+    fn settle(&self) {
         self.identity.settle_at(&self.transport.description().peer_address);
     }
 

@@ -55,15 +55,12 @@ impl Node {
             Arc::new(self.system.clone()),
             Arc::new(self.gateway.clone()),
         );
-        if self.moved_from().is_none() {
-            self.settle();
-        }
+        self.settle_unless_moved();
         service.serve(peer, &self.tasks);
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
         self.check_original().await?;
         self.introduce().await?;
         self.check_address().await?;
-        self.settle();
         self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
         self.tasks.spawn(self.registry.clone().tend(self.tasks.stop_signal()));

@@ -74,7 +74,7 @@ impl Inner {
         let checks = stream::iter(claims).map(|claim| async move {
             match self.node_at(&claim.address).await {
                 Some(responder) => claim.check(&responder),
-                None if claim.is_of_peer() && self.is_connected(peer) => {
+                None if claim.is_of_peer() && self.is_connected_to_any(peer) => {
                     Err(IdentityError::StillConnected(peer))
                 }
                 None => Ok(()),

@@ -85,7 +85,8 @@ async fn an_old_copy_that_names_no_other_node_is_refused_by_a_seed() {
     let first_start =
         Identity { boot_counter: 0, known: Vec::new(), starts: Vec::new(), ..identity };
     node.store(Kind::Identity, &first_start);
-    let refusal = node.refusal().await;
+    // At a new address, it must not take the seed for a node that has met its clone.
+    let refusal = node.moved().refusal().await;
     assert!(refusal.contains("its disk was rolled back"), "{refusal}");
     seed.stop().await;
 }

@@ -206,6 +206,16 @@ impl Inner {
         self.nodes.load().get(&node).is_some_and(|n| n.is_present.load(Ordering::Acquire))
     }
 
+    /// Whether this node is connected to `node`, or a connected peer reports that it is.
+    pub(super) fn is_connected_to_any(&self, node: NodeId) -> bool {
+        let reaches = |reach: &wire::Reach| !reach.unreachable_node_ids.contains(&node.0);
+        let nodes = self.nodes.load();
+        let mut present = nodes.values().filter(|peer| peer.is_present.load(Ordering::Acquire));
+        nodes.contains_key(&node)
+            && present
+                .any(|peer| peer.id == node || peer.reach.lock().as_ref().is_some_and(reaches))
+    }
+
     pub(super) fn set_present(&self, node: &PeerNode, is_present: bool) {
         if node.is_present.swap(is_present, Ordering::AcqRel) == is_present {
             return;
