@@ -121,8 +121,8 @@ impl Reporter {
                 behind_node_ids: status.behind_node_ids.clone(),
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
-                parted_keys_milli: self.samples.parted_milli(hosted.group.range, config.epoch),
-                parted_requests_milli: load.parted_requests_milli,
+                upper_keys_milli: self.samples.parted_milli(hosted.group.range, config.epoch),
+                upper_requests_milli: load.parted_requests_milli,
                 reactor_busy_milli: load.reactor_busy_milli,
                 reactor_share_milli: load.reactor_share_milli,
             }
@@ -210,7 +210,7 @@ fn has_foreign_tables(hosted: &Hosted) -> bool {
 
 /// Whether a range may be due for a split. Keys are sampled only in ranges that are large enough.
 fn is_candidate(report: &SplitReport) -> bool {
-    report.parted_keys_milli.is_some()
+    report.upper_keys_milli.is_some()
         || is_overloaded(report.reactor_busy_milli, report.reactor_share_milli)
 }
 

@@ -82,8 +82,8 @@ fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Repor
         counting: range.replicas.iter().map(|replica| NodeId(replica.node_id)).find(is_counting),
         loose_attachments: report.loose_attachments,
         has_loose_transactions: report.has_loose_transactions,
-        parted_keys_milli: report.parted_keys_milli,
-        parted_requests_milli: report.parted_requests_milli,
+        parted_keys_milli: report.upper_keys_milli,
+        parted_requests_milli: report.upper_requests_milli,
         reactor_busy_milli: report.reactor_busy_milli,
         reactor_share_milli: report.reactor_share_milli,
     }

@@ -687,10 +687,10 @@ pub struct SplitReport {
     /// The share of one half in a sample of stored keys, at the most even of the next few splits;
     /// absent = unknown. Version 0.2.0 considers only the next split.
     #[prost(uint32, optional, tag = "5")]
-    pub parted_keys_milli: ::core::option::Option<u32>,
+    pub upper_keys_milli: ::core::option::Option<u32>,
     /// The same for a sample of the requests of the last minute.
     #[prost(uint32, optional, tag = "6")]
-    pub parted_requests_milli: ::core::option::Option<u32>,
+    pub upper_requests_milli: ::core::option::Option<u32>,
     /// The busy share of the leader's reactor in the last minute.
     #[prost(uint32, tag = "7")]
     pub reactor_busy_milli: u32,
