@@ -26,7 +26,7 @@ pub struct Counted {
     pub span: Span,
     /// The size.
     pub live: LiveData,
-    /// How much is known about it.
+    /// The precision of that size.
     pub precision: Precision,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Vacancies {
 }
 
 impl Vacancies {
-    /// Returns the view of node `own`, which `is_newcomer` if it has not been ready since it joined.
+    /// Returns the view of node `own`. A newcomer has not been ready since it joined.
     pub(super) fn new(
         map: &ClusterMap,
         records: &Records,

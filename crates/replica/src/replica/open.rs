@@ -159,7 +159,6 @@ async fn open_here(
     let leadership = new_leadership(&options, &deps, &state, &health, heritage);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership, &reader);
-    let staging = new_staging(&options, &deps);
     let waiting = Waiting::new(deps.clock.clone());
     let log = new_log(group, &deps, &health, (&network.tail, &waiting));
     let tasks = Tasks::new();
@@ -175,6 +174,7 @@ async fn open_here(
     let inner = Arc::new(Inner {
         group,
         sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
+        staging: new_staging(&options, &deps),
         journal: deps.journal,
         engine: deps.engine,
         engine_work: deps.engine_work,
@@ -182,7 +182,6 @@ async fn open_here(
         opened_at: deps.clock.monotonic(),
         clock: deps.clock,
         entropy: deps.entropy,
-        staging,
         pool: deps.pool,
         reactor: deps.reactor,
         tasks,
