@@ -133,7 +133,8 @@ fn launch(cluster: &Cluster, cli: &Cli, line: &str) -> Result<Running> {
 
 /// Runs a command with the certificate of `user`.
 fn run_as(cluster: &Cluster, user: &str, line: &str) -> Result<Finished> {
-    let files = format!("--cert certs/{user}/client.crt --key certs/{user}/client.key");
+    let dir = if user == "root" { "certs".to_owned() } else { format!("certs/{user}") };
+    let files = format!("--cert {dir}/client.crt --key {dir}/client.key");
     launch(cluster, &cluster.cli(), &format!("--ca certs/ca.crt {files} {line}"))?.finish()
 }
 
