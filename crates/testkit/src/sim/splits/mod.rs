@@ -176,8 +176,9 @@ mod tests {
 
     #[test]
     fn swarm_splits_in_every_way_beside_everything_else() {
-        let split: Vec<Options> =
-            (100..2_000).map(Options::swarm).filter(|options| options.splits.is_some()).collect();
+        // Runs with an operator choose their splits separately.
+        let storms = (100..2_000).map(Options::swarm).filter(|options| !options.has_operator);
+        let split: Vec<Options> = storms.filter(|options| options.splits.is_some()).collect();
         assert!((300..450).contains(&split.len()), "{}", split.len());
         let cases: [fn(&Options) -> bool; 9] = [
             |o| o.splits == Some(Splitting::ByHand),
