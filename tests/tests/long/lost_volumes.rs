@@ -83,16 +83,14 @@ fn a_node_with_a_cluster_id_belongs_to_no_other_cluster() {
         start(cluster, 3, &[&own_id])?;
         ensure!(cluster.answers(3).await?.node_id == 3);
 
-        // The node that expects another cluster starts first, and would be the first to join.
-        let stranger = cluster.add_node().await?;
-        lose_volume(cluster, stranger)?;
-        start(cluster, stranger, &[OTHER_ID])?;
-        waits_for(cluster, stranger, &format!("belongs to cluster {id}")).await?;
         lose_volume(cluster, 3)?;
+        start(cluster, 3, &[OTHER_ID])?;
+        waits_for(cluster, 3, &format!("belongs to cluster {id}")).await?;
+        ensure!(cluster.status(3).await?.state == "empty");
+        cluster.node_mut(3).kill()?;
         start(cluster, 3, &[&own_id])?;
-        eventually(LIMIT, async || cluster.cli_at(3).run("--direct put k v")?.expect_code(0))
-            .await?;
-        ensure!(cluster.status(stranger).await?.state == "empty");
+        eventually(LIMIT, async || cluster.cli_at(3).run("put k v")?.expect_code(0)).await?;
+        ensure!(cluster.status(3).await?.node_id == 4);
 
         (1..=cluster.size()).try_for_each(|i| lose_volume(cluster, i))?;
         (1..=cluster.size()).try_for_each(|i| start(cluster, i, &[&own_id]))?;
