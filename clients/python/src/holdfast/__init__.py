@@ -40,7 +40,7 @@ from .errors import (
     UnknownKeyspace,
 )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "AlreadyExists",
