@@ -25,7 +25,7 @@ pub struct Failure {
     /// The finding, for people.
     pub reason: String,
     /// Whether data of the replica is not what was written: it must then be replaced, if its
-    /// range has another voter. Otherwise it may go on after a restart.
+    /// range has another voter. Otherwise it may continue after a restart.
     pub is_damage: bool,
 }
 

@@ -28,7 +28,7 @@ const LOOKS_MAX: u64 = 2_048;
 /// amount, none would be done on a disk that has less, and some data is never freed without one.
 const SPARED_SHARE: u64 = 8;
 
-/// The limit on merges after one has found no room.
+/// The limit on merges after one has run out of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit {
     /// Maximum number of bytes that a merge may read.
