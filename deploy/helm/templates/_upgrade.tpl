@@ -1,23 +1,19 @@
 {{/*
 The checks that compare the values with what is installed. `helm template` sees nothing installed.
-Each check takes a list of the root context and the installed StatefulSet.
+Each check takes a list of the root context and the installed StatefulSet. It fails, or prints a
+risk that needs confirmation. The risks are reported together, because one confirmation covers all.
 */}}
 
 {{- define "holdfast.upgradeChecks" -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.fullname" .) -}}
 {{- include "holdfast.checkName" (list . $installed) -}}
-{{- include "holdfast.checkShrinking" (list . $installed) -}}
+{{- $risks := list (include "holdfast.checkShrinking" (list . $installed)) -}}
 {{- if $installed -}}
-  {{- include "holdfast.checkConnections" (list . $installed) -}}
+  {{- $risks = append $risks (include "holdfast.checkConnections" (list . $installed)) -}}
   {{- include "holdfast.checkRollout" (list . $installed) -}}
 {{- end -}}
-{{- end -}}
-
-{{/* Fails unless this revision is confirmed. Takes a list of the root context and the message. */}}
-{{- define "holdfast.confirm" -}}
-{{- $root := first . -}}
-{{- if ne (int $root.Values.confirmRevision) $root.Release.Revision -}}
-  {{- fail (printf "%s --set confirmRevision=%d" (last .) $root.Release.Revision) -}}
+{{- if and (compact $risks) (ne (int .Values.confirmRevision) .Release.Revision) -}}
+  {{- fail (printf "%s. To continue, add --set confirmRevision=%d" (compact $risks | join ". Also, ") .Release.Revision) -}}
 {{- end -}}
 {{- end -}}
 
@@ -41,19 +37,19 @@ Each check takes a list of the root context and the installed StatefulSet.
 {{- $problem := "" -}}
 {{- $surplus := printf "data-%s-%d" $name $replicas -}}
 {{- if lt $replicas $running -}}
-  {{- $problem = printf "lowering replicas from %d to %d can make data unavailable; run `holdfast cluster drain ID --wait` for the nodes of pod %s-%d and above, then add" $running $replicas $name $replicas -}}
+  {{- $problem = printf "lowering replicas from %d to %d can make data unavailable; first run `holdfast cluster drain ID --wait` for the nodes of pod %s-%d and above" $running $replicas $name $replicas -}}
 {{- else if and (eq $running 0) (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace $surplus) -}}
-  {{- $problem = printf "volume claim %s is left from an installation with more than %d replicas, whose data may be needed; set replicas to the previous number or, if its node was removed, add" $surplus $replicas -}}
+  {{- $problem = printf "volume claim %s is left from an installation with more than %d replicas, whose data may be needed; set replicas to the previous number, unless its node was removed" $surplus $replicas -}}
 {{- end -}}
 {{- if $problem -}}
   {{- /* Chart 0.2.0 did not record shrinkTo, so the value may be left over there too. */ -}}
   {{- $previous := last . | dig "metadata" "annotations" "holdfast/shrink-to" $replicas | int -}}
   {{- if eq $replicas 1 -}}
-    {{- include "holdfast.confirm" (list $root "a cluster cannot shrink to 1 node, which would have no majority; restore a backup into a new release instead. Only if the other pods have never started, add") -}}
+    {{- print "a cluster cannot shrink to 1 node, which would have no majority; restore a backup into a new release instead, unless the other pods have never started" -}}
   {{- else if and (last .) (eq $previous $replicas) -}}
-    {{- include "holdfast.confirm" (list $root (printf "shrinkTo may be left from an earlier upgrade, and %s" $problem)) -}}
+    {{- printf "shrinkTo may be left from an earlier upgrade, and %s" $problem -}}
   {{- else if ne $replicas (int $root.Values.shrinkTo) -}}
-    {{- fail (printf "%s --set shrinkTo=%d" $problem $replicas) -}}
+    {{- fail (printf "%s. To continue, add --set shrinkTo=%d" $problem $replicas) -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -76,7 +72,7 @@ Each check takes a list of the root context and the installed StatefulSet.
   {{- end -}}
 {{- end -}}
 {{- with $changes -}}
-  {{- include "holdfast.confirm" (list $root (printf "changing %s can disconnect the nodes from each other and from their clients; keep the installed value, or prepare the change as in docs/how-to/containers.md and add" (join " and " .))) -}}
+  {{- printf "changing %s can disconnect the nodes from each other and from their clients; keep the installed value, or prepare the change as in docs/how-to/containers.md" (join " and " .) -}}
 {{- end -}}
 {{- end -}}
 

@@ -2,12 +2,15 @@
 {{- include "holdfast.upgradeChecks" . -}}
 {{- $pod := include "holdfast.pod" . | fromYaml -}}
 {{- $_ := set $pod.metadata.annotations "holdfast/checksum" (include "holdfast.podChecksum" .) -}}
+{{- /* The last shrinkTo stays recorded: after a failed upgrade, Helm reuses older values. */ -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "holdfast.fullname" .) -}}
+{{- $shrinkTo := int .Values.shrinkTo | default (dig "metadata" "annotations" "holdfast/shrink-to" 0 $installed) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "holdfast.metadata" (list . "") | nindent 2 }}
   # The next upgrade compares its values with these.
   annotations:
-    holdfast/shrink-to: {{ int .Values.shrinkTo | quote }}
+    holdfast/shrink-to: {{ quote $shrinkTo }}
     holdfast/tls-source: {{ .Values.tls.source }}
 spec:
   replicas: {{ int .Values.replicas }}

@@ -118,6 +118,22 @@ def confirmation_of_shrinking_counts_once() -> None:
         equal(replicas(namespace), 3)
 
 
+def reused_values_do_not_shrink_after_a_failed_growth() -> None:
+    """Helm reuses the values of the last successful revision, not those of the installed one."""
+    namespace = Namespace("reuse")
+    namespace.helm("install", {"replicas": 5})
+    namespace.helm("upgrade", {"replicas": 3, "shrinkTo": 3})
+    time_out_growing(namespace)
+    refused("from 5 to 3", namespace.helm, "upgrade", MORE_MEMORY, "--reuse-values")
+
+
+def request_for_confirmation_lists_every_risk() -> None:
+    namespace = Namespace("risks")
+    namespace.helm("install", {})
+    for risk in ("cannot shrink to 1", 'tls.source from "chart" to "none"'):
+        refused(risk, namespace.helm, "upgrade", {"replicas": 1, "tls": {"source": "none"}})
+
+
 def shrinking_to_one_node_is_refused() -> None:
     namespace = Namespace("one")
     namespace.helm("install", {})
@@ -140,6 +156,15 @@ def rollback_does_not_shrink() -> None:
     namespace.roll_back(1)
     namespace.roll_back(3)
     equal(replicas(namespace), 5)
+
+
+def rollback_works_after_a_failed_growth_is_undone() -> None:
+    namespace = Namespace("undone")
+    namespace.helm("install", {})
+    time_out_growing(namespace)
+    namespace.helm("upgrade", {"replicas": 3, "shrinkTo": 3})
+    equal(replicas(namespace), 3)
+    namespace.roll_back(1)
 
 
 def new_name_is_refused() -> None:
@@ -178,14 +203,23 @@ def released_chart_upgrades_with_every_source_of_certificates() -> None:
         namespace.helm("upgrade", {"tls": tls})
 
 
+def time_out_growing(namespace: Namespace) -> None:
+    """Leaves a failed revision with five replicas, in a namespace whose pods do not run."""
+    refused("UPGRADE FAILED", namespace.helm, "upgrade", {"replicas": 5}, "--wait", "--timeout=3s")
+    equal(replicas(namespace), 5)
+
+
 def replicas(namespace: Namespace) -> int:
     return int(namespace.objects()[f"StatefulSet/{NAME}"]["spec"]["replicas"])
 
 
 CASES = [
     confirmation_of_shrinking_counts_once,
+    reused_values_do_not_shrink_after_a_failed_growth,
+    request_for_confirmation_lists_every_risk,
     shrinking_to_one_node_is_refused,
     rollback_does_not_shrink,
+    rollback_works_after_a_failed_growth_is_undone,
     new_name_is_refused,
     changes_that_disconnect_the_nodes_need_confirmation,
     released_chart_upgrades_with_every_source_of_certificates,
