@@ -15,7 +15,8 @@ updateStrategy: RollingUpdate
 # then wait for you instead of bootstrapping an empty cluster.
 clusterId: ""
 # Bootstraps the cluster with authentication enabled, so that only `root` has access until you add
-# users. It does not change an existing cluster; use `holdfast auth enable` there.
+# users. Recommended. An existing cluster needs `holdfast auth enable`, but set this there too, or
+# the cluster returns without authentication after all volumes are lost.
 initialAuth: false
 
 image:

@@ -68,14 +68,13 @@ peer_tls:
 {{- end -}}
 {{- end -}}
 
-{{/* The file. */}}
+{{/* The file. Its keys are dotted, so that a section without values does not appear. */}}
 {{- define "holdfast.toml" -}}
 {{- range $section, $keys := mergeOverwrite (deepCopy .Values.config) (include "holdfast.settings" . | fromYaml) }}
-[{{ $section }}]
 {{- range $key, $value := $keys }}
 {{- if not (kindIs "invalid" $value) }}
-{{ $key }} = {{ include "holdfast.tomlValue" $value }}
+{{ $section }}.{{ $key }} = {{ include "holdfast.tomlValue" $value }}
 {{- end }}
 {{- end }}
-{{ end -}}
+{{- end -}}
 {{- end -}}

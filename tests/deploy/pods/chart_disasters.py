@@ -36,16 +36,17 @@ def backup_pod_salvages_and_recovers_after_two_lost_volumes() -> None:
 def pods_wait_after_all_volumes_are_lost_and_return_with_authentication() -> None:
     namespace = Namespace("everything")
     namespace.create_claim("backups")
-    values = BACKUP | {"initialAuth": True, "tls": {"clients": ["invoices"]}}
+    values = BACKUP | {"tls": {"clients": ["invoices"]}}
     with cluster(namespace, values) as release:
         pod, user = release.node(0), namespace.download(f"{NAME}-client-invoices")
+        pod.holdfast("auth", "enable")
         refused("permission denied", get, pod, user)
         pod.holdfast("auth", "role", "add", "readers")
         pod.holdfast("auth", "role", "grant", "readers", "read", "default")
         pod.holdfast("auth", "user", "add", "invoices", "--role=readers")
         check_cluster(pod)
         lost = report(pod, "map")["cluster"]
-        release.upgrade({"clusterId": lost}, "--wait")
+        release.upgrade({"clusterId": lost, "initialAuth": True}, "--wait")
         release.wait_for_backup()
 
         release.lose_volumes(*ALL)

@@ -127,7 +127,9 @@ def settings_reach_the_node_unchanged() -> None:
         "etcd": {"listen": [{"address": "0.0.0.0:2379", "keyspace": "etcd"}]},
     }
     namespace = Namespace("settings")
-    manifests = namespace.helm("template", {"config": config, "tls": {"source": "none"}})
+    # Unsetting a misspelled key leaves its section, which the server would reject.
+    unset = {"engin": {"cache_bytes": None}}
+    manifests = namespace.helm("template", {"config": config | unset, "tls": {"source": "none"}})
     path = WORK / "holdfast.toml"
     template = namespace.validate(manifests)[f"StatefulSet/{NAME}"]["spec"]["template"]
     path.write_text(template["metadata"]["annotations"]["holdfast/config"])
@@ -151,6 +153,21 @@ def service_can_omit_the_http_port() -> None:
     for service, ports in (({}, [7401, 7421]), ({"http": False}, [7401])):
         objects = namespace.validate(namespace.helm("template", {"service": service}))
         equal([port["port"] for port in objects[f"Service/{NAME}"]["spec"]["ports"]], ports)
+
+
+def notes_ask_for_each_missing_guard_of_the_bootstrap() -> None:
+    namespace = Namespace("notes")
+    cluster_id = {"clusterId": "5c1f" * 8}
+    cases: list[tuple[Json, list[str]]] = [
+        ({}, ["clusterId", "initialAuth"]),
+        (cluster_id, ["initialAuth"]),
+        (cluster_id | {"initialAuth": True}, []),
+        ({"tls": {"source": "none"}}, ["clusterId"]),
+        ({"config": {"tls": {"client_certificates": "none"}}}, ["clusterId"]),
+    ]
+    for values, missing in cases:
+        notes = namespace.helm("install", values, "--dry-run=client").partition("\nNOTES:")[2]
+        equal([name for name in ("clusterId", "initialAuth") if name in notes], missing)
 
 
 def upgrades_keep_the_ca_and_renew_certificates_when_needed() -> None:
@@ -204,5 +221,6 @@ CASES = [
     settings_reach_the_node_unchanged,
     config_accepts_the_keys_of_the_server,
     service_can_omit_the_http_port,
+    notes_ask_for_each_missing_guard_of_the_bootstrap,
     upgrades_keep_the_ca_and_renew_certificates_when_needed,
 ]

@@ -58,7 +58,8 @@ def cluster_survives_new_addresses_and_a_lost_volume() -> None:
         check_cluster(release.node(1))
         equal(report(release.node(1), "map")["nodes"], before["nodes"])
 
-        # Pod 0 is the one that bootstraps.
+        # Pod 0 is the one that bootstraps. It must join, although authentication is disabled.
+        release.upgrade({"initialAuth": True, "updateStrategy": "OnDelete"})
         release.lose_volumes(0)
         release.start(0)
         release.wait_until_ready(*ALL)
