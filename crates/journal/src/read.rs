@@ -124,8 +124,16 @@ pub(crate) fn run_length(stored: &[Stored]) -> usize {
     1 + stored.iter().skip(1).take_while(joins).count()
 }
 
-/// Reads neighbouring records with one call and returns their payloads.
+/// Reads neighbouring records with one call and returns their payloads. Corruption retires the
+/// group permanently, so a second read has to confirm it.
 pub(crate) fn read_run(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+    match read_once(reading, group, run) {
+        Err(error) if error.is_corruption() => read_once(reading, group, run),
+        read => read,
+    }
+}
+
+fn read_once(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
     let segment = reading.segment();
     let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(Vec::new()) };
     let start = u64::from(first.place.offset);
@@ -161,7 +169,7 @@ pub(crate) fn read_run(reading: &Reading, group: GroupId, run: &[Stored]) -> Res
 fn read_one_by_one(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
     let mut payloads = Vec::with_capacity(run.len());
     for stored in run {
-        payloads.extend(read_run(reading, group, std::slice::from_ref(stored))?);
+        payloads.extend(read_once(reading, group, std::slice::from_ref(stored))?);
     }
     Ok(payloads)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::sim::SimDisk;
+use holdfast_env::sim::{Effect, Fault, Operation, SimDisk};
 use holdfast_env::{Disk, OpenMode};
 use holdfast_journal::{BatchKind, Error, Journal, JournalOptions, SegmentInspector};
 
@@ -366,6 +366,17 @@ fn a_damaged_entry_is_refused_when_it_is_read() {
     assert_eq!(rig.journal.read(g, 1..2, 1000).unwrap(), entries(1, 1..2, 64));
     let refused = rig.journal.read(g, 1..4, 1000).unwrap_err();
     assert!(refused.is_corruption() && !refused.is_fatal(), "{refused}");
+}
+
+#[test]
+fn one_garbled_read_does_not_retire_a_group() {
+    let mut rig = Rig::new(JournalOptions { cache_bytes: 0, ..small() });
+    let g = rig.create(1);
+    rig.journal.append(g, entries(1, 1..4, 64), ignore()).unwrap();
+    rig.settle();
+    rig.disk.inject(Fault::new(Operation::Read, Effect::FlipBit { bit: 8 * 66 }));
+    assert_eq!(rig.journal.read(g, 1..4, 1000).unwrap(), entries(1, 1..4, 64));
+    assert_eq!(rig.journal.retired_groups(), []);
 }
 
 #[test]
