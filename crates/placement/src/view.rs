@@ -217,7 +217,9 @@ impl ClusterView {
     /// A rewrite may never finish, for example on a full disk, so the wait is bounded. No split is
     /// planned while a member is silent, so the wait ends about when that member counts as lost.
     pub(crate) fn awaits_rewrite(&self, range: &Range) -> bool {
-        range.rewriting_for.is_some_and(|age| age < self.dead_after.min(DEAD_AFTER_DEFAULT))
+        let is_recent = |age| age < self.dead_after.min(DEAD_AFTER_DEFAULT);
+        // The leader sends the snapshot, so the rewrites of other members do not matter.
+        range.excess_bytes > 0 && range.rewriting_for.is_some_and(is_recent)
     }
 
     /// Returns the node that hosts the member `replica` of `range`.

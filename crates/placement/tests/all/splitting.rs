@@ -240,11 +240,18 @@ fn repair_waits_for_a_rewrite_no_longer_than_for_a_node_and_at_most_five_minutes
     let obstacle = |(age_s, dead_after_s)| {
         obstacle_to_repair(|cluster| {
             cluster.range_mut(1).rewriting_for = Some(Duration::from_secs(age_s));
+            cluster.range_mut(1).excess_bytes = GIB;
             cluster.view.dead_after = Duration::from_secs(dead_after_s);
         })
     };
     assert_eq!([(29, 30), (299, 3_600)].map(obstacle), [Some(Reason::Rewriting); 2]);
     assert_eq!([(30, 30), (300, 3_600)].map(obstacle), [None; 2]);
+}
+
+#[test]
+fn repair_does_not_wait_for_the_rewrite_of_a_follower() {
+    let rewrite = |cluster: &mut Cluster| cluster.range_mut(1).rewriting_for = Some(Duration::ZERO);
+    assert_eq!(obstacle_to_repair(rewrite), None);
 }
 
 #[test]
