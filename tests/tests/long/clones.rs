@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_tests::{Cluster, Finished, Node, Options, Running, binary, eventually, scenario};
+use holdfast_wire::peer::v1::HandshakeRequest;
+use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::v1::MapRequest;
 
 use crate::founding::copy;
+use crate::support::etcd::channel;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -34,6 +37,14 @@ fn has(cluster: &Cluster, value: &str) -> Result<()> {
     let found = cluster.cli().run("--timeout 30s -o raw get k")?.expect_code(0)?;
     ensure!(found.stdout == value.as_bytes(), "{found:?}");
     Ok(())
+}
+
+/// Returns the number of the latest start of node `of` that node `by` has accepted.
+async fn accepted_start(cluster: &Cluster, of: u64, by: usize) -> Result<Option<u64>> {
+    let mut peer = PeerClient::new(channel(&cluster.node(by).peer).await?);
+    let probe = HandshakeRequest { oldest_version: 1, newest_version: u32::MAX, ..<_>::default() };
+    let known = peer.handshake(probe).await?.into_inner().known;
+    Ok(known.iter().find(|known| known.node_id == of).map(|known| known.boot_counter))
 }
 
 /// Waits until the cluster is healthy, and its map has the addresses of its own processes.
@@ -114,6 +125,76 @@ fn a_copy_of_a_quiet_node_stops_and_its_original_continues() {
 }
 
 #[test]
+fn a_peer_that_is_cut_off_from_an_original_does_not_accept_its_copy() {
+    // On a busy machine, short heartbeats would break the other connections too.
+    let options = Options::nodes(3)
+        .linked()
+        .set("raft.heartbeat_ms=1000")
+        .set("raft.election_min_ms=2000")
+        .set("raft.election_max_ms=2800");
+    scenario(options.set("cluster.balance_leaders=false"), async |cluster| {
+        let mut copies = cluster.neighbor().await?;
+        let advertised = format!("--set=advertise.peer={}", cluster.node(3).peer);
+        copies.node_mut(2).set_arguments(vec![advertised]);
+        // For the links, the copies are node 0.
+        let pairs = [(2, 3), (3, 2), (0, 3)];
+        let cut = |is_cut| {
+            for (from, to) in pairs {
+                cluster.links().change(from, to, |rule| rule.cut = is_cut);
+            }
+        };
+        cut(true);
+        eventually(LIMIT, async || {
+            ensure!(!cluster.status(2).await?.connected_node_ids.contains(&3), "still connected");
+            Ok(())
+        })
+        .await?;
+        for i in [1, 2] {
+            cluster.node(3).pause()?;
+            copy(&cluster.node(3).data(), &copies.node(i).data())?;
+            cluster.node(3).resume()?;
+            // After a long pause, node 1 has to connect to the original again.
+            eventually(LIMIT, async || {
+                ensure!(cluster.status(1).await?.connected_node_ids.contains(&3), "not connected");
+                Ok(())
+            })
+            .await?;
+            refusal(copies.node_mut(i)).await?;
+            ensure!(accepted_start(cluster, 3, 2).await? == Some(1), "copy {i} was accepted");
+        }
+        cut(false);
+        is_by_itself(cluster).await
+    });
+}
+
+#[test]
+fn an_outdated_node_in_a_majority_at_new_addresses_stops_when_a_witness_arrives() {
+    scenario(Options::nodes(3), async |cluster| {
+        let mut moved = cluster.neighbor().await?;
+        (1..=3).try_for_each(|i| cluster.node_mut(i).kill())?;
+        (1..=2).try_for_each(|i| copy(&cluster.node(i).data(), &moved.node(i).data()))?;
+        // Nodes 1 and 3 meet, but commit nothing: conflicting logs could stop the witness first.
+        for i in [1, 3] {
+            cluster.node_mut(i).set_arguments(vec!["--set=raft.election_max_ms=60000".into()]);
+            cluster.node_mut(i).start()?;
+        }
+        eventually(LIMIT, async || {
+            ensure!(accepted_start(cluster, 1, 3).await? == Some(2), "they have not met");
+            Ok(())
+        })
+        .await?;
+        [1, 3].into_iter().try_for_each(|i| cluster.node_mut(i).kill())?;
+        copy(&cluster.node(3).data(), &moved.node(3).data())?;
+        (1..=2).try_for_each(|i| moved.node_mut(i).start())?;
+        eventually(LIMIT, async || put(&moved, "v")).await?;
+        moved.node_mut(3).start()?;
+        ensure!(moved.node_mut(1).ended(LIMIT).await?.code() == Some(1));
+        ensure!(moved.node(1).log().contains("its disk was rolled back"));
+        has(&moved, "v")
+    });
+}
+
+#[test]
 fn an_original_whose_copy_took_its_place_resumes_once_all_nodes_agree() {
     scenario(Options::nodes(3), async |cluster| {
         let mut copies = cluster.neighbor().await?;
@@ -147,5 +228,37 @@ fn an_original_whose_copy_took_its_place_resumes_once_all_nodes_agree() {
         cluster.node_mut(3).start()?;
         is_by_itself(cluster).await?;
         has(cluster, "kept")
+    });
+}
+
+#[test]
+fn originals_resume_with_their_data_after_one_of_them_has_joined_the_copies() {
+    scenario(Options::nodes(3), async |cluster| {
+        put(cluster, "production")?;
+        let mut copies = cluster.neighbor().await?;
+        (1..=3).try_for_each(|i| cluster.node_mut(i).kill())?;
+        (1..=2).try_for_each(|i| copy(&cluster.node(i).data(), &copies.node(i).data()))?;
+        (1..=2).try_for_each(|i| copies.node_mut(i).start())?;
+        eventually(LIMIT, async || put(&copies, "staging")).await?;
+        cluster.node_mut(3).start()?;
+        eventually(LIMIT, async || {
+            ensure!(cluster.status(3).await?.connected_node_ids.len() == 2, "it has not joined");
+            Ok(())
+        })
+        .await?;
+        for i in 1..=2 {
+            let reason = refusal(cluster.node_mut(i)).await?;
+            ensure!(reason.contains("choose the one whose data is to continue"), "{reason}");
+        }
+
+        drop(copies);
+        cluster.node_mut(3).kill()?;
+        fs::remove_dir_all(cluster.node(3).data())?;
+        for i in 1..=2 {
+            clear_refusal(cluster.node(i), &[])?.expect_code(0)?;
+        }
+        (1..=3).try_for_each(|i| cluster.node_mut(i).start())?;
+        is_by_itself(cluster).await?;
+        has(cluster, "production")
     });
 }

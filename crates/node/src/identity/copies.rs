@@ -95,8 +95,7 @@ impl Identity {
         Ok(Some(objection))
     }
 
-    /// Returns the claims to check before `peer` is met. There are none unless it has a new
-    /// address, or a new start while the previous one `is_connected`.
+    /// Returns the claims to check before `peer` is met. There are none if its start is known.
     ///
     /// # Errors
     /// [`IdentityError::Copied`]: the record alone refutes a claim.
@@ -104,7 +103,6 @@ impl Identity {
         &self,
         peer: &Introduction,
         heard: &[KnownNode],
-        is_connected: bool,
     ) -> Result<Vec<Claim>, IdentityError> {
         let record = self.record.lock();
         let find = |node| record.known.iter().find(|known| known.node_id == node);
@@ -120,18 +118,19 @@ impl Identity {
             start,
             address: known.peer_address.clone(),
         };
-        let own = known.filter(|_| is_stranger || is_connected);
-        let mut claims = Vec::from_iter(own.map(|known| claim(peer.remembered(None), known)));
+        let mut claims = Vec::from_iter(known.map(|known| claim(peer.remembered(None), known)));
         for other in heard.iter().take(HEARD_MAX).filter(|_| is_stranger) {
             let differs = |known: &&KnownNode| {
                 known.boot_id != other.boot_id && is_elsewhere(known, &other.peer_address)
             };
             let Some(known) = find(other.node_id).filter(differs) else { continue };
             let claim = claim(other.clone(), known);
-            if known.boot_counter == other.boot_counter {
+            if known.boot_counter != other.boot_counter {
+                claims.push(claim);
+            } else if self.home.get().is_some() {
+                // A node that has moved itself cannot tell which of two twins is the original.
                 return Err(claim.refuted());
             }
-            claims.push(claim);
         }
         Ok(claims)
     }
@@ -228,9 +227,9 @@ mod tests {
     #[test]
     fn a_peer_that_has_run_with_a_copy_of_a_third_node_is_refused() {
         let identity = original();
-        let claims = |third: Introduction| {
-            identity.claims(&start(2, 6, 'b'), &[third.remembered(None)], false)
-        };
+        identity.settle_at("a:1");
+        let claims =
+            |third: Introduction| identity.claims(&start(2, 6, 'b'), &[third.remembered(None)]);
         assert_eq!(claims(start(3, 5, 'b')).unwrap_err().refuses(), Some(NodeId(2)));
         let claim = claims(start(3, 6, 'b')).unwrap().pop().unwrap();
         assert_eq!(claim.address, "a:3");

@@ -124,8 +124,8 @@ pub enum IdentityError {
     /// The directory lacks what the node did at another address.
     #[error(
         "node {} last ran at {address}, and this data directory lacks what it did there: either \
-         one of the two directories is a copy, or its disk was rolled back; keep both, and start \
-         the node with the one that was used at {address}",
+         one of the two directories is a copy, or its disk was rolled back; keep both, and choose \
+         the one whose data is to continue",
         .node.0
     )]
     RanElsewhere {

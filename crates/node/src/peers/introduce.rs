@@ -182,7 +182,7 @@ impl Inner {
         peer: Introduction,
         heard: Vec<KnownNode>,
     ) -> Result<(), IdentityError> {
-        let claims = self.identity.claims(&peer, &heard, self.is_connected(peer.node))?;
+        let claims = self.identity.claims(&peer, &heard)?;
         if claims.is_empty() {
             return self.store_peer(peer, heard).await;
         }
@@ -208,12 +208,17 @@ impl Inner {
     ) -> Result<(), IdentityError> {
         let identity = self.identity.clone();
         let node = peer.node;
+        let before = identity.known_addresses();
         let met = self.identity_pool.run_if_room(move || identity.meet(&peer, &heard)).await;
         let met = met.map_err(|e| IdentityError::Storage(e.to_string()))?;
         if let Err(error) = &met
             && self.identity.membership().map(|(_, own)| own) == error.refuses()
         {
             self.refused(node, &error.to_string());
+        }
+        // A witness that has moved does not introduce itself to a node that it knows as outdated.
+        for moved in self.identity.known_addresses().iter().filter(|one| !before.contains(one)) {
+            self.node(moved.0).iter().for_each(|node| node.note_address(&moved.1));
         }
         met
     }

@@ -1,7 +1,9 @@
 //! Nodes that start again after the cluster has changed, or they themselves.
 
 use futures_util::future::join_all;
+use holdfast_env::real::RealDisk;
 use holdfast_model::{NodeId, RangeId};
+use holdfast_node::clear_refusal;
 use holdfast_node::sealed::Kind;
 use holdfast_wire::system::v1::{FoundingPlan, Identity};
 use holdfast_wire::v1;
@@ -190,6 +192,23 @@ async fn a_node_starts_as_a_single_one_although_others_have_joined_it() {
     let back = nodes.remove(0).stopped().await.start(true).await;
     back.ready().await;
     nodes.push(back);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_gives_up_the_map_of_a_clone_after_its_refusal_was_cleared() {
+    let (_turn, mut nodes) = three().await;
+    let away = nodes.remove(0).stopped().await;
+    let mut map: v1::MapResponse = away.load(Kind::Map);
+    map.revision += 1_000_000;
+    map.nodes.iter_mut().for_each(|node| node.zone = "clone".into());
+    away.store(Kind::Map, &map);
+    clear_refusal(&RealDisk, &away.data_dir(), false).unwrap();
+    nodes.push(away.start(false).await);
+    let has_own = |node: &Running| node.node.map().load().nodes.values().all(|n| n.zone != "clone");
+    eventually("all have the map of their cluster", || async { nodes.iter().all(has_own) }).await;
     for node in nodes {
         node.stop().await;
     }
