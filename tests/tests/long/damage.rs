@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, ReadLevel};
-use holdfast_tests::{Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cluster, Options, eventually, http_get, scenario};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const KEYS: usize = 200;
@@ -74,6 +74,39 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
             cluster.node_mut(damaged).kill()?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn a_range_that_is_damaged_on_all_nodes_does_not_keep_them_unready() {
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        client.put("k", "v").await?;
+        let (_, range) = cluster.leader_of(&client, "k").await?;
+        for i in 1..=3 {
+            cluster.node_mut(i).stop().await?;
+            ensure!(cluster.node(i).damage_tables(range)? > 0, "there are tables");
+        }
+        // Each node notices the damage alone, so that no repair begins.
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+            eventually(LIMIT, async || {
+                let (_, failure) = replica(cluster, i, range).await?.context("no replica there")?;
+                ensure!(failure.contains("corrupt"), "the damage is not noticed");
+                Ok(())
+            })
+            .await?;
+            cluster.node_mut(i).stop().await?;
+        }
+        (1..=3).try_for_each(|i| cluster.node_mut(i).start())?;
+        eventually(LIMIT, async || {
+            (1..=3).try_for_each(|i| {
+                let page = http_get(&cluster.node(i).http, "/readyz")?;
+                ensure!(page.status == 200, "node {i}: {}", page.body);
+                Ok(())
+            })
+        })
+        .await
     });
 }
 

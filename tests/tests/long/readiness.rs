@@ -120,6 +120,38 @@ fn a_replacement_at_another_address_still_waits_for_its_data_after_a_restart() {
 }
 
 #[test]
+fn a_node_whose_volume_was_not_mounted_waits_for_the_replicas_that_it_has_lost_meanwhile() {
+    scenario(slow_copies(), async |cluster| {
+        // Node 3 is never removed while it has the only replica of a range.
+        cluster
+            .cli()
+            .run("keyspace create lone --ranges 8 --replication-factor 1")?
+            .expect_code(0)?;
+        cluster.healthy().await?;
+        let (data, volume) = (cluster.node(3).data(), cluster.node(3).folder().join("volume"));
+        cluster.node_mut(3).stop().await?;
+        std::fs::rename(&data, &volume)?;
+        cluster.node_mut(3).start()?;
+        eventually(LIMIT, async || {
+            ensure!(votes(cluster, 1, 4).await?, "node 4 has no voter yet");
+            Ok(())
+        })
+        .await?;
+        cluster.node_mut(3).stop().await?;
+        std::fs::remove_dir_all(&data)?;
+        std::fs::rename(&volume, &data)?;
+        cluster.node_mut(3).start()?;
+        let checks = shows(cluster, 3, "[+]replicas ok").await?;
+        ensure!(
+            checks.contains("its replica on node 4") || !votes(cluster, 3, 4).await?,
+            "{checks}"
+        );
+        eventually(LIMIT, async || cluster.cli().run("cluster drain 4")?.expect_code(0)).await?;
+        all_ready(cluster).await
+    });
+}
+
+#[test]
 fn a_third_node_waits_for_three_voters_although_it_does_not_reach_the_second() {
     scenario(Options::nodes(1), async |cluster| {
         let second = cluster.add_node().await?;

@@ -163,7 +163,8 @@ impl Settling {
                 // Without an intact voter, there is no repair to wait for and no copy to protect.
                 let mut all = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
                 let has_source = all.any(|one| !progress.damaged.contains(&one.id));
-                let reason = || format!("{} is damaged, and has not been replaced yet", name());
+                let need = "which needs a majority of its range; see `holdfast cluster status`";
+                let reason = || format!("{} is damaged and awaits a repair, {need}", name());
                 waits.repairs.extend(has_source.then(reason));
             } else if let Some(why) = closed.get(group) {
                 unopened.push(format!("{} is not open yet: {why}", name()));

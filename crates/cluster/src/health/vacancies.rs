@@ -19,7 +19,8 @@ const VOTERS_SAFE: usize = 3;
 /// One node's view of the vacancies.
 pub(super) struct Vacancies {
     own: NodeId,
-    /// The earlier nodes at this node's peer address.
+    /// The other nodes at this node's peer address. One may have a higher ID, if it ran while this
+    /// node's volume was not mounted.
     predecessors: BTreeSet<NodeId>,
     /// The unreachable nodes, if this one is new: it may replace one of them at another address.
     unreachable: BTreeSet<NodeId>,
@@ -50,7 +51,7 @@ impl Vacancies {
         let may_replace = is_newcomer && takers.contains(&address(own));
         Self {
             own,
-            predecessors: away().filter(|n| *n < own && address(*n) == address(own)).collect(),
+            predecessors: away().filter(|n| address(*n) == address(own)).collect(),
             unreachable: away().filter(|_| may_replace).collect(),
             takers: takers.len(),
             wanted: wanted(records),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_env::sim::{Effect, Fault, Operation};
 use holdfast_testkit::sim::{
     Cluster, FaultKind, LinkState, Options, Stage, Violation, run_scripted, run_with,
 };
@@ -80,6 +81,27 @@ fn a_node_waits_for_its_snapshot_without_a_time_limit_also_after_a_partition() {
             is_ready(c, 2) || c.elapsed() > healed + LONG
         })?;
         assert!(!is_ready(stage.cluster, 2), "ready after {:?}", stage.cluster.elapsed() - healed);
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
+
+#[test]
+fn a_node_that_cannot_create_its_voter_stays_unready() {
+    play(Options { nodes: 3, ..Options::operated(1) }, |stage| {
+        stage.cluster.kill(2);
+        stage.ask(async |client| {
+            client.cluster().create_keyspace("side", 1, 3, None).await.expect("a majority is up");
+        })?;
+        stage.wait(Duration::from_secs(2))?;
+        let range = stage.map().ranges_of("side").unwrap()[0].id.0;
+        let directory = format!("ranges/{range}-");
+        let fault = Fault::new(Operation::Create, Effect::Enospc).forever();
+        let disk = stage.cluster.disk(2);
+        disk.inject(fault.on(move |path| path.to_string_lossy().contains(&directory)));
+        stage.cluster.start(2);
+        stage.wait(LONG)?;
+        assert!(!is_ready(stage.cluster, 2));
+        disk.remove_faults();
         stage.until("it is ready", |cluster| is_ready(cluster, 2))
     });
 }
