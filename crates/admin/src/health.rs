@@ -11,7 +11,7 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::{Either, join_all, select};
 use holdfast_health::{Assessment, Finding, Kind, Observation, impostor};
 use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
-use holdfast_terminal::exit::Exit;
+use holdfast_terminal::exit::{Exit, message};
 use holdfast_wire::v1::{StatusRequest, StatusResponse};
 use tokio::time::timeout;
 
@@ -94,7 +94,7 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
     let mut map = match requests::map(endpoints, limit).await {
         Ok(map) => map,
         Err(error) => {
-            let findings = vec![Finding { kind: Kind::Outage, text: format!("{error:#}") }];
+            let findings = vec![Finding { kind: Kind::Outage, text: message(&error) }];
             let assessment = Assessment { findings, ..Assessment::default() };
             let denial = (Exit::from(&error) == Exit::Usage).then_some(error);
             let health = Health::new(ClusterMap::default(), Answers::new(), assessment);
@@ -112,7 +112,7 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
     }
     ask_neighbors(&map, &mut asked, limit).await;
     let observations = asked.iter().map(|(node, asked)| {
-        let error = asked.direct.as_ref().err().map(|error| format!("{error:#}"));
+        let error = asked.direct.as_ref().err().map(message);
         (*node, Observation { status: asked.status(), error })
     });
     let mut assessment = Assessment::of(&map, &observations.collect());

@@ -142,7 +142,7 @@ pub fn call_json(error: &Error) -> Value {
 /// Reports the error that ends a command, and returns the exit code for it.
 pub fn report(form: Output, error: &anyhow::Error) -> Exit {
     let document = json!({"error": error_json(error)});
-    output::verdict(form, &document, &format!("holdfast: {error:#}"));
+    output::verdict(form, &document, &format!("holdfast: {}", message(error)));
     error.into()
 }
 
@@ -155,7 +155,19 @@ fn error_json(error: &anyhow::Error) -> Value {
     } else {
         error.downcast_ref::<Status>().map_or("Failed", |s| code_name(s.code())).to_owned()
     };
-    document(&name, &format!("{error:#}"), Exit::from(error) == Exit::Unknown)
+    document(&name, &message(error), Exit::from(error) == Exit::Unknown)
+}
+
+/// Returns the error with its causes, without a status whose message they already quote.
+pub fn message(error: &anyhow::Error) -> String {
+    let mut parts: Vec<String> = Vec::new();
+    for cause in error.chain() {
+        let quoted = cause.downcast_ref::<Status>().zip(parts.last());
+        if !quoted.is_some_and(|(status, before)| before.ends_with(status.message())) {
+            parts.push(cause.to_string());
+        }
+    }
+    parts.join(": ")
 }
 
 fn document(name: &str, message: &str, is_unknown: bool) -> Value {

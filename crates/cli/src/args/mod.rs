@@ -441,8 +441,11 @@ impl Command {
             Self::Lock { .. }
                 | Self::Elect { .. }
                 | Self::Cluster(
-                    Cluster::Drain { wait: true, .. } | Cluster::Move { wait: true, .. }
+                    Cluster::Drain { wait: true, .. }
+                        | Cluster::Move { wait: true, .. }
+                        | Cluster::Split { wait: true, .. }
                 )
+                | Self::Keyspace(Keyspace::Alter { wait: true, .. })
         )
     }
 }

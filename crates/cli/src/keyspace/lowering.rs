@@ -33,7 +33,8 @@ pub async fn confirm(cli: &Cli, name: &str, factor: u32) -> Result<()> {
     let map = match admin::map(&cli.endpoints, cli.timeout()).await {
         Ok(map) if factor == 1 || map.keyspace(name).is_ok() => map,
         Err(error) if factor == 1 => {
-            let doubt = format!("the health of its replicas is unknown ({error:#})");
+            let cause = holdfast_terminal::exit::message(&error);
+            let doubt = format!("the health of its replicas is unknown ({cause})");
             return decide(&consequence(name, factor), Some(&doubt));
         }
         // The cluster rejects the change too, and audits the attempt.
