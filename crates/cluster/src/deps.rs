@@ -27,6 +27,7 @@ use holdfast_wire::peer::v1::{
 use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
 use holdfast_wire::v1::{self, MapResponse};
 
+use crate::BootstrapSettings;
 use crate::versions::Versions;
 
 /// The dependencies of [`System`](crate::System).
@@ -484,6 +485,9 @@ pub trait SystemHandler: Send + Sync + 'static {
     /// Whether this node can take over leaderships: it is not about to stop, and its disk answers.
     /// A successor that cannot save its vote leaves a range without a leader until it can.
     fn can_lead_more(&self) -> bool;
+
+    /// Returns the settings that decide whether this node takes part in a bootstrap.
+    fn bootstrap_settings(&self) -> BootstrapSettings;
 
     /// Hands over the leadership of a range this node leads.
     fn transfer_leadership(

@@ -10,7 +10,7 @@ use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::MapResponse;
 
 use crate::backups::BackupSchedules;
-use crate::bootstrap::{Bootstrap, Joiner};
+use crate::bootstrap::{Bootstrap, BootstrapSettings, Joiner};
 use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
 use crate::cuts::Cuts;
 use crate::deps::{Digests, SystemDeps, SystemHandler};
@@ -214,6 +214,10 @@ impl SystemHandler for Arc<System> {
 
     fn cluster_map(&self) -> MapResponse {
         MapResponse::from(&*self.deps.map.load())
+    }
+
+    fn bootstrap_settings(&self) -> BootstrapSettings {
+        self.bootstrap.settings()
     }
 
     fn can_lead_more(&self) -> bool {

@@ -44,6 +44,7 @@ async fn waits_for(cluster: &Cluster, i: usize, reason: &str) -> Result<()> {
         assert!(!status.stderr.contains("cluster init"), "{status:?}");
         let page = http_get(&cluster.node(i).http, "/readyz")?;
         ensure!(page.status == 503 && page.body.contains(reason), "{}", page.body);
+        ensure!(!status.stderr.contains("message:"), "the reason is repeated: {status:?}");
         fails(status, 3, reason)
     })
     .await
@@ -102,6 +103,22 @@ fn a_node_with_a_cluster_id_belongs_to_no_other_cluster() {
         cluster.node_mut(1).kill()?;
         start(cluster, 1, &[])?;
         waits_for(cluster, 1, &format!("expects cluster {id}")).await
+    });
+}
+
+#[test]
+fn all_founders_stay_empty_if_the_settings_of_one_forbid_the_bootstrap() {
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        (1..=2).try_for_each(|i| start(cluster, i, &[]))?;
+        start(cluster, 3, &[OTHER_ID])?;
+        waits_for(cluster, 1, "expects cluster").await?;
+        ensure!(!cluster.node(1).data().join("FOUNDING").exists(), "a plan is stored");
+        for i in 1..=3 {
+            ensure!(cluster.answers(i).await?.node_id == 0, "node {i} has joined");
+        }
+        cluster.node_mut(3).kill()?;
+        start(cluster, 3, &[])?;
+        cluster.healthy().await
     });
 }
 

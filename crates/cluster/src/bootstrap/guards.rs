@@ -1,20 +1,35 @@
 //! The conditions under which the settings of a node allow a bootstrap.
 //!
-//! The node that makes the plan checks them, and so does every node that takes part. One node with
-//! other settings therefore cannot draw the rest into a cluster that they would refuse.
+//! The node that makes the plan checks them for all nodes, before any has stored something. Every
+//! node that takes part checks its own again, so none is drawn into a cluster that it would refuse.
 
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::ClusterId;
+use holdfast_wire::peer::v1::HandshakeResponse;
 
 use super::founders::cluster_of;
-use super::{Bootstrap, refused};
+use super::{Bootstrap, BootstrapSettings, refused};
 use crate::versions::INITIAL_AUTH;
 
-impl Bootstrap {
+impl BootstrapSettings {
+    /// Checks that the node at `address`, which sent `response`, would take part in a bootstrap
+    /// with these settings.
+    pub(super) fn check_peer(
+        &self,
+        address: &str,
+        response: &HandshakeResponse,
+        version: u32,
+    ) -> Result<(), ApiError> {
+        let expected = ClusterId::from_bytes(&response.expected_cluster_id);
+        let peer = Self { expected, has_auth: response.initial_auth, ..*self };
+        let checked = peer.check_expected(None).and(peer.check_auth(self.has_auth, version));
+        checked.map_err(|error| refused(format!("{address} refused the request: {error}")))
+    }
+
     /// Checks `cluster.id`. `planned` is the new cluster, if it has an ID yet.
     pub(super) fn check_expected(&self, planned: Option<ClusterId>) -> Result<(), ApiError> {
-        match self.settings().expected {
+        match self.expected {
             Some(expected) if Some(expected) != planned => Err(refused(format!(
                 "cannot bootstrap a new cluster: this node expects cluster {expected}; if that \
                  cluster is permanently lost, unset cluster.id and restart the node"
@@ -25,7 +40,7 @@ impl Bootstrap {
 
     /// Checks `cluster.initial_auth` against a new cluster that begins at `version`.
     pub(super) fn check_auth(&self, has_auth: bool, version: u32) -> Result<(), ApiError> {
-        if self.settings().has_auth && !has_auth {
+        if self.has_auth && !has_auth {
             return Err(refused(
                 "cluster.initial_auth is set on this node, but not on the one that bootstraps the \
                  cluster; set it on all nodes",
@@ -39,7 +54,9 @@ impl Bootstrap {
         }
         Ok(())
     }
+}
 
+impl Bootstrap {
     /// Checks that no founder can have data of another cluster than `planned`. Those among the
     /// `listed` addresses are checked when the plan is made.
     pub(super) async fn check_founders(

@@ -119,7 +119,7 @@ impl Bootstrap {
         }
     }
 
-    fn settings(&self) -> BootstrapSettings {
+    pub(crate) fn settings(&self) -> BootstrapSettings {
         self.settings.get().copied().unwrap_or_default()
     }
 
@@ -259,7 +259,7 @@ impl Bootstrap {
         addresses: Vec<String>,
         request: &v1::InitRequest,
     ) -> Result<FoundingPlan, ApiError> {
-        self.check_expected(None)?;
+        self.settings().check_expected(None)?;
         let probes = addresses.iter().map(|address| self.transport.probe(address));
         let answers = try_join_all(probes).await.map_err(ApiError::NotReady)?;
         let own_store = self.files.store().to_bytes();
@@ -284,8 +284,11 @@ impl Bootstrap {
             given => given,
         };
         let version = answers.iter().map(|answer| AnnouncedVersions::from(answer).newest).min();
-        self.check_auth(self.settings().has_auth, version.unwrap_or(OLDEST))?;
-        let splits = if version >= Some(SPLITS) { request.splits().into() } else { Splits::Never };
+        let version = version.unwrap_or(OLDEST);
+        for (address, answer) in addresses.iter().zip(&answers) {
+            self.settings().check_peer(address, answer, version)?;
+        }
+        let splits = if version >= SPLITS { request.splits().into() } else { Splits::Never };
         let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
         let plan = FoundingPlan {
             cluster_id: ClusterId(self.entropy.u128()).to_bytes().to_vec().into(),
@@ -295,7 +298,7 @@ impl Bootstrap {
             keyspaces: beginning.keyspaces,
             ranges: beginning.ranges,
             replication_factor: factor,
-            version: version.unwrap_or(OLDEST),
+            version,
         };
         let files = self.files.clone();
         let stored = plan.clone();
@@ -381,8 +384,8 @@ impl Bootstrap {
     ) -> Result<(), ApiError> {
         // The settings may have changed since the plan was stored.
         let has_auth = self.settings().has_auth;
-        self.check_expected(ClusterId::from_bytes(&plan.cluster_id))?;
-        self.check_auth(has_auth, plan.version)?;
+        self.settings().check_expected(ClusterId::from_bytes(&plan.cluster_id))?;
+        self.settings().check_auth(has_auth, plan.version)?;
         let lost = self.lost_founders(plan).await?;
         let request = |node| request_for(&losses::plan_for(plan, &lost, node), node, has_auth);
         let own_store = self.files.store().to_bytes();
@@ -439,8 +442,8 @@ impl Bootstrap {
     /// Checks that this node may take part in the bootstrap of the cluster of `map`.
     async fn check_plan(&self, map: &ClusterMap, version: u32) -> Result<(), ApiError> {
         let planned = Some(map.cluster);
-        self.check_expected(planned)?;
-        self.check_auth(map.has_users, version)?;
+        self.settings().check_expected(planned)?;
+        self.settings().check_auth(map.has_users, version)?;
         if self.own.membership().is_some() {
             return Ok(());
         }

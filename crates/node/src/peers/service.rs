@@ -219,6 +219,8 @@ impl Peer for PeerService {
         };
         let node_id = membership.map_or(0, |(_, node)| node.0);
         let announced = versions.announced();
+        let settings = self.system.bootstrap_settings();
+        let expected = settings.expected.map(|cluster| cluster.to_bytes().to_vec().into());
         Ok(Response::new(wire::HandshakeResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id,
@@ -239,6 +241,8 @@ impl Peer for PeerService {
             newest_version: announced.newest,
             cluster_version: announced.cluster,
             sizes: self.inner.sizes.lock().clone(),
+            expected_cluster_id: expected.unwrap_or_default(),
+            initial_auth: settings.has_auth,
         }))
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use holdfast_cluster::{Digests, SystemHandler};
+use holdfast_cluster::{BootstrapSettings, Digests, SystemHandler};
 use holdfast_env::lock::Mutex;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_env::{Clock, Disk};
@@ -239,6 +239,10 @@ impl SystemHandler for Services {
 
     fn cluster_map(&self) -> MapResponse {
         MapResponse::default()
+    }
+
+    fn bootstrap_settings(&self) -> BootstrapSettings {
+        BootstrapSettings::default()
     }
 
     fn can_lead_more(&self) -> bool {

@@ -894,6 +894,12 @@ pub struct HandshakeResponse {
     /// Sizes of the ranges that it leads, of keyspaces with a quota.
     #[prost(message, repeated, tag = "19")]
     pub sizes: ::prost::alloc::vec::Vec<RangeSize>,
+    /// Its setting `cluster.id`; empty if it has none.
+    #[prost(bytes = "bytes", tag = "20")]
+    pub expected_cluster_id: ::prost::bytes::Bytes,
+    /// Its setting `cluster.initial_auth`.
+    #[prost(bool, tag = "21")]
+    pub initial_auth: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeSize {
