@@ -201,6 +201,8 @@ pub struct Space {
     pub room_bytes: Option<u64>,
     /// Free bytes on the disk.
     pub available_bytes: u64,
+    /// Free bytes from which a disk that was full accepts writes again.
+    pub recover_above_bytes: u64,
     /// Whether writes are refused because the journal has no room.
     pub is_journal_full: bool,
     /// Whether logs do not advance because the journal has no room.

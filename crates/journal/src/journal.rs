@@ -398,6 +398,22 @@ impl Journal {
         self.lock().disk_full
     }
 
+    /// Sets whether the journal is to return all the disk space that it can, whatever its load.
+    pub fn want_space(&self, is_wanted: bool) {
+        self.lock().is_space_wanted = is_wanted;
+    }
+
+    /// Whether the groups that [pin](Journal::pins) segments should flush and purge their logs.
+    pub fn wants_purges(&self) -> bool {
+        let state = self.lock();
+        let usage_max = match state.is_space_wanted {
+            true => 2 * state.options.short_bytes(),
+            false => state.options.limit_bytes / 2,
+        };
+        // On a full disk the journal may lack room while it holds little.
+        state.usage() > usage_max || state.disk_full
+    }
+
     /// Counters and sizes.
     pub fn stats(&self) -> Stats {
         self.lock().stats()

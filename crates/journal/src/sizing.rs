@@ -79,6 +79,9 @@ impl Writer {
         let now = self.clock.monotonic();
         let state = self.journal.lock();
         self.sizing.observe(now, short_bytes, state.ledger.segments.len());
+        if state.is_space_wanted {
+            (self.sizing.is_long, self.sizing.is_quiet) = (false, true);
+        }
         if !self.is_shrinking() || state.disk_full || state.queue.urgent {
             return Ok(false);
         }

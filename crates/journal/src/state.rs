@@ -49,6 +49,8 @@ pub(crate) struct JournalState {
     pub(crate) long_spares: usize,
     /// Whether the disk had no room for another segment.
     pub(crate) disk_full: bool,
+    /// See [`Journal::want_space`](crate::Journal::want_space).
+    pub(crate) is_space_wanted: bool,
     pub(crate) poisoned: Option<String>,
     /// Whether the writer sleeps on the condition variable.
     pub(crate) parked: bool,
@@ -85,6 +87,7 @@ impl JournalState {
             spares: 0,
             long_spares: 0,
             disk_full: false,
+            is_space_wanted: false,
             poisoned: None,
             parked: false,
             is_woken: false,

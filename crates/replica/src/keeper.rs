@@ -224,10 +224,9 @@ pub(crate) async fn purge(inner: Arc<Inner>) {
         }
         inner.admission.look_for_room(&inner.journal);
         let is_short = inner.journal.group_bytes(inner.group) <= LOG_TAIL_BYTES;
-        let has_room = inner.journal.usage() <= inner.journal.limit() / 2;
         // Until a split is published, a follower can catch up only from the log.
         let is_kept = is_short || inner.network.split_holds.is_unpublished();
-        if is_kept && has_room && !inner.journal.is_disk_full() {
+        if is_kept && !inner.journal.wants_purges() {
             continue;
         }
         if let Some(upto) = purgeable(&inner)

@@ -183,3 +183,27 @@ fn disk_that_writes_have_filled_accepts_them_again_after_deletes() {
 fn disk_without_a_free_byte_accepts_writes_again_after_deletes() {
     recovers_by_deleting(true);
 }
+
+#[test]
+fn journal_returns_its_space_on_a_full_disk() {
+    scenario(Options::single().set(PATIENT).small_disk(1, 2_048 * MIB), async |cluster| {
+        let Some(disk) = cluster.node(1).small_disk() else {
+            println!("skipped: no disk can be mounted here");
+            return Ok(());
+        };
+        let mut client = kv(&cluster.node(1).client).await?;
+        for n in 0..120 {
+            client.put(large(n)).await?;
+        }
+        eventually(LIMIT, async || {
+            disk.fill(400 * MIB)?;
+            let problems = cluster.status(1).await?.problems.concat();
+            ensure!(problems.contains("until 806 MB are free"), "{problems}");
+            // Two short segments in use, and two spares.
+            let left = bytes_under(&cluster.node(1).data().join("journal"));
+            ensure!(left < 97 * MIB, "{left} bytes are left");
+            Ok(())
+        })
+        .await
+    });
+}

@@ -63,6 +63,7 @@ impl LocalReplicas for Registry {
         Space {
             room_bytes: self.room_bytes(),
             available_bytes: self.available_bytes(),
+            recover_above_bytes: self.inner.options.space.recover_above_bytes,
             is_journal_full: self.is_journal_full(),
             do_logs_stand_still: self.do_logs_stand_still(),
             logs_stand_still_for: self.logs_stand_still_for(),

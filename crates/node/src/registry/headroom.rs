@@ -8,7 +8,6 @@ use std::io;
 use std::path::Path;
 
 use holdfast_env::{Disk, OpenMode};
-use holdfast_lsm::Engine;
 
 use super::SpaceOptions;
 
@@ -23,9 +22,9 @@ const NEAR_BYTES: u64 = 8 << 30;
 /// Even on a full disk, one in this many bytes of an engine can stay dead.
 const KEPT_DEAD_SHARE: u64 = 32;
 
-/// Returns the dead bytes of `engine` beyond those that may not be worth a compaction.
-pub(super) fn freeable_bytes(engine: &Engine) -> u64 {
-    engine.dead_bytes().saturating_sub(engine.stats().held_bytes() / KEPT_DEAD_SHARE)
+/// Returns the dead bytes of an engine beyond those that may not be worth a compaction.
+pub(super) fn freeable_bytes(dead_bytes: u64, held_bytes: u64) -> u64 {
+    dead_bytes.saturating_sub(held_bytes / KEPT_DEAD_SHARE)
 }
 
 /// Whether the file exists.
@@ -66,5 +65,24 @@ impl Headroom {
             Self::Released if disk.exists(&path)? => disk.remove_file(&path),
             Self::Released => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn file_is_kept_on_a_full_disk_until_a_compaction_can_free_something() {
+        let options = SpaceOptions {
+            read_only_below_bytes: 512 << 20,
+            recover_above_bytes: 768 << 20,
+            check_interval: Duration::ZERO,
+        };
+        let (held, data) = (Some(Headroom::Held(BYTES_MAX)), 5 << 30);
+        let next = |dead| Headroom::next(held, 0, &options, || data, || freeable_bytes(dead, data));
+        assert_eq!([data / 50, data / 10].map(next), [None, Some(Headroom::Released)]);
     }
 }

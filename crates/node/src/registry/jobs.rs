@@ -372,9 +372,8 @@ impl JobsShared {
             self.seal_largest();
         }
         // Checked even if memory is short: it may stay short while much is written, which is when
-        // the journal fills. On a full disk the journal may lack room while it holds little.
-        let journal = &self.journal;
-        let is_short = journal.usage() > journal.limit() / 2 || journal.is_disk_full();
+        // the journal fills.
+        let is_short = self.journal.wants_purges();
         if is_short && self.is_due(&self.sealed_for_journal_at, JOURNAL_SEAL_INTERVAL) {
             self.seal_oldest();
         }

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_lsm::Engine;
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::Room;
 
@@ -188,7 +189,8 @@ impl Registry {
     async fn adjust_headroom(&self, before: &mut Option<Headroom>) {
         let (deps, options) = (&self.inner.deps, &self.inner.options);
         let data = || self.hosted().values().map(|one| one.engine.stats().held_bytes()).sum();
-        let dead = || self.hosted().values().map(|one| freeable_bytes(&one.engine)).sum();
+        let freeable = |of: &Engine| freeable_bytes(of.dead_bytes(), of.stats().held_bytes());
+        let dead = || self.hosted().values().map(|one| freeable(&one.engine)).sum();
         let next = Headroom::next(*before, self.available_bytes(), &options.space, data, dead);
         let Some(next) = next else { return };
         let (disk, dir) = (deps.environment.disk.clone(), options.data_dir.clone());
@@ -228,6 +230,9 @@ impl Registry {
         space.is_good.note(available >= options.space.recover_above_bytes, now);
         let room = room(before, available, &options.space, space.is_good.has_lasted(GOOD_FOR, now));
         self.memory().set_disk_low(room != Room::Unspecified);
+        // The log has a copy of recent writes. Its space costs flushes, which need space first.
+        let can_flush = available >= options.space.read_only_below_bytes / 2;
+        self.journal().want_space(room == Room::None && can_flush);
         if room == before {
             return;
         }
