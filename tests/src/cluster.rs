@@ -221,7 +221,8 @@ impl Cluster {
             self.answers(i).await?;
         }
         if !options.is_single && options.kept.is_none() {
-            self.found().await?;
+            // On a busy machine, a probe may time out. The request can be repeated.
+            eventually(HEALTHY_LIMIT, async || self.found().await).await?;
         }
         self.healthy().await
     }

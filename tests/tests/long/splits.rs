@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_client::{Client, ClusterMap, Splits};
 use holdfast_model::position;
@@ -31,7 +31,9 @@ fn one_range_becomes_sixteen_without_a_failed_request_although_a_node_is_killed(
 /// until both halves are written, and each file that is being written reserves 8 MiB ahead.
 #[test]
 fn splits_of_a_range_with_data_read_and_store_little_although_a_node_is_replaced() {
-    exclusive_scenario(Presplit::options(), async |cluster| {
+    // At the default rate, so little data is rewritten before the next split could begin.
+    let options = Presplit::options().set("engine.rewrite_bytes_per_second=8388608");
+    exclusive_scenario(options, async |cluster| {
         let presplit = Presplit {
             bytes: 12_288_000,
             ranges: 32,
@@ -56,21 +58,28 @@ async fn fill(client: &Client, prefixes: &[&str], mebibytes: usize) -> Result<()
     Ok(())
 }
 
-/// At this rate, the rewrite takes four minutes.
+/// At this rate, the rewrite takes minutes. But the compactions that follow the writes are not
+/// limited, and may do its work. The next split then finds none of them pending.
 #[test]
 fn lost_node_is_replaced_long_before_a_slow_rewrite_has_finished() {
     let options = Presplit::options().set("engine.rewrite_bytes_per_second=1048576");
     scenario(options.set("cluster.dead_after_ms=10000"), async |cluster| {
         let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
         fill(&client, &["key"], 60).await?;
-        split_into(&client, 2, SPLITS_LIMIT).await?;
-        let lost = cluster.status(3).await?.node_id;
-        cluster.node_mut(3).kill()?;
-        cluster.add_node().await?;
-        cluster.whole_without(lost, 120 << 20).await?;
-        let replicas = cluster.status(1).await?.replicas;
-        ensure!(replicas.iter().any(|replica| replica.foreign_bytes > 0), "{replicas:?}");
-        Ok(())
+        for ranges in [2, 4, 8] {
+            split_into(&client, ranges, SPLITS_LIMIT).await?;
+            let last = cluster.size();
+            let lost = cluster.status(last).await?.node_id;
+            cluster.node_mut(last).kill()?;
+            let new = cluster.add_node().await?;
+            cluster.whole_without(lost, 120 << 20).await?;
+            for i in [1, 2, new] {
+                if cluster.status(i).await?.replicas.iter().any(|one| one.foreign_bytes > 0) {
+                    return Ok(());
+                }
+            }
+        }
+        bail!("every repair has waited for the rewrite")
     });
 }
 
@@ -102,6 +111,16 @@ fn single_node_shows_why_one_large_tag_does_not_split_besides_its_lack_of_nodes(
             Ok(())
         };
         eventually(SPLITS_LIMIT, shows_both).await
+    });
+}
+
+#[test]
+fn commands_that_wait_for_splits_accept_a_limit_above_a_minute() {
+    scenario(Options::single(), async |cluster| {
+        for line in ["cluster split 1", "keyspace alter default --ranges 3"] {
+            cluster.cli().run(&format!("{line} --wait --timeout 90s"))?.expect_code(0)?;
+        }
+        Ok(())
     });
 }
 

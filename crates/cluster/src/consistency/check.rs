@@ -701,6 +701,18 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_local_state_is_released_at_its_limits_while_the_leader_still_holds_it() {
+        let (state, released) = oneshot::channel::<()>();
+        let holding = stream::once(async move {
+            holdfast_runtime::sleep(Duration::from_secs(1)).await;
+            drop(state);
+            Err("it has too little free disk space for a check".to_owned())
+        });
+        let _hold = Hold::new(LogIndex(1), holding.boxed());
+        assert!(holdfast_runtime::timeout(Duration::from_secs(2), released).await.is_ok());
+    }
+
     #[test]
     fn without_all_members_of_one_version_there_is_an_obstacle_before_anything_is_read() {
         let members: BTreeMap<_, _> = (1..=3).map(|id| (ReplicaId(id), NodeId(10 + id))).collect();

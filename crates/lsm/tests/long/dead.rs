@@ -185,3 +185,19 @@ fn defragmentation_finishes_under_constant_writes_and_fails_with_its_engine() {
     world.engine.destroy().unwrap();
     assert!(matches!(begun.state(), DefragmentState::Failed(_)));
 }
+
+#[test]
+fn defragmentation_does_not_wait_for_long_values_that_die_after_it_began() {
+    let mut world = World::new(EngineOptions { blob_file_bytes: 16 << 10, ..small_options() });
+    let overwrite = |world: &mut World, round: usize| {
+        let put = |n| (Family::Data, key(n * n % 7_919 % 1_000), Some(noise(n, 900)));
+        world.write(&(60 * round..60 * (round + 1)).map(put).collect::<Vec<_>>());
+        compact_history(world);
+        look(world, 15);
+    };
+    fill(&mut world, 1_000, 900);
+    (0..20).for_each(|round| overwrite(&mut world, round));
+    let begun = world.engine.defragment();
+    (20..100).for_each(|round| overwrite(&mut world, round));
+    assert_eq!(begun.state(), DefragmentState::Done);
+}
