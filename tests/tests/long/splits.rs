@@ -30,14 +30,14 @@ fn one_range_becomes_sixteen_without_a_failed_request_although_a_node_is_killed(
 /// The short version of `make trials ONLY=presplit`. Its data is a single table, which stays
 /// until both halves are written, and each file that is being written reserves 8 MiB ahead.
 #[test]
-fn splits_of_a_range_with_data_read_and_store_little_although_a_node_is_replaced() {
+fn splits_of_a_range_with_data_read_and_store_little_although_a_node_joins() {
     // At the default rate, so little data is rewritten before the next split could begin.
     let options = Presplit::options().set("engine.rewrite_bytes_per_second=8388608");
     exclusive_scenario(options, async |cluster| {
         let presplit = Presplit {
             bytes: 12_288_000,
             ranges: 32,
-            newcomer: Newcomer::Replaced,
+            newcomer: Newcomer::Added,
             slack_bytes: 32 << 20,
         };
         presplit.check(cluster).await
