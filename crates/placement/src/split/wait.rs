@@ -88,8 +88,8 @@ impl fmt::Display for SplitWait {
                  the split; give their keys the same {tag}, then run `holdfast cluster split`"
             }
             Self::NoSpace { node: NodeId(node), needed_bytes, free_bytes } => &format!(
-                "node {node} has {} MB of disk space beyond its reserve, but needs more than {} MB \
-                 for this split and the unfinished ones; free up disk space or add a node",
+                "node {node} has {} MB of free disk space beyond its reserve, but needs more than \
+                 {} MB for this split and the unfinished ones; free up disk space or add a node",
                 free_bytes / 1_000_000,
                 needed_bytes / 1_000_000
             ),
