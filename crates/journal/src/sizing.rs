@@ -30,7 +30,7 @@ const QUIET: Duration = Duration::from_secs(300);
 pub(crate) struct Sizing {
     /// Whether new files are long.
     pub(crate) is_long: bool,
-    /// Whether the last period ended because its time was up, not because it had filled a segment.
+    /// Whether the last period ended without filling a segment, or space was wanted since.
     is_quiet: bool,
     /// The start of the current period, and the bytes written since.
     began: Duration,
