@@ -267,6 +267,14 @@ table! {
             "A survivor discards the entries that it does not know to be committed.";
         IDS_NOT_RAISED = "ids-not-raised":
             "After a recovery, range 0 hands out IDs that nodes have already stored.";
+        RECOVERY_IGNORES_BACKUP = "recovery-ignores-backup":
+            "A recovery keeps a survivor although the store has newer data of its range.";
+        SALVAGE_WINS_BY_TIME = "salvage-wins-by-time":
+            "A restore takes a salvage in place of a backup, because it was made later.";
+        UNDELETE_TRUSTS_SETTING = "undelete-trusts-setting":
+            "An undelete takes the configured history for the retained one.";
+        DAMAGE_FORGOTTEN = "damage-forgotten":
+            "Damage to a backup is not recorded, and older ones are pruned without reading it.";
     }
     Splits {
         SPLIT_BEFORE_CHILDREN = "split-before-children":
