@@ -9,9 +9,11 @@
 
 mod duration;
 mod evenness;
+mod floor;
 mod ids;
 pub mod limits;
 mod map;
+pub mod migration;
 mod position;
 pub mod setting;
 mod size;
@@ -19,6 +21,7 @@ mod span;
 
 pub use duration::{DurationError, parse_duration};
 pub use evenness::parted_milli;
+pub use floor::revision_floor;
 pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,
     Revision, StoreId, Term,

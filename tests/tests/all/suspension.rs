@@ -65,7 +65,7 @@ fn every_api_reports_a_suspension_and_works_at_the_floor_afterwards() {
         let ended = watch.next().await;
         ensure!(matches!(ended, Err(Error::Compacted { .. })), "{ended:?}");
         let revision = client.put("k", "new").await?.revision.0;
-        ensure!(revision > 1 << 50 && revision < 1 << 53, "{revision}");
+        ensure!(revision > 1 << 40 && revision < 10_u64.pow(14), "{revision}");
         let entry = etcd_get(&rpc).await??.kvs.pop().context("no key")?;
         ensure!(entry.mod_revision.cast_unsigned() == revision, "{entry:?}");
         let listed = http_get(http, &format!("/v1/keys?keyspace={KEYSPACE}"))?;

@@ -18,7 +18,7 @@ use holdfast_kv::{
     Entry, Event, EventKind, Operation, Outcome, Previous, RevisionEvents, TxnOutcome,
 };
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_model::{NodeId, RangeId, Revision};
+use holdfast_model::{KeyspaceKind, NodeId, RangeId, Revision};
 use holdfast_runtime::{Tasks, sleep};
 use holdfast_wire::system::v1::{Cluster, ClusterVersion, NodeRecord};
 use holdfast_wire::v1::Node;
@@ -240,7 +240,7 @@ impl Kv for RangeZero {
         ready(applied.map(|value| Answer { header: Header::default(), value })).boxed()
     }
 
-    fn floor(&self, above: u64) -> Result<u64, ApiError> {
+    fn floor(&self, _: KeyspaceKind, above: u64) -> Result<u64, ApiError> {
         let limit = (1 << 53) - 2;
         let too_large = || ApiError::TooLarge { what: "revision".into(), limit, given: above };
         (above <= limit).then(|| above + 1).ok_or_else(too_large)

@@ -19,7 +19,7 @@ use holdfast_kv::command::{
 };
 use holdfast_kv::{Operation, Outcome};
 use holdfast_model::limits::BATCH_OPERATIONS_MAX;
-use holdfast_model::{RangeId, Revision, SYSTEM_KEYSPACE};
+use holdfast_model::{KeyspaceKind, RangeId, Revision, SYSTEM_KEYSPACE};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::Cluster;
 use prost::Message;
@@ -211,8 +211,8 @@ impl SystemStore {
     }
 
     /// Returns a revision above `above` and above all that a range has reached by counting.
-    pub(crate) fn floor(&self, above: u64) -> Result<u64, ApiError> {
-        self.kv.floor(above)
+    pub(crate) fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError> {
+        self.kv.floor(kind, above)
     }
 
     /// Returns all records, read at `level`, and the revision they reflect.

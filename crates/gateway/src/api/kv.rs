@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_model::{ClientId, RangeId, Revision};
+use holdfast_model::{ClientId, KeyspaceKind, RangeId, Revision};
 
 use super::{
     Answer, AnswerHeld, ApiError, Call, Header, Items, Point, RangeRequest, ReadOptions, Reply,
@@ -315,13 +315,12 @@ pub trait Kv: Send + Sync + 'static {
         request: RangeRequest,
     ) -> Reply<'a, Answer<kv::Outcome>>;
 
-    /// Returns a floor for `Advance`: the wall time in microseconds, or `above + 1` if that is
-    /// higher.
+    /// Returns the [floor](holdfast_model::revision_floor) for an `Advance` at this time.
     ///
     /// # Errors
     /// [`ApiError::NotReady`] unless most nodes agree on the wall time. Others if the floor would
     /// not be below 2^53.
-    fn floor(&self, above: u64) -> Result<u64, ApiError>;
+    fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError>;
 
     /// Reads keys in order. Each page may take the call's whole time; the stream has no deadline.
     fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage>;

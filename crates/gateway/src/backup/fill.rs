@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Advance, Resume, Suspend};
-use holdfast_model::{KeyspaceKind, RangeId};
+use holdfast_model::{KeyspaceKind, RangeId, revision_floor};
 use holdfast_wire::v1;
 
 use super::{BackupService, messages, system_range};
@@ -41,7 +41,7 @@ impl BackupService {
             Fill::Import(request) => {
                 messages::import(request, || self.authorizer.draw_token_key())?.into()
             }
-            Fill::Advance { above } => Advance { floor: self.floor(above)?, order: 0 }.into(),
+            Fill::Advance { above } => self.advance(call, range, above).await?.into(),
             Fill::Resume => Resume { order: 0 }.into(),
         };
         let place = Locator::Id(range);
@@ -67,6 +67,29 @@ impl BackupService {
             empty: is_empty,
             compact_revision: compacted.0,
         })
+    }
+
+    /// Returns the command that advances `range` past `above`.
+    async fn advance(
+        &self,
+        call: &Call,
+        range: RangeId,
+        mut above: u64,
+    ) -> Result<Advance, ApiError> {
+        let kind = self.topology.map.peek().keyspace_of_range(range).map(|known| known.kind);
+        let kind = kind.ok_or_else(|| unknown_range(range))?;
+        // Its floor depends on its own revision too, which the caller need not know.
+        if kind == KeyspaceKind::Etcd {
+            let unchanged = kv::Operation::from(Advance::default());
+            match self.router.execute_operation(call, Locator::Id(range), None, unchanged).await?.1
+            {
+                kv::Outcome::Filled { revision, .. } => {
+                    above = above.max(revision.0.min(REVISION_MAX - 1))
+                }
+                other => return Err(ApiError::unexpected("fill", &other)),
+            }
+        }
+        Ok(Advance { floor: self.floor(kind, above)?, ..Advance::default() })
     }
 
     /// Sets whether the keyspace of `range` is marked as suspended, if it is an etcd keyspace. Only
@@ -123,13 +146,13 @@ impl BackupService {
     }
 
     /// Serves [`crate::api::Kv::floor`].
-    pub(crate) fn floor(&self, above: u64) -> Result<u64, ApiError> {
-        floor(self.topology.local.agreed_wall(), above)
+    pub(crate) fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError> {
+        floor(kind, self.topology.local.agreed_wall(), above)
     }
 }
 
 /// Returns the floor of revisions at the `wall` time on which the nodes agree.
-fn floor(wall: Option<Duration>, above: u64) -> Result<u64, ApiError> {
+fn floor(kind: KeyspaceKind, wall: Option<Duration>, above: u64) -> Result<u64, ApiError> {
     if above >= REVISION_MAX {
         let what = "highest used revision".to_owned();
         return Err(ApiError::TooLarge { what, limit: REVISION_MAX - 1, given: above });
@@ -145,7 +168,7 @@ fn floor(wall: Option<Duration>, above: u64) -> Result<u64, ApiError> {
         return Ok(above + 1);
     }
     match u64::try_from(wall.as_micros()) {
-        Ok(wall_us) if wall_us <= REVISION_MAX => Ok(wall_us.max(above + 1)),
+        Ok(wall_us) if wall_us <= REVISION_MAX => Ok(revision_floor(kind, wall, above)),
         _ => Err(ApiError::FailedPrecondition(format!(
             "the wall time of {} s since 1970 would make revisions exceed 2^53; correct the clocks",
             wall.as_secs()
@@ -163,6 +186,7 @@ mod tests {
 
     #[test]
     fn floor_is_above_wall_time_and_known_revisions_but_below_2_to_the_53() {
+        let floor = |wall, above| floor(KeyspaceKind::Native, wall, above);
         let at = |wall_us| Some(Duration::from_micros(wall_us));
         assert_eq!(floor(at(1_800), 7), Ok(1_800));
         assert_eq!(floor(at(1_800), 1_800), Ok(1_801));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{RangeId, position};
+use holdfast_model::{KeyspaceKind, RangeId, position};
 
 use super::Gateway;
 use crate::api::{
@@ -245,8 +245,8 @@ impl api::Kv for Gateway {
         Box::pin(self.services.backup.command_range(call, request))
     }
 
-    fn floor(&self, above: u64) -> Result<u64, ApiError> {
-        self.services.backup.floor(above)
+    fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError> {
+        self.services.backup.floor(kind, above)
     }
 
     fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {
