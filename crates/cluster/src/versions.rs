@@ -54,6 +54,12 @@ pub(crate) const AGREEMENTS: u32 = 5;
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
 /// The first version whose nodes require authentication during a bootstrap that enables it.
 pub(crate) const INITIAL_AUTH: u32 = 6;
+/// The first version in which schedules have a condition, and keep marks for more than a day.
+pub(crate) const SCHEDULE_CONDITIONS: u32 = 6;
+/// The first version in which a replacement or a recovery makes leases stale.
+pub(crate) const STALE_LEASES: u32 = 6;
+/// The first version in which range 0 records recoveries and restores.
+pub(crate) const LINEAGE: u32 = 6;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.

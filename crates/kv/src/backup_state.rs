@@ -9,6 +9,8 @@ use bytes::Bytes;
 use holdfast_model::Revision;
 use prost::Message;
 
+use crate::records::LeaseRecord;
+
 /// A mark that keeps the history from its revision on for a backup. Clients do not see that
 /// history below the compacted revision.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -50,6 +52,9 @@ pub(crate) struct BackupState {
     /// Whether auth records have been imported since the range was suspended.
     #[prost(bool, tag = "7")]
     pub has_imported_users: bool,
+    /// The floor of the last advance that made all leases stale; 0 if there was none.
+    #[prost(uint64, tag = "8")]
+    pub lease_generation: u64,
 }
 
 impl BackupState {
@@ -67,6 +72,11 @@ impl BackupState {
     /// client or by expiry makes a revision, so it need not update this state.
     pub fn has_no_deletions(&self, revision: Revision) -> bool {
         revision.0 == self.undeleted_revision.max(1)
+    }
+
+    /// Whether a lease can no longer be renewed.
+    pub fn is_stale(&self, lease: &LeaseRecord) -> bool {
+        lease.generation < self.lease_generation
     }
 
     /// Returns the expiry of a lease with this record. Resuming renews all leases in this way,

@@ -24,6 +24,7 @@ pub mod auth;
 mod backup_state;
 pub mod command;
 mod decode;
+mod deletion_times;
 mod digest;
 mod entry;
 mod error;
@@ -52,6 +53,7 @@ pub use apply::KeyEighths;
 pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
 pub use command::{Command, Envelope, Item, Operation};
+pub use deletion_times::TimeMark;
 pub use digest::{
     DIFFERENCES_MAX, Descent, Differences, Digester, IndexEntry, Level, LevelReader, MerkleTree,
     Mismatch, RecordName, RecordSubject, StatePart, Subtree, Subtrees, differing_parts,
@@ -65,8 +67,9 @@ pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
 pub use machine::{Seed, StateMachine};
 pub use outcome::{
-    Alarm, EtcdOutcome, EtcdResult, LeaseOutcome, LockGrant, LockOutcome, LockStanding, LockState,
-    Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome, TxnResult,
+    Alarm, EtcdOutcome, EtcdResult, LeaseDigest, LeaseOutcome, LockGrant, LockOutcome,
+    LockStanding, LockState, Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome,
+    TxnResult,
 };
 pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;

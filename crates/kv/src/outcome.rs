@@ -83,10 +83,23 @@ pub enum Outcome {
         /// The revision up to which history is compacted.
         compacted: Revision,
     },
+    /// A page of leases, by ID.
+    LeaseDigests(Vec<LeaseDigest>),
     /// The operation was a no-op.
     Noop,
     /// The state of the range does not allow the item; nothing changed.
     Refused(Refusal),
+}
+
+/// A lease, for the comparison with its copy in another keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseDigest {
+    /// The lease.
+    pub id: LeaseId,
+    /// A hash of its locks, and of its keys with their revisions; 0 if it has none.
+    pub attached: u64,
+    /// Whether it can no longer be renewed.
+    pub is_stale: bool,
 }
 
 /// An alarm of an etcd keyspace. Sorted by kind, the most severe last.

@@ -349,6 +349,13 @@ impl<'a> Look<'a> {
                 })
             }
             Operation::Import(import) => self.import(import),
+            Operation::DigestLeases(_) => {
+                self.again.has_value = true;
+                Ok(())
+            }
+            Operation::ConfirmLeases(confirm) => {
+                confirm.leases.iter().try_for_each(|id| self.lease_of(*id))
+            }
             // It scans the range to find out whether that is empty.
             Operation::Suspend(_) => {
                 self.again.has_value |= self.is_answered;

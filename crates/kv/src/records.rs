@@ -15,6 +15,7 @@
 //! meta     "truth"                                `command::Configure`
 //! meta     "compacted"                            CompactedRecord
 //! meta     "marks"                                MarksRecord
+//! meta     "deletions"                            `DeletionTimesRecord`: absent before the first
 //! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "split"                                SplitRecord: absent before the first split
 //! meta     "loose"                                LooseRecord: absent while nothing is loose
@@ -49,6 +50,8 @@ pub(crate) const RANGE_CONFIG: Bytes = Bytes::from_static(b"truth");
 pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
 /// `meta`: the marks of history.
 pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
+/// `meta`: the times of deletions.
+pub(crate) const DELETIONS: Bytes = Bytes::from_static(b"deletions");
 /// `meta`: kept marks and suspension.
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 /// `meta`: the range's birth and its latest child.
@@ -367,6 +370,9 @@ pub(crate) struct LeaseRecord {
     /// The user of the cluster who granted it; empty if there is none.
     #[prost(bytes = "bytes", tag = "5")]
     pub owner: Bytes,
+    /// The range's generation of leases when it was granted or confirmed; 0 if it was imported.
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
 }
 
 /// A lock with its queue. Exists only while the lock is held.

@@ -203,7 +203,7 @@ impl Inner {
             let Ok(Cached::Answer(Some(lease))) = self.reader.lease_cached(*id) else {
                 return None;
             };
-            let age = Age::of(&lease, now_ms)?;
+            let age = Age::of(&lease, now_ms).filter(|_| !lease.is_stale)?;
             renewals.push(age.renewal(&lease, now_ms, point.clock_ms)?);
             if age.is_due(is_collecting) {
                 due.push(*id);
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     fn lease(ttl_ms: u64, expires_at_ms: u64) -> LeaseInfo {
-        LeaseInfo { id: LeaseId(1), ttl_ms, expires_at_ms, attached: 0 }
+        LeaseInfo { id: LeaseId(1), ttl_ms, expires_at_ms, attached: 0, is_stale: false }
     }
 
     /// Returns the answer at range time `now_ms` without an entry.

@@ -40,6 +40,8 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::EtcdAlarm(_)
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_)
+        | Operation::DigestLeases(_)
+        | Operation::ConfirmLeases(_)
         | Operation::Suspend(_)
         | Operation::Import(_)
         | Operation::Advance(_)

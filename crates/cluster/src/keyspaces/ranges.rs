@@ -6,18 +6,19 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Advance, Resume, Suspend};
 use holdfast_kv::{Operation, Outcome};
-use holdfast_model::RangeId;
+use holdfast_model::{KeyspaceKind, RangeId};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::KeyspaceRecord;
+use holdfast_wire::v1;
 
 use super::dropping::id_of;
 use crate::system_range::layout::Records;
 use crate::system_range::store::SystemStore;
 
 /// Maximum number of ranges that are asked at the same time.
-const AT_ONCE: usize = 64;
+pub(super) const AT_ONCE: usize = 64;
 /// Time limit of a command to one range.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// An order below that of all real commands, which follow the records of the bootstrap.
 const PROBE_ORDER: u64 = 2;
 
@@ -54,8 +55,10 @@ impl Commands<'_> {
         &self,
         keyspace: &KeyspaceRecord,
         floor: u64,
+        outdates_leases: bool,
     ) -> Result<(), ApiError> {
-        self.send(keyspace, Advance { floor, order: self.order }.into(), None).await.map(drop)
+        let advance = Advance { floor, order: self.order, outdates_leases };
+        self.send(keyspace, advance.into(), None).await.map(drop)
     }
 
     /// Sends `operation` to every range, which must then be `suspended` or not.
@@ -108,9 +111,9 @@ pub(super) async fn probe(
     keyspace: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
     let commands = Commands { store, records, order: PROBE_ORDER };
-    let unchanged = Advance { floor: 0, order: PROBE_ORDER };
+    let unchanged = Advance { floor: 0, order: PROBE_ORDER, outdates_leases: false };
     let summary = commands.send(keyspace, unchanged.into(), None).await?;
-    store.floor(summary.revision + 1).map(drop)
+    store.floor(kind_of(keyspace), summary.revision + 1).map(drop)
 }
 
 /// Returns whether a keyspace is empty now, without interrupting its clients.
@@ -126,8 +129,18 @@ pub(super) async fn probe_emptiness(
     Ok(commands.send(keyspace, Suspend { order }.into(), None).await?.is_empty)
 }
 
+pub(super) fn kind_of(record: &KeyspaceRecord) -> KeyspaceKind {
+    match record.keyspace.as_ref().map(v1::Keyspace::kind) {
+        Some(v1::KeyspaceKind::Etcd) => KeyspaceKind::Etcd,
+        _ => KeyspaceKind::Native,
+    }
+}
+
 /// Returns the ranges of a keyspace, if they cover the ring.
-fn ranges_of(records: &Records, keyspace: &KeyspaceRecord) -> Result<Vec<RangeId>, ApiError> {
+pub(super) fn ranges_of(
+    records: &Records,
+    keyspace: &KeyspaceRecord,
+) -> Result<Vec<RangeId>, ApiError> {
     let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let mut ranges: Vec<_> = published.filter(|of| of.keyspace_id == id_of(keyspace)).collect();
     ranges.sort_by_key(|range| range.start);

@@ -33,6 +33,7 @@ impl OtherRanges {
             Operation::Suspend(suspend) => (suspend.order, true, 0),
             Operation::Resume(resume) => (resume.order, false, 0),
             Operation::Advance(advance) => (advance.order, state.is_suspended, advance.floor),
+            Operation::DigestLeases(_) => return Ok(Outcome::LeaseDigests(Vec::new())),
             other => unreachable!("{other:?} is not used"),
         };
         assert_ne!(order, 0, "a late command without an order would take effect");

@@ -42,7 +42,7 @@ impl Executor {
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
         let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
         let request = kv::BackupRequest {
-            since: since(replica, query)?,
+            since: since(replica, query, || self.timeline(replica, access))?,
             bytes_max: query.request.bytes_max.min(self.pace.page_bytes_max()),
             uses_kept_marks: access == PageAccess::Everything,
             ..query.request.clone()
@@ -51,6 +51,7 @@ impl Executor {
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
         let page = self.disk.read_disk(Effort::Walk, deadline, reader, read).await?;
         turn.pay(page.bytes);
+        let timeline = query.asks_for_timeline().then(|| self.timeline(replica, access));
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
         // The users may have changed while the page waited.
@@ -61,7 +62,21 @@ impl Executor {
         if let Some(budget) = &budget {
             self.rates.charge_page(budget, page.bytes);
         }
-        Ok(messages::page(Header { epoch, ..self.topology.header_of(replica) }, page))
+        let header = Header { epoch, ..self.topology.header_of(replica) };
+        Ok(v1::BackupReadResponse { timeline, ..messages::page(header, page) })
+    }
+
+    fn timeline(&self, replica: &Replica, access: PageAccess) -> v1::DeletionTimeline {
+        let wall = self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall());
+        let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let marks = replica.reader().time_marks(replica.range_time_ms(), wall_ms);
+        let marks = marks.into_iter().map(|mark| v1::TimeMark {
+            revision: mark.revision,
+            before_wall_ms: mark.before_ms,
+            after_wall_ms: mark.after_ms,
+        });
+        let oldest_revision = replica.reader().oldest_since(access == PageAccess::Everything).0;
+        v1::DeletionTimeline { marks: marks.collect(), oldest_revision, wall_ms }
     }
 
     /// Authorizes a command that suspends, fills, advances or resumes the range of `replica`, and
@@ -88,7 +103,11 @@ impl Executor {
     }
 
     /// Waits until `replica` has applied everything that was acknowledged before.
-    async fn catch_up(&self, replica: &Replica, deadline: Deadline) -> Result<(), ApiError> {
+    pub(super) async fn catch_up(
+        &self,
+        replica: &Replica,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
         let range = replica.options().range;
         let soon = deadline.min(Deadline::after(CATCH_UP_MAX));
         match replica.read(&ReadRequest::new(ReadLevel::Linearizable, soon)).await {
@@ -114,6 +133,8 @@ pub(super) fn is_fill(command: &kv::Command) -> bool {
                     | O::Resume(_)
                     | O::Mark(_)
                     | O::ReleaseMarks(_)
+                    | O::DigestLeases(_)
+                    | O::ConfirmLeases(_)
             ),
             ..
         }]
@@ -129,17 +150,29 @@ fn has_applied(reader: &kv::Reader, request: &kv::BackupRequest) -> bool {
 }
 
 /// Returns the revision after which a page has all versions, if the request names one.
-fn since(replica: &Replica, query: &PageQuery) -> Result<Option<Revision>, ApiError> {
+fn since(
+    replica: &Replica,
+    query: &PageQuery,
+    timeline: impl FnOnce() -> v1::DeletionTimeline,
+) -> Result<Option<Revision>, ApiError> {
     let age_ms = query.message.since_age_ms;
     if age_ms == 0 {
         return Ok(query.request.since);
     }
     let aged = replica.reader().revision_aged(age_ms, replica.range_time_ms());
-    let since = aged.map_err(engine_error)?.ok_or_else(|| {
+    let mut since = aged.map_err(engine_error)?.ok_or_else(|| {
         let text = "the keyspace does not retain its history by duration, so it does not know the \
                     times of revisions; specify a revision instead";
         ApiError::FailedPrecondition(text.into())
     })?;
+    // The retained history can be shorter than its setting. The page must then reach further back,
+    // or fail, unless no deletion of that age has been compacted.
+    if since <= replica.reader().oldest_since(false) {
+        let v1::DeletionTimeline { marks, wall_ms, .. } = timeline();
+        let older =
+            marks.iter().filter(|mark| mark.before_wall_ms <= wall_ms.saturating_sub(age_ms));
+        since = since.min(Revision(older.map(|mark| mark.revision).max().unwrap_or(0)));
+    }
     Ok(Some(query.request.upto.map_or(since, |upto| since.min(upto))))
 }
 

@@ -551,6 +551,8 @@ impl Caller<'_> {
             // Each of these must be a command of its own, which `allow_fill` checks.
             O::Mark(_)
             | O::ReleaseMarks(_)
+            | O::DigestLeases(_)
+            | O::ConfirmLeases(_)
             | O::Suspend(_)
             | O::Resume(_)
             | O::Import(_)

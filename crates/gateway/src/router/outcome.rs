@@ -79,6 +79,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
                 compacted,
             })
         }
+        kv::Outcome::LeaseDigests(leases) => Kind::LeaseDigests(digests_message(leases)),
         kv::Outcome::Expired { .. }
         | kv::Outcome::Configured(_)
         | kv::Outcome::Split { .. }
@@ -141,6 +142,7 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
             let (revision, compacted) = (Revision(filled.revision), Revision(filled.compacted));
             kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted }
         }
+        Kind::LeaseDigests(page) => kv::Outcome::LeaseDigests(digests_from(page)),
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
 }
@@ -327,6 +329,24 @@ fn permission_from(message: peer::ForwardPermission) -> Result<AuthPermission, A
     let peer::ForwardPermission { verb, key, range_end } = message;
     let unknown = |_| ApiError::BadResult("a forwarded permission has an unknown type".into());
     Ok(AuthPermission { verb: i32::try_from(verb).map_err(unknown)?, key, range_end })
+}
+
+fn digests_message(leases: Vec<kv::LeaseDigest>) -> peer::ForwardLeaseDigests {
+    let one = |kv::LeaseDigest { id, attached, is_stale }| peer::ForwardLeaseDigest {
+        id: id.0,
+        attached,
+        is_stale,
+    };
+    peer::ForwardLeaseDigests { leases: leases.into_iter().map(one).collect() }
+}
+
+fn digests_from(page: peer::ForwardLeaseDigests) -> Vec<kv::LeaseDigest> {
+    let one = |peer::ForwardLeaseDigest { id, attached, is_stale }| kv::LeaseDigest {
+        id: LeaseId(id),
+        attached,
+        is_stale,
+    };
+    page.leases.into_iter().map(one).collect()
 }
 
 fn renewal_message(renewal: kv::Renewal) -> peer::ForwardRenewal {

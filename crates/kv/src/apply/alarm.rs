@@ -90,6 +90,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::EtcdAlarm(_)
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_)
+        | Operation::DigestLeases(_)
+        | Operation::ConfirmLeases(_)
         | Operation::Suspend(_)
         | Operation::Resume(_)
         | Operation::Import(_)

@@ -20,7 +20,7 @@ use crate::{Error, Outcome, Refusal, Result};
 const EMPTINESS_RECORDS_MAX: usize = 256 << 10;
 
 impl Applier<'_> {
-    /// Applies an operation of this module or an import; `None` for any other one.
+    /// Applies an operation of a backup or a restore; `None` for any other one.
     pub(super) fn backup_operation(&mut self, operation: &Operation) -> Option<OrStop<Outcome>> {
         Some(match operation {
             Operation::Mark(mark) => self.keep_mark(mark),
@@ -29,6 +29,8 @@ impl Applier<'_> {
             Operation::Resume(resume) => Ok(self.resume(resume)),
             Operation::Advance(advance) => self.advance(advance),
             Operation::Import(import) => self.import(import),
+            Operation::DigestLeases(digest) => self.digest_leases(digest),
+            Operation::ConfirmLeases(confirm) => self.confirm_leases(confirm),
             _ => return None,
         })
     }
@@ -135,6 +137,9 @@ impl Applier<'_> {
         if !self.obeys(advance.order) {
             return Ok(self.filled(false));
         }
+        if advance.outdates_leases && advance.floor > self.backup.lease_generation {
+            self.backup_mut().lease_generation = advance.floor;
+        }
         let floor = Revision(advance.floor);
         let is_new = floor > self.compacted;
         // A repetition must not drop the marks that were made since the first one.
@@ -146,13 +151,14 @@ impl Applier<'_> {
                 self.backup_mut().undeleted_revision = self.work.revision.0;
             }
             self.compact_to(floor);
+            self.has_undated_past = true;
             self.ends_watches = true;
         }
         Ok(self.filled(false))
     }
 
     /// Stores the order of a command; returns false if the command is outdated.
-    fn obeys(&mut self, order: u64) -> bool {
+    pub(super) fn obeys(&mut self, order: u64) -> bool {
         if order > self.backup.order {
             self.backup_mut().order = order;
         }

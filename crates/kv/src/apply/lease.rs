@@ -19,7 +19,7 @@ use crate::records::{
 use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
 
 /// Keys of a lease that are read together.
-const FETCH_KEYS: usize = 1_000;
+pub(super) const FETCH_KEYS: usize = 1_000;
 
 impl Applier<'_> {
     pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OrStop<Outcome> {
@@ -38,6 +38,7 @@ impl Applier<'_> {
             indexed_ms: expires_at_ms,
             attached: 0,
             owner: grant.owner.clone(),
+            generation: self.backup.lease_generation,
         };
         self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
@@ -62,6 +63,7 @@ impl Applier<'_> {
             indexed_ms: expires_at_ms,
             attached: old.map_or(0, |old| old.attached),
             owner: saved.owner.clone(),
+            generation: 0,
         };
         self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
@@ -87,7 +89,9 @@ impl Applier<'_> {
             let mut renewal = Renewal { id, ttl_ms: 0, expires_at_ms: 0, is_foreign: false };
             if reports_foreign && self.own_lease(id).is_err() {
                 renewal = self.foreign_renewal(renewal)?;
-            } else if let Some(mut record) = self.live_lease(id)? {
+            } else if let Some(mut record) = self.live_lease(id)?
+                && !self.backup.is_stale(&record)
+            {
                 record.expires_at_ms = self.work.clock_ms.saturating_add(record.ttl_ms);
                 self.set_lease(id, Some(&record));
                 renewal.ttl_ms = record.ttl_ms;
@@ -215,7 +219,7 @@ impl Applier<'_> {
         Ok(self.lease(id)?.filter(|record| record.expires_at_ms > clock_ms || is_suspended))
     }
 
-    fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
+    pub(super) fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
         let record: Option<LeaseRecord> = self.work.record(Family::Lease, &lease_key(id))?;
         Ok(record.map(|record| LeaseRecord {
             expires_at_ms: self.backup.lease_expiry_ms(record.expires_at_ms, record.ttl_ms),
@@ -223,7 +227,7 @@ impl Applier<'_> {
         }))
     }
 
-    fn set_lease(&mut self, id: LeaseId, record: Option<&LeaseRecord>) {
+    pub(super) fn set_lease(&mut self, id: LeaseId, record: Option<&LeaseRecord>) {
         self.work.set(Family::Lease, lease_key(id), record.map(seal));
     }
 

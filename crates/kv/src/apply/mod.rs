@@ -22,6 +22,7 @@ mod range;
 mod reach;
 mod session;
 mod split;
+mod stale_leases;
 mod transaction;
 
 use std::borrow::Cow;
@@ -35,6 +36,7 @@ use holdfast_model::{RangeEpoch, Revision};
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, User};
+use crate::deletion_times::DeletionTimes;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
@@ -90,6 +92,10 @@ pub(crate) struct Applier<'a> {
     compacted_changed: bool,
     marks: Cow<'a, [Mark]>,
     marks_changed: bool,
+    /// Owned once they have changed.
+    deletions: Cow<'a, Arc<DeletionTimes>>,
+    /// Whether the current entry gives the range a past whose deletions have no times.
+    has_undated_past: bool,
     /// By kind and member.
     alarms: Vec<Alarm>,
     alarms_changed: bool,
@@ -166,6 +172,8 @@ impl<'a> Applier<'a> {
             compacted_changed: false,
             marks: Cow::Borrowed(&published.marks),
             marks_changed: false,
+            deletions: Cow::Borrowed(&published.deletions),
+            has_undated_past: false,
             alarms: published.alarms.clone(),
             alarms_changed: false,
             auth: published.auth.clone(),
@@ -218,6 +226,7 @@ impl<'a> Applier<'a> {
         let urgent_due_ms = Some(self.work.earliest_urgent_ms).filter(is_some);
         let Self { config, compacted, marks, alarms, auth, backup, .. } = self;
         let changed = self.marks_changed
+            || matches!(self.deletions, Cow::Owned(_))
             || self.config_changed
             || self.compacted_changed
             || self.alarms_changed
@@ -243,6 +252,7 @@ impl<'a> Applier<'a> {
                 config,
                 compacted,
                 marks: marks.into_owned(),
+                deletions: self.deletions.into_owned(),
                 alarms,
                 auth,
                 backup: backup.into_owned(),
@@ -281,6 +291,7 @@ impl<'a> Applier<'a> {
         index: u64,
     ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
         self.begin_entry(index, envelope.stamp_ms, envelope.lag_ms);
+        let before = self.work.revision;
         let answers = if self.is_answered { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
             (PerCommand::with_capacity(answers), PerCommand::with_capacity(answers));
@@ -291,6 +302,7 @@ impl<'a> Applier<'a> {
                 revisions.push(revision);
             }
         }
+        self.date_deletions(before);
         Ok((outcomes, revisions))
     }
 

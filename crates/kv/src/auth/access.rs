@@ -83,6 +83,8 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::EtcdAlarm(_)
         | Operation::Mark(_)
         | Operation::ReleaseMarks(_)
+        | Operation::DigestLeases(_)
+        | Operation::ConfirmLeases(_)
         | Operation::Suspend(_)
         | Operation::Resume(_)
         | Operation::Import(_)

@@ -15,8 +15,11 @@ use prost::Message;
 
 use super::AuthSet;
 
-/// Longest time for which a mark is kept, milliseconds: one day.
-pub const MARK_KEEP_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// Time for which a mark is kept by default, milliseconds: one day. Before cluster version 6, no
+/// longer time may be proposed, because older replicas would shorten it.
+pub const MARK_KEEP_MS: u64 = 24 * 3_600 * 1_000;
+/// Longest time for which a mark is kept, milliseconds: enough for monthly backups.
+pub const MARK_KEEP_MS_MAX: u64 = 35 * MARK_KEEP_MS;
 /// Longest name of the holder of a mark, bytes.
 pub const MARK_HOLDER_BYTES_MAX: usize = 255;
 /// Maximum number of kept marks of a range. A further one evicts the one that expires first.
@@ -84,6 +87,31 @@ pub struct Advance {
     /// The floor, up to [`REVISION_MAX`]. It lowers nothing.
     #[prost(uint64, tag = "1")]
     pub floor: u64,
+    /// As in [`Suspend`].
+    #[prost(uint64, tag = "2")]
+    pub order: u64,
+    /// Whether all leases become *stale*, as do those that are imported later: they can no longer
+    /// be renewed. Requires cluster version 6.
+    #[prost(bool, tag = "3")]
+    pub outdates_leases: bool,
+}
+
+/// Returns a page of leases as [`Outcome::LeaseDigests`](crate::Outcome::LeaseDigests), and changes
+/// nothing. Requires cluster version 6.
+#[derive(Clone, PartialEq, Message)]
+pub struct DigestLeases {
+    /// The page begins after this ID. It is empty if no lease follows.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+}
+
+/// Makes stale leases renewable again. It is ignored unless the range is suspended. Requires
+/// cluster version 6.
+#[derive(Clone, PartialEq, Message)]
+pub struct ConfirmLeases {
+    /// Unknown IDs are ignored.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub leases: Vec<u64>,
     /// As in [`Suspend`].
     #[prost(uint64, tag = "2")]
     pub order: u64,

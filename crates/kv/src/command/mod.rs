@@ -34,9 +34,9 @@ pub use auth::{
 };
 pub use auth_set::{AuthSet, AuthSetRole, AuthSetUser};
 pub use backup::{
-    Advance, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KEPT_MARKS_MAX, KeyVersion,
-    MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, ReleaseMarks, Resume,
-    SavedAuthRecord, SavedLease, Suspend,
+    Advance, ConfirmLeases, DigestLeases, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import,
+    KEPT_MARKS_MAX, KeyVersion, MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS, MARK_KEEP_MS_MAX, Mark,
+    REVISION_MAX, ReleaseMarks, Resume, SavedAuthRecord, SavedLease, Suspend,
 };
 pub use data::{Condition, Delete, DeleteRange, Increment, Put};
 pub use etcd::{
@@ -63,7 +63,7 @@ pub use transaction::{
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
-/// | 4 | sessions have larger limits; a range that may split stores its live data by arc |
+/// | 4 | larger limits of sessions; live data by arc if it may split; times of deletions |
 pub const APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range may split.
@@ -71,6 +71,9 @@ pub const SPLITS_APPLY_VERSION: u32 = 3;
 
 /// The first apply behaviour in which the limits of sessions and quotas allow for splits.
 pub const SPLIT_LIMITS_APPLY_VERSION: u32 = 4;
+
+/// The first apply behaviour in which a range records the times of its deletions.
+pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
 /// an epoch, so code that does not look for the bit refuses the command instead of executing it.
@@ -252,7 +255,7 @@ pub struct Item {
     #[prost(
         oneof = "Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25, 26, 27, 28, 29"
+                23, 24, 25, 26, 27, 28, 29, 30, 31"
     )]
     pub operation: Option<Operation>,
 }
@@ -344,6 +347,12 @@ pub enum Operation {
     /// Gives the upper half of the span to a new range.
     #[prost(message, tag = "29")]
     Split(Box<Split>),
+    /// Lists leases with a hash of their keys.
+    #[prost(message, tag = "30")]
+    DigestLeases(DigestLeases),
+    /// Makes stale leases renewable again.
+    #[prost(message, tag = "31")]
+    ConfirmLeases(ConfirmLeases),
 }
 
 impl From<EtcdTxn> for Operation {
@@ -393,6 +402,8 @@ operation_from!(
     Suspend,
     Resume,
     Advance,
+    DigestLeases,
+    ConfirmLeases,
 );
 
 #[cfg(test)]

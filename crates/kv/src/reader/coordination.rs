@@ -28,6 +28,8 @@ pub struct LeaseInfo {
     pub expires_at_ms: u64,
     /// Number of attached keys and locks.
     pub attached: u64,
+    /// Whether it can no longer be renewed, because its keys may have been set back.
+    pub is_stale: bool,
 }
 
 impl Reader {
@@ -168,7 +170,7 @@ impl Reader {
         let LeaseRecord { ttl_ms, expires_at_ms, attached, .. } = *record;
         let backup = &self.shared.published.load().backup;
         let expires_at_ms = backup.lease_expiry_ms(expires_at_ms, ttl_ms);
-        LeaseInfo { id, ttl_ms, expires_at_ms, attached }
+        LeaseInfo { id, ttl_ms, expires_at_ms, attached, is_stale: backup.is_stale(record) }
     }
 
     /// Returns at most `limit` keys attached to a lease, after `after` (empty: from the first).

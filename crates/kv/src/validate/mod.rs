@@ -187,6 +187,8 @@ impl Limits {
             Operation::Advance(advance) => backup::floor(advance.floor),
             Operation::Split(planned) => split(planned),
             Operation::ReleaseMarks(_)
+            | Operation::DigestLeases(_)
+            | Operation::ConfirmLeases(_)
             | Operation::Suspend(_)
             | Operation::Resume(_)
             | Operation::Expire(_)

@@ -136,7 +136,7 @@ fn check_restore(source: &World, span: Span, live: &BTreeMap<Bytes, KeyVersion>)
     assert_eq!(reader.live().expect("counted").keys, versions.len() as u64);
 
     // Every key with a TTL or a lease is removed in time, and no other one.
-    world.one(Advance { floor: FLOOR, order: 0 });
+    world.one(Advance { floor: FLOOR, order: 0, outdates_leases: false });
     world.one(Resume { order: 0 });
     world.clock_ms = source.clock_ms + 60_000;
     world.one(Expire { keys_max: 100 });
@@ -304,9 +304,9 @@ fn only_effective_suspensions_and_advances_end_watches_and_resuming_wakes_the_le
     };
     assert_eq!(apply(Suspend { order: 2 }.into()), (true, None, Some(None)));
     assert_eq!(apply(Suspend { order: 2 }.into()), (false, None, Some(None)));
-    assert!(!apply(Advance { floor: FLOOR, order: 1 }.into()).0);
-    assert!(apply(Advance { floor: FLOOR, order: 2 }.into()).0);
-    assert!(!apply(Advance { floor: FLOOR, order: 2 }.into()).0);
+    assert!(!apply(Advance { floor: FLOOR, order: 1, outdates_leases: false }.into()).0);
+    assert!(apply(Advance { floor: FLOOR, order: 2, outdates_leases: false }.into()).0);
+    assert!(!apply(Advance { floor: FLOOR, order: 2, outdates_leases: false }.into()).0);
     assert_eq!(apply(Resume { order: 3 }.into()), (false, Some(61_000), Some(Some(6_000))));
     let lease = world.reader().lease(LeaseId(7)).expect("read").expect("lease");
     assert_eq!(lease.expires_at_ms, 66_000);

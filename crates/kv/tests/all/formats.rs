@@ -131,7 +131,10 @@ fn backups() -> Vec<(&'static str, Operation)> {
         ("suspend", Suspend { order: 4 }.into()),
         ("resume", Resume { order: 5 }.into()),
         ("import", import.into()),
-        ("advance", Advance { floor: 1 << 50, order: 6 }.into()),
+        ("advance", Advance { floor: 1 << 50, order: 6, outdates_leases: false }.into()),
+        ("outdate_leases", Advance { floor: 9, order: 6, outdates_leases: true }.into()),
+        ("digest_leases", DigestLeases { after: 7 }.into()),
+        ("confirm_leases", ConfirmLeases { leases: vec![7], order: 6 }.into()),
     ]
 }
 
@@ -349,7 +352,7 @@ fn the_records_of_backups_keep_their_bytes() {
     add_users(&mut world);
     world.one(Suspend { order: 4 });
     world.one(Resume { order: 5 });
-    world.one(Advance { floor: 1 << 50, order: 0 });
+    world.one(Advance { floor: 1 << 50, order: 0, outdates_leases: false });
     world.one(Suspend { order: 6 });
     world.one(Import { cursor: "b".into(), ..Import::default() });
     world.one(Mark { holder: "daily".into(), cut: 3, keep_ms: 1_000, retain_cut: 0 });

@@ -99,7 +99,8 @@ impl Registry {
             return Err(error);
         }
         let mut commands = configuration(&hosted, forced);
-        commands.push(Command::single(Advance { floor: forced.floor, order: 0 }));
+        let ForcedRange { floor, outdates_leases, .. } = *forced;
+        commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));
         self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)
     }
 
@@ -126,7 +127,8 @@ impl Registry {
         let configure = Configure::new(range.id, range.keyspace, range.span, range.epoch, history);
         let mut commands = vec![Command::single(configure)];
         commands.extend(empty.suspended.then(|| Command::single(Suspend { order: 0 })));
-        commands.push(Command::single(Advance { floor: empty.floor, order: 0 }));
+        let EmptyRange { floor, outdates_leases, .. } = *empty;
+        commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));
         self.stop_for_restart(&hosted).await?;
         self.restart_forced(&hosted, Force { term: empty.term, commands }).await
     }

@@ -294,8 +294,8 @@ async fn suspend_and_advance(nodes: &[Running], space: Space) {
         watches.push(items);
     }
 
-    let floor = nodes[0].node.gateway().floor(next).unwrap();
-    space.command(&nodes[0], Advance { floor, order: 0 }).await;
+    let floor = nodes[0].node.gateway().floor(holdfast_model::KeyspaceKind::Native, next).unwrap();
+    space.command(&nodes[0], Advance { floor, order: 0, outdates_leases: false }).await;
     let compacted = ApiError::Compacted { oldest: floor };
     for (node, items) in nodes.iter().zip(watches) {
         assert_eq!(end_of(items).await.0, compacted);

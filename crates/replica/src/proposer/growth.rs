@@ -117,7 +117,7 @@ pub fn grows(command: &Command) -> bool {
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
         | Operation::Mark(_)
-        | Operation::ReleaseMarks(_)
+        | Operation::ReleaseMarks(_) | Operation::DigestLeases(_) | Operation::ConfirmLeases(_)
         | Operation::Suspend(_)
         | Operation::Resume(_)
         | Operation::Advance(_)

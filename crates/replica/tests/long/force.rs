@@ -15,7 +15,14 @@ use crate::cluster::{Cluster, RANGE, configure, deadline, put, read};
 const FLOOR: Revision = Revision(1_700_000_000_000_000);
 
 fn force(term: u64) -> Force {
-    Force { term, commands: vec![Command::single(Advance { floor: FLOOR.0, order: 0 })] }
+    Force {
+        term,
+        commands: vec![Command::single(Advance {
+            floor: FLOOR.0,
+            order: 0,
+            outdates_leases: false,
+        })],
+    }
 }
 
 /// Ends all nodes, and returns the replica and the disk of `survivor`.

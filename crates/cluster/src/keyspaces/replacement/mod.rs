@@ -6,7 +6,8 @@
 //!
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
 //!    This waits until neither keyspace has a planned split.
-//! 2. **Resume** the successor's ranges, and swap the names in one transaction.
+//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Before that, confirm
+//!    the leases whose keys stay the same (`leases.rs`); step 1 has made all of them stale.
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
 //! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery also
@@ -22,6 +23,7 @@
 //! * Both records are marked until the end, and no other change of either keyspace is accepted.
 
 mod exchange;
+mod leases;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -143,7 +145,7 @@ async fn check_ranges(
     request: &v1::ReplaceKeyspaceRequest,
     successor: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
-    store.floor(request.above)?;
+    store.floor(ranges::kind_of(successor), request.above)?;
     ranges::probe(store, records, successor).await?;
     if request.discard_id != 0 {
         return Ok(());

@@ -8,12 +8,15 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::keyspace_replacement::Step;
 use holdfast_wire::system::v1::{KeyspaceRecord, KeyspaceReplacement};
 
+use super::leases;
 use crate::keyspaces::dropping::id_of;
-use crate::keyspaces::ranges::Commands;
+use crate::keyspaces::ranges::{Commands, kind_of};
 use crate::keyspaces::reconciler::KeyspaceReconciler;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::ACCESS_TIMEOUT;
-use crate::system_range::transaction::Transaction;
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::versions::LINEAGE;
+use crate::versions::STALE_LEASES;
 
 /// Pause before a step that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -64,8 +67,14 @@ impl KeyspaceReconciler {
             Step::Suspend => running.with_step(running.suspend(&commands).await?),
             Step::Resume if !swaps => running.with_step(Step::Suspend),
             Step::Resume => {
+                if running.outdates_leases() {
+                    let replaced = running.replaced.map(|known| &known.value);
+                    leases::confirm(&commands, &successor.value, replaced).await;
+                }
                 commands.resume(&successor.value).await?;
-                running.swap()
+                let mut swap = running.swap();
+                running.note_restore(&mut swap, self.clock.wall());
+                swap
             }
             Step::Cancel => {
                 if let Some(replaced) = running.replaced.filter(|known| !is_suspended(known)) {
@@ -120,6 +129,13 @@ impl<'a> Running<'a> {
         Some(Self { records, plan, with, successor, replaced })
     }
 
+    /// Whether the successor's leases become stale. They do not if a keyspace in service only gets
+    /// another name.
+    fn outdates_leases(&self) -> bool {
+        self.records.cluster_version() >= STALE_LEASES
+            && (self.replaced.is_some() || self.plan.was_suspended)
+    }
+
     /// Suspends both keyspaces and advances the successor. Returns the step that follows.
     async fn suspend(&self, commands: &Commands<'_>) -> Result<Step, ApiError> {
         // An unpublished child would miss the commands. The marks keep further splits from being
@@ -128,8 +144,9 @@ impl<'a> Running<'a> {
         if both.any(|known| self.records.has_planned_split(id_of(&known.value))) {
             return Err(ApiError::NotReady("waiting for a split of a range to finish".into()));
         }
+        let kind = kind_of(&self.successor.value);
         // These come first, so that clients are not interrupted yet if either fails.
-        commands.store.floor(self.plan.above)?;
+        commands.store.floor(kind, self.plan.above)?;
         let mut above = commands.suspend(&self.successor.value).await?.revision;
         if let Some(replaced) = self.replaced.filter(|_| !defect!(SWAP_BEFORE_SUSPEND)) {
             let suspended = commands.suspend(&replaced.value).await?;
@@ -139,12 +156,12 @@ impl<'a> Running<'a> {
             above = above.max(suspended.revision);
         }
         // A watch that has seen everything continues at the next revision, which must be compacted.
-        let floor = match commands.store.floor((above + 1).max(self.plan.above)) {
+        let floor = match commands.store.floor(kind, (above + 1).max(self.plan.above)) {
             // Revisions only grow, so no later attempt could succeed.
             Err(ApiError::TooLarge { .. }) => return Ok(Step::Cancel),
             floor => floor?,
         };
-        commands.advance(&self.successor.value, floor).await?;
+        commands.advance(&self.successor.value, floor, self.outdates_leases()).await?;
         Ok(Step::Resume)
     }
 
@@ -155,7 +172,7 @@ impl<'a> Running<'a> {
             return Ok(true);
         };
         let suspended = commands.suspend(&replaced.value).await?;
-        commands.advance(&self.successor.value, suspended.revision + 2).await?;
+        commands.advance(&self.successor.value, suspended.revision + 2, false).await?;
         Ok(suspended.is_empty || !self.plan.only_if_empty)
     }
 
@@ -185,6 +202,18 @@ impl<'a> Running<'a> {
             None => transaction.delete(with_key, self.successor.revision),
         }
         transaction
+    }
+
+    /// Records that the successor continues an earlier history, if it does. That history may have
+    /// had further keyspaces, whose fencing tokens a new one of the same name must not repeat.
+    fn note_restore(&self, transaction: &mut Transaction, wall: Duration) {
+        if self.plan.above == 0 || self.records.cluster_version() < LINEAGE {
+            return;
+        }
+        let known = self.records.lineage.as_ref();
+        let mut next = known.map(|known| known.value.clone()).unwrap_or_default();
+        next.began_at_ms = next.began_at_ms.max(u64::try_from(wall.as_millis()).unwrap_or(0));
+        transaction.put(layout::LINEAGE.into(), revision_of(known), &next);
     }
 
     /// Returns the transaction after which both records are as before the replacement.

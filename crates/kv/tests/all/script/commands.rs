@@ -111,7 +111,9 @@ fn backup_operation(command: &str, args: &[&str]) -> Operation {
         "release" => ReleaseMarks { holder: holder(), retain_cut }.into(),
         "suspend" => Suspend { order }.into(),
         "resume" => Resume { order }.into(),
-        "advance" => Advance { floor: int(args[0]), order }.into(),
+        "advance" => Advance { floor: int(args[0]), order, outdates_leases: false }.into(),
+        "outdate" => Advance { floor: int(args[0]), order, outdates_leases: true }.into(),
+        "confirm" => ConfirmLeases { leases: vec![int(args[0])], order }.into(),
         "import" => import(args).into(),
         other => panic!("unknown command {other}"),
     }

@@ -69,6 +69,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::EtcdAuth(answer) => format!("users: {}", users(answer)),
         Outcome::Configured(config) => format!("configured {} epoch {}", config.span, config.epoch),
         Outcome::Split { epoch } => format!("split at epoch {epoch}"),
+        Outcome::LeaseDigests(leases) => format!("{leases:?}"),
         Outcome::Marked { revision, clock_ms, .. } => format!("marked {revision} at {clock_ms}"),
         Outcome::Filled { suspended, cursor, revision, is_empty, .. } => {
             filled(*suspended, cursor, revision.0, *is_empty)
@@ -173,8 +174,9 @@ pub fn entry(entry: &Entry) -> String {
 }
 
 pub fn lease(lease: &LeaseInfo) -> String {
-    let LeaseInfo { id, ttl_ms, expires_at_ms, attached } = lease;
-    format!("lease {} ttl {ttl_ms} until {expires_at_ms} attached {attached}", id.0)
+    let LeaseInfo { id, ttl_ms, expires_at_ms, attached, is_stale } = lease;
+    let stale = if *is_stale { " stale" } else { "" };
+    format!("lease {} ttl {ttl_ms} until {expires_at_ms} attached {attached}{stale}", id.0)
 }
 
 pub fn lock(state: &LockState) -> String {

@@ -1,0 +1,120 @@
+//! Decides which leases of a successor can still be renewed.
+//!
+//! All of them are stale at first, so a failure here can end a lease early, but cannot leave two
+//! holders of a lock. Both keyspaces are suspended, so no lease gains a key after the comparison.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::{ConfirmLeases, DigestLeases};
+use holdfast_kv::{LeaseDigest, Operation, Outcome};
+use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::KeyspaceRecord;
+
+use crate::keyspaces::dropping::id_of;
+use crate::keyspaces::ranges::{AT_ONCE, COMMAND_TIMEOUT, Commands, kind_of, ranges_of};
+
+/// Maximum number of leases of a keyspace that are compared. Each takes 24 bytes.
+const LEASES_MAX: usize = 1_000_000;
+/// The number of leases that one command confirms.
+const CONFIRMED_MAX: usize = 2_000;
+/// Attempts at one command. Clients wait meanwhile.
+const ATTEMPTS_MAX: u32 = 4;
+
+/// Makes the leases of `successor` renewable whose holders lose nothing by the replacement.
+pub(super) async fn confirm(
+    commands: &Commands<'_>,
+    successor: &KeyspaceRecord,
+    replaced: Option<&KeyspaceRecord>,
+) {
+    if let Err(error) = try_confirm(commands, successor, replaced).await {
+        let keyspace = id_of(successor);
+        tracing::warn!(keyspace, %error, "cannot compare leases; clients must request new ones");
+    }
+}
+
+async fn try_confirm(
+    commands: &Commands<'_>,
+    successor: &KeyspaceRecord,
+    replaced: Option<&KeyspaceRecord>,
+) -> Result<(), ApiError> {
+    let ranges = list(commands, successor).await?;
+    let mut previous = Vec::new();
+    if let Some(replaced) = replaced.filter(|_| !ranges.values().all(Vec::is_empty)) {
+        previous.extend(list(commands, replaced).await?.into_values().flatten());
+    }
+    previous.sort_unstable_by_key(|lease| lease.id);
+    let find = |id: LeaseId| previous.get(previous.binary_search_by_key(&id, |one| one.id).ok()?);
+    let mut confirmations = Vec::new();
+    for (range, mut leases) in ranges {
+        leases.retain(|lease| continues(kind_of(successor), lease, find(lease.id)));
+        for chunk in leases.chunks(CONFIRMED_MAX) {
+            let leases = chunk.iter().map(|lease| lease.id.0).collect();
+            let confirm = ConfirmLeases { leases, order: commands.order };
+            confirmations.push(send(commands, range, confirm.into()));
+        }
+    }
+    let _: Vec<_> = stream::iter(confirmations).buffer_unordered(AT_ONCE).try_collect().await?;
+    Ok(())
+}
+
+/// Whether `lease` stays renewable. `previous` is the same lease in the replaced keyspace.
+fn continues(kind: KeyspaceKind, lease: &LeaseDigest, previous: Option<&LeaseDigest>) -> bool {
+    match previous {
+        Some(previous) => !previous.is_stale && previous.attached == lease.attached,
+        // Its later keys are unknown. A native semaphore or election has a lease for each party,
+        // whose first key keeps later parties out. A session of etcd can gain any lock at any time.
+        None => kind == KeyspaceKind::Native && lease.attached != 0,
+    }
+}
+
+/// Returns all leases of a keyspace.
+async fn list(
+    commands: &Commands<'_>,
+    keyspace: &KeyspaceRecord,
+) -> Result<BTreeMap<RangeId, Vec<LeaseDigest>>, ApiError> {
+    let count = AtomicUsize::new(0);
+    let mut lists = Vec::new();
+    for range in ranges_of(commands.records, keyspace)? {
+        lists.push(list_range(commands, range, &count));
+    }
+    stream::iter(lists).buffer_unordered(AT_ONCE).try_collect().await
+}
+
+async fn list_range(
+    commands: &Commands<'_>,
+    range: RangeId,
+    count: &AtomicUsize,
+) -> Result<(RangeId, Vec<LeaseDigest>), ApiError> {
+    let mut leases: Vec<LeaseDigest> = Vec::new();
+    while count.load(Ordering::Relaxed) <= LEASES_MAX {
+        let after = leases.last().map_or(0, |last| last.id.0);
+        match send(commands, range, DigestLeases { after }.into()).await? {
+            Outcome::LeaseDigests(page) if page.is_empty() => return Ok((range, leases)),
+            Outcome::LeaseDigests(page) => {
+                count.fetch_add(page.len(), Ordering::Relaxed);
+                leases.extend(page);
+            }
+            other => return Err(ApiError::unexpected("range command", &other)),
+        }
+    }
+    Err(ApiError::FailedPrecondition(format!("a keyspace has more than {LEASES_MAX} leases")))
+}
+
+async fn send(
+    commands: &Commands<'_>,
+    range: RangeId,
+    operation: Operation,
+) -> Result<Outcome, ApiError> {
+    let mut attempts = 1;
+    loop {
+        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        match commands.store.command_range(range, operation.clone(), deadline).await {
+            Err(_) if attempts < ATTEMPTS_MAX => attempts += 1,
+            result => return result,
+        }
+    }
+}
