@@ -279,7 +279,7 @@ impl Leadership {
         self.0.is_lost()
     }
 
-    /// Waits until the leadership is lost, because its lease expired or was not renewed in time.
+    /// Waits until the leadership is lost, because its key is gone or a renewal failed.
     pub async fn lost(&self) {
         self.0.lost().await;
     }

@@ -25,16 +25,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_model::limits::SCAN_PAGE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
-use holdfast_runtime::{Deadline, Elapsed, Handle};
+use holdfast_runtime::{Deadline, Elapsed, Handle, sleep};
 
 use crate::attempts::as_unknown;
 use crate::client::Client;
 use crate::error::Error;
-use crate::lease::{KeepAlive, Lease};
+use crate::lease::{BEATS_PER_TTL, KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
 use crate::pauses::Pauses;
 use crate::streams::shared_position;
-use crate::types::Entry;
+use crate::types::{Entry, ReadLevel};
 
 /// Maximum number of slots of a queue.
 pub(crate) const SLOTS_MAX: u32 = 1_000;
@@ -233,7 +233,7 @@ impl FairQueue {
                 claim.unwrap_or_else(|_| Err(late("no response while joining the queue")))?;
             let turn = deadline.limit(self.wait_for_turn(&claim)).await;
             match turn.unwrap_or_else(|_| Err(late("other clients held all slots"))) {
-                Ok(Some((slot, token))) => return Ok(HeldSlot { claim, slot, token }),
+                Ok(Some((slot, token))) => return Ok(self.hold(claim, slot, token)),
                 // The lease expired: join again at the end of the queue.
                 Ok(None) => {}
                 Err(error) => {
@@ -272,7 +272,7 @@ impl FairQueue {
                 QueuePosition::Turn(slot) => {
                     let seized = deadline.limit(self.seize(&claim, slot)).await;
                     match seized.map_err(|elapsed| as_unknown(&late(elapsed)))?? {
-                        Some(token) => return Ok(Ok(HeldSlot { claim, slot, token })),
+                        Some(token) => return Ok(Ok(self.hold(claim, slot, token))),
                         // Another party saw the queue differently and took the slot. There
                         // may still be a free one.
                         None => claim.give_up().await,
@@ -412,6 +412,25 @@ impl FairQueue {
         let waits_for = before.saturating_sub(self.slots as usize) + 2;
         let ttls = u32::try_from(waits_for).unwrap_or(u32::MAX);
         self.ttl.saturating_mul(ttls).min(QUIET_MAX.max(self.ttl))
+    }
+
+    /// Returns the guard of a slot that `claim` has taken. It is lost with its lease or its key.
+    fn hold(&self, mut claim: Claim, slot: u32, token: u64) -> HeldSlot {
+        let lease = claim.lease.id();
+        let read = self.client.get(self.keys.slot(slot)).level(ReadLevel::Linearizable);
+        let pause = claim.lease.ttl() / BEATS_PER_TTL;
+        // A read that fails proves nothing. If the range is unavailable, the renewals fail too.
+        claim.alive = claim.lease.keep_claim_unless(async move {
+            loop {
+                sleep(pause).await;
+                if let Ok(found) = read.clone().await
+                    && found.is_none_or(|entry| entry.lease != Some(lease))
+                {
+                    return;
+                }
+            }
+        });
+        HeldSlot { claim, slot, token }
     }
 
     /// Takes `slot`; returns `None` if it is occupied or the party's place is gone.

@@ -1,10 +1,12 @@
 //! Leases: keys that exist as long as their lease is renewed.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::select;
 use holdfast_model::{LeaseId, position};
 use holdfast_wire::v1;
 
@@ -17,7 +19,7 @@ use crate::tenure::{Renewed, Tenure};
 use crate::types::millis;
 
 /// A lease is renewed after this fraction of its remaining time.
-const BEATS_PER_TTL: u32 = 3;
+pub(crate) const BEATS_PER_TTL: u32 = 3;
 /// Pause after a failed renewal.
 const BEAT_MIN: Duration = Duration::from_millis(200);
 
@@ -167,7 +169,8 @@ impl Lease {
     ///
     /// # Errors
     /// * [`Error::LeaseNotFound`] if the lease has expired or was revoked. Its keys have been
-    ///   deleted.
+    ///   deleted. After a restore or a recovery that may have changed its keys, a lease cannot be
+    ///   renewed either, and its keys remain until it expires.
     /// * [`Error::Deadline`] if the cluster did not respond in time. Retry before the lease
     ///   expires.
     pub async fn renew(&self) -> Result<Duration, Error> {
@@ -224,6 +227,17 @@ impl Lease {
     /// For claims that only one party may believe to hold.
     pub(crate) fn keep_claim(&self) -> KeepAlive {
         self.keep_alive_until(self.ends.get(), true)
+    }
+
+    /// As [`Lease::keep_claim`], but the claim is also lost when `loss` completes.
+    pub(crate) fn keep_claim_unless(
+        &self,
+        loss: impl Future<Output = ()> + Send + 'static,
+    ) -> KeepAlive {
+        let lease = self.clone();
+        KeepAlive(Tenure::begin(&self.client, self.ends.get(), move |renewed| async move {
+            select(pin!(lease.beat(renewed, true)), pin!(loss)).await;
+        }))
     }
 
     fn keep_alive_until(&self, ends: Duration, is_known: bool) -> KeepAlive {

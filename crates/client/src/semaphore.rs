@@ -202,7 +202,7 @@ impl Permit {
         self.0.remaining()
     }
 
-    /// Waits until the permit is lost, because its lease expired or was not renewed in time.
+    /// Waits until the permit is lost, because its key is gone or a renewal failed.
     pub async fn lost(&self) {
         self.0.lost().await;
     }
