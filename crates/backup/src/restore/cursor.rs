@@ -3,11 +3,12 @@
 //!
 //! ```text
 //! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>
-//! cursor  command  cut  base  stage  source  records  entries  sum  key
-//!               4    8     8      1       8        8        8   16  the rest
+//! cursor  command  cut  base  stage  source  records  entries  sum  left out  key
+//!               4    8     8      1       8        8        8   16    0 or 8  the rest
 //! ```
 //!
-//! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings.
+//! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings. The
+//! highest bit of `entries` says whether `left out` is present.
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::NAME_BYTES_MAX;
@@ -18,6 +19,8 @@ use crate::digest::Digest;
 const NAME_INFIX: &str = ".restore-";
 /// Maximum length of the final name within a temporary one.
 const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - NAME_INFIX.len() - 8 - 1 - 16 - 1 - 20;
+/// The bit of `entries` that announces a number of keys that were left out.
+const HAS_LEFT_OUT: u64 = 1 << 63;
 
 /// Identifies one restore, however many processes work on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +89,8 @@ pub(super) struct Cursor {
     /// The digest of the leases and keys so far. With it, a restore that continues need not read
     /// the spans that are complete.
     pub digest: Digest,
+    /// The number of keys before this record that were left out, because their lease has ended.
+    pub left_out: u64,
     pub key: Bytes,
 }
 
@@ -93,7 +98,8 @@ impl Cursor {
     /// Returns the cursor of a range that has received nothing.
     pub fn empty(restore: RestoreId) -> Self {
         let digest = Digest::default();
-        Self { restore, stage: Stage::Empty, source: 0, records: 0, digest, key: Bytes::new() }
+        let key = Bytes::new();
+        Self { restore, stage: Stage::Empty, source: 0, records: 0, digest, left_out: 0, key }
     }
 
     /// Whether the range has received the record `key` of this stage and source.
@@ -117,8 +123,11 @@ impl Cursor {
         bytes.put_u8(self.stage as u8);
         bytes.put_u64(self.source);
         bytes.put_u64(self.records);
-        bytes.put_u64(self.digest.entries);
+        bytes.put_u64(self.digest.entries | if self.left_out > 0 { HAS_LEFT_OUT } else { 0 });
         bytes.put_u128(self.digest.sum);
+        if self.left_out > 0 {
+            bytes.put_u64(self.left_out);
+        }
         bytes.put_slice(&self.key);
         bytes.into()
     }
@@ -133,12 +142,16 @@ impl Cursor {
             base: bytes.try_get_u64().ok()?,
         };
         let stage = bytes.try_get_u8().ok()?;
+        let source = bytes.try_get_u64().ok()?;
+        let records = bytes.try_get_u64().ok()?;
+        let entries = bytes.try_get_u64().ok()?;
         Some(Self {
             restore,
             stage: STAGES.into_iter().find(|known| *known as u8 == stage)?,
-            source: bytes.try_get_u64().ok()?,
-            records: bytes.try_get_u64().ok()?,
-            digest: Digest { entries: bytes.try_get_u64().ok()?, sum: bytes.try_get_u128().ok()? },
+            source,
+            records,
+            digest: Digest { entries: entries & !HAS_LEFT_OUT, sum: bytes.try_get_u128().ok()? },
+            left_out: if entries & HAS_LEFT_OUT == 0 { 0 } else { bytes.try_get_u64().ok()? },
             key: bytes,
         })
     }
@@ -170,6 +183,7 @@ mod tests {
             source,
             records,
             digest: Digest { entries: records, sum },
+            left_out: records / 256,
             key: key.into(),
             restore: RESTORE,
         };

@@ -39,6 +39,14 @@ pub(super) struct Fill<'a> {
     pub observer: &'a dyn Observer,
 }
 
+/// The numbers of keys of a complete fill, by all processes that have worked on it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Filled {
+    pub keys: u64,
+    /// Those that were not imported, because their lease ended before a backup could list it.
+    pub left_out: u64,
+}
+
 /// The memory that all groups share.
 struct Budget {
     merges: Memory,
@@ -52,9 +60,8 @@ struct Group {
 }
 
 impl Fill<'_> {
-    /// Continues at the cursors of `targets`, which are sorted. Returns their number of keys once
-    /// all are verified.
-    pub async fn run(&self, targets: &[Target]) -> Result<u64> {
+    /// Continues at the cursors of `targets`, which are sorted. Returns once all are verified.
+    pub async fn run(&self, targets: &[Target]) -> Result<Filled> {
         let groups = groups(&self.snapshot.sources(), targets);
         let sources = groups.iter().flat_map(|group| &group.sources);
         let versions = sources.map(|span| merge::versions(self.snapshot.layers(), *span)).sum();
@@ -68,13 +75,14 @@ impl Fill<'_> {
         let imported: Vec<Vec<(Target, Cursor)>> =
             stream::iter(imports).buffer_unordered(MERGES_MAX).try_collect().await?;
         let keys = imported.iter().flatten().map(|(_, cursor)| cursor.digest.entries).sum();
+        let left_out = imported.iter().flatten().map(|(_, cursor)| cursor.left_out).sum();
         self.observer.step(self.name, Step::Verify(keys));
         let mut checks = Vec::new();
         for (target, cursor) in imported.into_iter().flatten() {
             checks.push(target.verify(self.ranges, cursor, self.observer));
         }
         stream::iter(checks).buffer_unordered(READS_IN_FLIGHT).try_collect::<()>().await?;
-        Ok(keys)
+        Ok(Filled { keys, left_out })
     }
 
     /// Imports what the ranges of a group lack, and returns their cursors.
@@ -173,11 +181,15 @@ impl Fill<'_> {
             self.observer.advanced(progress);
             let left_ms = self.snapshot.time_left_ms(&merged);
             let lease = merged.version.lease_id;
-            if left_ms == Some(0) || (lease != 0 && leases.binary_search(&lease).is_err()) {
+            if left_ms == Some(0) {
                 continue;
             }
             let owner = owner(packers, merged.position).expect("the key was wanted");
             let packer = &mut packers[owner];
+            if lease != 0 && leases.binary_search(&lease).is_err() {
+                packer.left_out += 1;
+                continue;
+            }
             if lease != 0 && !packer.target.span.contains(LeaseId(lease).position()) {
                 return Err(self.parted(&merged.version));
             }

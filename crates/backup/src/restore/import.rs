@@ -35,6 +35,9 @@ pub(super) struct Packer<'a> {
     pub target: Target,
     /// The cursor after the last record that was added, or else that of the range.
     pub cursor: Cursor,
+    /// The number of keys after the cursor that were left out. A process that continues at the
+    /// cursor meets them again, so they enter it only with the next record.
+    pub left_out: u64,
     request: ImportRequest,
     records: u64,
     bytes: usize,
@@ -68,7 +71,17 @@ pub(super) fn pipeline<'a>(
 ) -> (Packer<'a>, Sender<'a>) {
     let (queue, receiver) = mpsc::channel(QUEUED_MAX);
     let request = ImportRequest::default();
-    let packer = Packer { target, cursor, request, records: 0, bytes: 0, limits, memory, queue };
+    let packer = Packer {
+        target,
+        cursor,
+        left_out: 0,
+        request,
+        records: 0,
+        bytes: 0,
+        limits,
+        memory,
+        queue,
+    };
     (packer, Sender { target, state, queue: receiver })
 }
 
@@ -114,6 +127,7 @@ impl Packer<'_> {
     pub async fn finish(mut self) -> Cursor {
         assert_eq!(self.records, 0, "the last stage was not flushed");
         if self.cursor.stage < Stage::Imported {
+            self.cursor.left_out += self.left_out;
             let key = Bytes::new();
             self.cursor = Cursor { stage: Stage::Imported, source: 0, key, ..self.cursor };
             self.queue().await;
@@ -126,6 +140,7 @@ impl Packer<'_> {
         self.cursor.source = source;
         self.cursor.key = key;
         self.cursor.records += 1;
+        self.cursor.left_out += std::mem::take(&mut self.left_out);
         self.records += 1;
         self.bytes += bytes + size_of::<KeyVersion>();
     }

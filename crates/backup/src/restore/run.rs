@@ -9,12 +9,13 @@ use holdfast_wire::v1::{
     CreateKeyspaceRequest, DropKeyspaceRequest, ImportUsersRequest, ReplaceKeyspaceRequest,
 };
 
-use super::fill::{BATCH, Fill};
+use super::fill::{BATCH, Fill, Filled};
 use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
 use super::survey::{Survey, Temporary, restorer};
 use super::target::{Target, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
+use crate::create::expect_backups;
 use crate::{Error, Result};
 
 /// The pause between looks at a keyspace that is being created, and the number of looks.
@@ -28,6 +29,8 @@ pub struct Outcome {
     pub keyspaces: Vec<Restored>,
     /// The effect on the users of the cluster.
     pub users: Users,
+    /// Warnings for the operator, one sentence each.
+    pub warnings: Vec<String>,
 }
 
 /// A keyspace that is in service.
@@ -38,6 +41,9 @@ pub struct Restored {
     /// The number of keys that were imported, including those whose TTL has ended since the cut.
     /// It is `None` if another process has completed the keyspace.
     pub keys: Option<u64>,
+    /// The number of keys that were left out, because their lease ended between the cut and the
+    /// next backup, and the previous backup does not list it. It is `None` if `keys` is.
+    pub keys_left_out: Option<u64>,
     /// The name of the suspended keyspace that it has replaced.
     pub replaced: Option<String>,
 }
@@ -105,7 +111,8 @@ struct Run<'a> {
 impl Run<'_> {
     async fn all(&mut self, plan: &mut Plan) -> Result<Outcome> {
         // Once the keyspaces are in service, a store that fails must not keep the users out.
-        let users = self.catalog.manifest(&plan.backup).await?.contents.users.clone();
+        let manifest = self.catalog.manifest(&plan.backup).await?;
+        let users = manifest.contents.users.clone();
         for index in 0..plan.keyspaces.len() {
             if plan.keyspaces[index].id.is_none() {
                 plan.keyspaces[index].id = Some(self.create(plan, &plan.keyspaces[index]).await?);
@@ -113,8 +120,13 @@ impl Run<'_> {
         }
         let mut keyspaces = Vec::new();
         for keyspace in &plan.keyspaces {
-            let keys = self.fill(plan, keyspace).await?;
-            keyspaces.push(Restored { name: keyspace.name.clone(), keys, replaced: None });
+            let filled = self.fill(plan, keyspace).await?;
+            keyspaces.push(Restored {
+                name: keyspace.name.clone(),
+                keys: filled.map(|filled| filled.keys),
+                keys_left_out: filled.map(|filled| filled.left_out),
+                replaced: None,
+            });
         }
         for keyspace in &mut plan.keyspaces {
             if keyspace.occupant != Occupant::Restored {
@@ -132,7 +144,13 @@ impl Run<'_> {
             range.move_cursor(self.backups, <_>::default(), mark).await?;
             restored.replaced = Some(replaced.name.clone());
         }
-        let mut outcome = Outcome { keyspaces, users: plan.users };
+        let mut outcome = Outcome { keyspaces, users: plan.users, warnings: Vec::new() };
+        if plan.options.selection.is_none()
+            && let Err(error) = expect_backups(self.backups, &manifest.summary).await
+        {
+            let text = format!("late backups are not reported until the next one has run: {error}");
+            outcome.warnings.push(text);
+        }
         if let (Users::Imported { .. }, Some(users)) = (plan.users, users) {
             let request = ImportUsersRequest { content: users.content };
             if !self.backups.import_users(request).await?.imported {
@@ -182,8 +200,8 @@ impl Run<'_> {
         Err(ClusterError::Unavailable(format!("keyspace {name:?} is still being created")).into())
     }
 
-    /// Fills and verifies a keyspace. Returns its number of keys, unless another process was first.
-    async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<u64>> {
+    /// Fills and verifies a keyspace. Returns `None` if another process was first.
+    async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<Filled>> {
         let id = keyspace.id.expect("all keyspaces were created");
         if keyspace.occupant == Occupant::Restored {
             return Ok(None);
@@ -205,7 +223,7 @@ impl Run<'_> {
             fill.run(&targets).await
         };
         let error = match filled.await {
-            Ok(keys) => return Ok(Some(keys)),
+            Ok(filled) => return Ok(Some(filled)),
             Err(error) => error,
         };
         // Another process may have put the keyspace into service, and changed its ranges by that.

@@ -42,6 +42,8 @@ struct State {
     cursors: BTreeMap<u64, Bytes>,
     keys: BTreeMap<Bytes, KeyVersion>,
     leases: BTreeMap<u64, SavedLease>,
+    /// As the last complete fill reported it.
+    left_out: u64,
     auth: Vec<SavedAuthRecord>,
     /// Whether the response to each import that is applied gets lost.
     loses_responses: bool,
@@ -60,7 +62,9 @@ impl Cluster {
         let (name, observer) = ("shop", &());
         let fill =
             Fill { ranges: self, snapshot, restore: RESTORE, shift_ttls, batch, name, observer };
-        fill.run(&self.targets).await
+        let filled = fill.run(&self.targets).await?;
+        self.state.lock().left_out = filled.left_out;
+        Ok(filled.keys)
     }
 
     fn apply(&self, request: ImportRequest) -> Result<FillResponse> {
@@ -128,6 +132,8 @@ impl Cluster {
             state.keys.keys(),
             expected.keys()
         );
+        let owned = cut.live.keys().filter(|key| is_owned(position(key))).count();
+        assert_eq!(state.left_out, (owned - expected.len()) as u64, "{context}");
         let leases = cut.leases.iter().filter(|id| is_owned(LeaseId(**id).position()));
         assert_eq!(BTreeSet::from_iter(state.leases.keys()), leases.collect(), "{context}");
     }
@@ -261,7 +267,7 @@ async fn time_selects_the_last_cut_at_or_before_it() {
     let choose = async |point, selection| {
         let options = Options { point, selection, ..Options::default() };
         let now = Duration::from_millis(last_ms + 500);
-        select::choose(&catalog, &options, now).await.map(|moment| moment.cut.wall_ms)
+        select::choose(&catalog, &options, now).await.map(|found| found.0.base.cut.wall_ms)
     };
     for cut in &chain.cuts {
         for point in [
@@ -288,7 +294,7 @@ async fn id_selects_the_full_backup_that_shares_the_cut_of_an_increment() {
     let id = chain.back_up_again().await;
     let catalog = chain.catalog().await;
     let options = Options { point: id.parse().unwrap(), ..Options::default() };
-    let moment = select::choose(&catalog, &options, Duration::ZERO).await.unwrap();
+    let moment = select::choose(&catalog, &options, Duration::ZERO).await.unwrap().0.base;
     assert!(moment.backup.summary.id == id && moment.is_backup());
 }
 
