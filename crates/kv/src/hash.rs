@@ -67,6 +67,9 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     for mark in &published.marks {
         field(hash, &mark.encode_to_vec());
     }
+    if published.deletions.latest_ms > 0 {
+        field(hash, &published.deletions.to_record().encode_to_vec());
+    }
     if !published.alarms.is_empty() {
         field(hash, &AlarmsRecord::of(&published.alarms).encode_to_vec());
     }

@@ -13,6 +13,7 @@ use crate::apply::{Applier, Changes, Half};
 use crate::auth::{AuthPart, AuthRole, AuthStore};
 use crate::command::{Configure, Split};
 use crate::decode::{Body, Decoded, decode};
+use crate::deletion_times::DeletionTimes;
 use crate::digest::Digester;
 use crate::foreign::is_owned;
 use crate::live::LiveCount;
@@ -22,7 +23,7 @@ use crate::progress::Progress;
 use crate::reader::{Published, Reader, SharedState, first_due_ms};
 use crate::records::{
     ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
-    Class, CompactedRecord, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, SPLIT,
+    Class, CompactedRecord, DELETIONS, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, SPLIT,
     auth_part_from_key, auth_parts, unseal,
 };
 use crate::sessions::Sessions;
@@ -140,6 +141,10 @@ impl StateMachine {
         if let Some(value) = meta(&MARKS)? {
             let record: MarksRecord = unseal("meta", value)?;
             published.marks = record.marks;
+        }
+        if let Some(value) = meta(&DELETIONS)? {
+            let bad = Error::MalformedRecord { family: "meta", what: "invalid times of deletions" };
+            published.deletions = Arc::new(DeletionTimes::of(&unseal("meta", value)?).ok_or(bad)?);
         }
         if let Some(value) = meta(&ALARMS)? {
             let record: AlarmsRecord = unseal("meta", value)?;

@@ -516,6 +516,12 @@ impl<'a> Working<'a> {
         index <= self.base.index.0
     }
 
+    /// Returns the revision of the first deletion or expiry that this call made after `revision`.
+    pub fn first_deletion_after(&self, revision: Revision) -> Option<Revision> {
+        let later = self.writes.iter().rev().take_while(|write| write.entry.revision > revision);
+        later.filter(|write| write.kind != EventKind::Put).map(|write| write.entry.revision).min()
+    }
+
     /// Whether `key` was changed under `revision`.
     pub fn is_written(&self, key: &Bytes, revision: Revision) -> bool {
         let write = self.latest.get(key).and_then(|at| self.writes.get(*at));

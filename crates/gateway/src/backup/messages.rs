@@ -76,6 +76,13 @@ impl PageQuery {
         Locator::Span { keyspace, position: self.message.start }
     }
 
+    /// Whether the response has the times of deletions. Such a request selects no version.
+    pub(crate) fn asks_for_timeline(&self) -> bool {
+        let kv::BackupRequest { part, since, upto, with_base, .. } = self.request;
+        let has_interval = since.or(upto).is_some() || self.message.since_age_ms != 0;
+        part == kv::BackupPart::Versions && !has_interval && !with_base
+    }
+
     /// The node whose replica responds, even without a quorum.
     pub(crate) fn salvaged_from(&self) -> Option<NodeId> {
         (self.message.salvage_node_id != 0).then_some(NodeId(self.message.salvage_node_id))
@@ -108,6 +115,7 @@ pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadRespon
         upto: page.upto.0,
         end: page.span.end,
         etcd_auth: page.auth_set.map(etcd_auth::message),
+        timeline: None,
     }
 }
 

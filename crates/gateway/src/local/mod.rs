@@ -12,10 +12,12 @@ mod lock_wait;
 mod pace;
 mod rates;
 mod read;
+mod switch;
 mod write;
 
 use std::sync::Arc;
 
+use holdfast_env::Clock;
 use holdfast_model::RangeId;
 
 use crate::api::{ApiError, Observer};
@@ -43,6 +45,7 @@ pub(crate) struct Executor {
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
     pace: Arc<Pace>,
+    clock: Arc<dyn Clock>,
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
     /// The reads that are about to ask their replicas; `None` if each asks alone.
@@ -60,7 +63,17 @@ impl Executor {
         let rates = Arc::new(RateLimiter::new(parts, topology.clone()));
         let observer = parts.observer.clone();
         let pace = Arc::new(Pace::new(parts.backup_bytes_per_second, parts.clock.clone()));
-        Self { topology, authorizer, disk, rates, pace, hot_keys, observer, gatherings: None }
+        Self {
+            topology,
+            authorizer,
+            disk,
+            rates,
+            pace,
+            clock: parts.clock.clone(),
+            hot_keys,
+            observer,
+            gatherings: None,
+        }
     }
 
     /// Returns the same executor, but gathering the reads of one thread.

@@ -69,6 +69,7 @@ impl Applier<'_> {
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
+        self.has_undated_past = true;
         Ok(self.filled(false))
     }
 

@@ -1,15 +1,20 @@
-//! The range's own configuration, its compacted revision, and the marks that time-based
-//! history needs.
+//! The range's own configuration, its compacted revision, and the marks that relate its revisions
+//! to times.
 
+use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span};
 
 use super::{Applier, OrStop};
-use crate::command::{Compact, Configure, SPLITS_APPLY_VERSION};
+use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_APPLY_VERSION};
+use crate::deletion_times::{DeletionTimes, EntryTime};
 use crate::loose::Loose;
-use crate::records::{COMPACTED, CompactedRecord, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal};
+use crate::records::{
+    COMPACTED, CompactedRecord, DELETIONS, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal,
+};
 use crate::swept::Swept;
 use crate::tally::Tally;
 use crate::{Outcome, RangeConfig, Refusal};
@@ -63,6 +68,7 @@ impl Applier<'_> {
             config.apply_version = config.apply_version.max(current.apply_version);
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
+        self.has_undated_past |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
         if !config.may_split {
             self.work.loose = Loose::default();
@@ -132,6 +138,29 @@ impl Applier<'_> {
         }
         self.marks.to_mut().push(mark);
         self.marks_changed = true;
+    }
+
+    /// Records the time of the deletions of the current entry, which began at revision `before`.
+    pub(super) fn date_deletions(&mut self, before: Revision) {
+        let has_undated_past = std::mem::take(&mut self.has_undated_past);
+        if !self.dates_deletions() {
+            return;
+        }
+        let clock_ms = self.work.clock_ms;
+        let wall_ms = self.lag_ms.map(|lag_ms| clock_ms.saturating_add_signed(lag_ms));
+        let now = EntryTime { clock_ms, wall_ms };
+        let changed = match has_undated_past {
+            true => Some(DeletionTimes::unknown_until(now)),
+            false => self.deletions.after_entry(self.work.first_deletion_after(before), now),
+        };
+        if let Some(deletions) = changed {
+            self.work.set(Family::Meta, DELETIONS, Some(seal(&deletions.to_record())));
+            self.deletions = Cow::Owned(Arc::new(deletions));
+        }
+    }
+
+    fn dates_deletions(&self) -> bool {
+        self.config.is_some_and(|config| config.apply_version >= DELETION_TIMES_APPLY_VERSION)
     }
 
     /// Stores the marks if they have changed.

@@ -18,8 +18,10 @@ use prost::Message;
 
 use super::{Published, Reader};
 use crate::backup_state::KeptMark;
-use crate::command::{AuthSet, KeyVersion, SavedAuthRecord, SavedLease};
-use crate::{Entry, Error, RangeConfig, Result};
+use crate::command::{
+    AuthSet, DELETION_TIMES_APPLY_VERSION, KeyVersion, SavedAuthRecord, SavedLease,
+};
+use crate::{Entry, Error, RangeConfig, Result, TimeMark};
 
 /// The size at which a page ends at the latest, bytes.
 pub const BACKUP_PAGE_BYTES_MAX: usize = 4 << 20;
@@ -29,6 +31,8 @@ const RECORD_BYTES: usize = 64;
 const VERSIONS_EXAMINED_MAX: usize = 200_000;
 /// Maximum number of leases that one page examines.
 const LEASES_EXAMINED_MAX: usize = 10_000;
+/// Most that slewing can have changed the lag of range time, by a thousandth of the elapsed time.
+const SLEW_MS_MAX: u64 = 3_000;
 
 const BAD_CURSOR: Error =
     Error::Invalid { what: "the cursor is not from a previous page of the same part" };
@@ -120,6 +124,11 @@ impl Reader {
         self.shared.is_suspended.load(Ordering::Acquire)
     }
 
+    /// Returns the cursor of the last import; empty unless the range is suspended.
+    pub fn import_cursor(&self) -> Bytes {
+        self.shared.published.load().backup.cursor.clone()
+    }
+
     /// Whether users have been imported since the range was suspended.
     pub fn has_imported_users(&self) -> bool {
         self.shared.published.load().backup.has_imported_users
@@ -130,11 +139,45 @@ impl Reader {
         self.shared.published.load().backup.kept.clone()
     }
 
+    /// Returns the lowest `since` of a page of versions.
+    pub fn oldest_since(&self, uses_kept_marks: bool) -> Revision {
+        oldest_since(&self.shared.published.load(), uses_kept_marks)
+    }
+
+    /// Returns all that is known about the times of deletions, in no particular order. `now_ms` and
+    /// `wall_ms` are the current range time and wall time. Cost: memory only.
+    pub fn time_marks(&self, now_ms: u64, wall_ms: u64) -> Vec<TimeMark> {
+        // Load the point first: what is published after it covers its deletions.
+        let point = self.point();
+        let published = self.shared.published.load();
+        let now_ms = now_ms.max(point.clock_ms);
+        // The marks of the history are in range time, whose lag may have arisen before or after.
+        let converted = |revision, clock_ms: u64| {
+            let age_ms = now_ms.saturating_sub(clock_ms);
+            let slew_ms = (age_ms / 1_000).min(SLEW_MS_MAX);
+            let lagging_ms = wall_ms.saturating_sub(age_ms);
+            // An imported deletion is older than the entry that brought it.
+            let may_precede_import = clock_ms <= published.backup.resumed_at_ms;
+            let after_ms = if may_precede_import { 0 } else { clock_ms.min(lagging_ms) };
+            TimeMark {
+                revision,
+                before_ms: clock_ms.max(lagging_ms).saturating_add(slew_ms).min(wall_ms),
+                after_ms: after_ms.saturating_sub(slew_ms),
+            }
+        };
+        let mut last = converted(point.revision.0, point.clock_ms);
+        if published.config.is_some_and(|of| of.apply_version >= DELETION_TIMES_APPLY_VERSION) {
+            last.before_ms = last.before_ms.min(published.deletions.latest_ms);
+        }
+        let of_history = published.marks.iter().map(|mark| converted(mark.revision, mark.clock_ms));
+        published.deletions.marks.iter().copied().chain(of_history).chain([last]).collect()
+    }
+
     /// Returns the newest revision that is known to be at least `age_ms` old at range time
     /// `now_ms`; `None` unless the range retains its history by duration.
     ///
     /// An age within that duration never fails. If a client has compacted the history further, or
-    /// the range was advanced, the result is the compacted revision.
+    /// the range was advanced, the result is the compacted revision, which can be younger.
     ///
     /// # Errors
     /// [`Error::Compacted`] if history does not reach back that far; [`Error::WrongSpan`].
@@ -301,11 +344,15 @@ fn empty_page(
 
 /// Refuses a read from `since` on unless the replicated state says that its history is kept.
 fn check_history(request: &BackupRequest, published: &Published, since: Revision) -> Result<()> {
-    let oldest = match request.uses_kept_marks {
+    let oldest = oldest_since(published, request.uses_kept_marks);
+    if since < oldest { Err(Error::Compacted { oldest }) } else { Ok(()) }
+}
+
+fn oldest_since(published: &Published, uses_kept_marks: bool) -> Revision {
+    match uses_kept_marks {
         true => published.backup.watermark(published.compacted),
         false => published.compacted,
-    };
-    if since < oldest { Err(Error::Compacted { oldest }) } else { Ok(()) }
+    }
 }
 
 fn fill_auth(

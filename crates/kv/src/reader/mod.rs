@@ -42,6 +42,7 @@ use crate::apply::compactable;
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
+use crate::deletion_times::DeletionTimes;
 use crate::foreign::is_owned;
 use crate::loose::Loose;
 use crate::progress::at_least_one;
@@ -64,6 +65,7 @@ pub(crate) struct Published {
     pub config: Option<RangeConfig>,
     pub compacted: Revision,
     pub marks: Vec<Mark>,
+    pub deletions: Arc<DeletionTimes>,
     /// By kind and member.
     pub alarms: Vec<EtcdAlarm>,
     pub auth: Arc<AuthStore>,

@@ -6,6 +6,7 @@ mod batching;
 mod bounds;
 mod clearing;
 mod counts;
+mod deletion_times;
 mod digests;
 mod etcd;
 mod exactly_once;
