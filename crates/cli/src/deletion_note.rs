@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_backup::undelete::current_points;
 use holdfast_client::{Client, ReadPoint};
 use holdfast_model::{ClusterId, ClusterMap, KeyspaceId};
-use holdfast_transfer::notes_directory;
+use holdfast_terminal::files::state_directory;
 use serde::{Deserialize, Serialize};
 
 use crate::args::{Cli, Output};
@@ -53,7 +53,7 @@ pub struct DeletionNote {
 impl DeletionNote {
     /// Returns the last deletion in `cluster`, or in one of its keyspaces.
     pub fn last(cluster: ClusterId, keyspace: Option<KeyspaceId>) -> Option<Self> {
-        let notes = files(&notes_directory()?).into_iter().filter_map(|file| Self::read(&file));
+        let notes = files(&state_directory()?).into_iter().filter_map(|file| Self::read(&file));
         let cluster = cluster.to_string();
         let is_wanted = |note: &Self| {
             note.cluster == cluster && keyspace.is_none_or(|id| id.0 == note.keyspace_id)
@@ -112,7 +112,7 @@ impl DeletionNote {
     }
 
     fn file(&self) -> io::Result<PathBuf> {
-        let directory = notes_directory().ok_or_else(|| io::Error::other("HOME is not set"))?;
+        let directory = state_directory().ok_or_else(|| io::Error::other("HOME is not set"))?;
         Ok(directory.join(format!("{FILE_PREFIX}{}-{}", self.cluster, self.keyspace_id)))
     }
 
@@ -239,7 +239,7 @@ impl Recorder {
         let has_revisions = !note.revisions.is_empty();
         note.is_exact = is_complete && has_revisions && !self.continues;
         note.write()?;
-        let mut all = notes_directory().map(|directory| files(&directory)).unwrap_or_default();
+        let mut all = state_directory().map(|directory| files(&directory)).unwrap_or_default();
         all.sort_by_cached_key(|file| fs::metadata(file).and_then(|known| known.modified()).ok());
         for old in all.iter().rev().skip(NOTES_MAX) {
             let _ = fs::remove_file(old);

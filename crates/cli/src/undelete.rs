@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_backup::catalog::{Catalog, Moment};
-use holdfast_backup::undelete::{Counts, Selection, Survey, Undelete, current_points};
-use holdfast_backup::{Error, Snapshot};
+use holdfast_backup::Error;
+use holdfast_backup::catalog::Catalog;
+use holdfast_backup::format::format_time;
+use holdfast_backup::undelete::{
+    Counts, Deletion, Gap, Obstacle, Options, Selection, Survey, TimeBounds, Undelete,
+    current_points,
+};
 use holdfast_client::Client;
-use holdfast_model::{ClusterMap, History, KeyspaceDescriptor, KeyspaceId, RangeId};
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, RangeId};
 use holdfast_stores::Access;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -24,9 +28,8 @@ use crate::output::{self, Table};
 
 /// Maximum number of deletions that the plan lists.
 const LISTED_MAX: usize = 20;
-/// Maximum number of cuts that are passed over because they follow the deletion, which only happens
-/// if the clocks of this machine and the cluster differ.
-const LATER_CUTS_MAX: usize = 64;
+/// Maximum number of gaps or deletions that a message lists.
+const MENTIONED_MAX: usize = 3;
 
 /// The deletions that the user means.
 struct Target {
@@ -42,9 +45,12 @@ struct Target {
 /// # Errors
 /// The deletions cannot be read completely, the plan is not confirmed, or a write fails.
 pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result<Exit> {
+    let started = wall();
     let map = ClusterMap::try_from(client.backups().map().await?)?;
     let target = match &arguments.prefix {
-        Some(prefix) => given(cli, &map, output::given(prefix, arguments.escaped)?, arguments)?,
+        Some(prefix) => {
+            given(cli, &map, output::given(prefix, arguments.escaped)?, arguments, started)?
+        }
         None => noted(cli, client, &map).await?,
     };
     let bar = ProgressBar::hidden();
@@ -54,41 +60,52 @@ pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result
     let undelete = Undelete::new(client, &map, target.keyspace, prefix, &wall, &progress);
     let undelete = undelete.map_err(failure)?;
     let Some(keyspace) = map.keyspace_with_id(target.keyspace) else { return Ok(Exit::Failed) };
-    let confirm = |plan: Plan, keys: u64| -> Result<Option<Exit>> {
-        if keys == 0 {
-            let text = format!("found no deleted keys {}", subject(keyspace, &target));
-            output::verdict(cli.output, &result_json(keyspace, Counts::default()), &text);
-            return Ok(Some(Exit::No));
-        }
-        let goes_on = arguments.confirmation.ask(cli.output, &plan)?;
-        show(&bar, keys, goes_on && cli.output != Output::Json);
-        Ok((!goes_on).then_some(Exit::Done))
-    };
-    let result = if let Some(store) = &arguments.from {
-        let snapshot = snapshot(&map, keyspace, &target, store, arguments).await?;
-        let keys = Undelete::survey_backup(&snapshot).await.map_err(failure)?;
-        if let Some(exit) = confirm(backup_plan(keyspace, &target, &snapshot, keys), keys)? {
-            return Ok(exit);
-        }
-        undelete.restore_backup(&snapshot).await
-    } else {
-        check_history(keyspace, &target)?;
-        let survey = undelete.survey(&target.selection).await;
-        let survey = survey.map_err(|error| unreadable(keyspace, &target, error))?;
-        if let Some(exit) = confirm(history_plan(keyspace, &target, &survey), survey.keys)? {
-            return Ok(exit);
-        }
-        undelete.restore(&survey).await
-    };
+    let UndeleteArgs { allow_partial, include_uncertain, confirmation, .. } = *arguments;
+    let store = catalog(&map, arguments).await?;
+    let options = Options { allow_partial, include_uncertain };
+    let survey = undelete.survey(&target.selection, store.as_ref(), options).await;
+    let survey = survey.map_err(unreadable)?;
+    match survey.obstacle() {
+        Some(Obstacle::Gaps) => return Err(uncovered(keyspace, &target, &survey, store.is_some())),
+        Some(Obstacle::Uncertain) if !confirmation.dry_run => return Err(undecided(&survey)),
+        _ => {}
+    }
+    if survey.keys == 0 && (survey.uncertain_keys == 0 || !confirmation.dry_run) {
+        let text =
+            format!("{}found no deleted keys {}", caveats(&survey), subject(keyspace, &target));
+        output::verdict(cli.output, &result_json(keyspace, &survey, Counts::default()), &text);
+        return Ok(Exit::No);
+    }
+    if !confirmation.ask(cli.output, &plan(keyspace, &target, &survey))? {
+        return Ok(Exit::Done);
+    }
+    show(&bar, survey.keys, cli.output != Output::Json);
+    let result = undelete.restore(&survey).await;
     bar.finish_and_clear();
-    let counts = result.map_err(|error| partial(error, undelete.counts()))?;
-    say(cli, &counts_text(counts), &result_json(keyspace, counts))
+    let counts = result.map_err(|error| partial(error, undelete.counts(), &survey))?;
+    let text =
+        counts_text(counts) + if survey.is_complete() { "" } else { "; the result is partial" };
+    say(cli, &text, &result_json(keyspace, &survey, counts))
+}
+
+/// Lists the backups in the store, if one is given.
+async fn catalog(map: &ClusterMap, arguments: &UndeleteArgs) -> Result<Option<Catalog>> {
+    let Some(store) = &arguments.from else { return Ok(None) };
+    let cluster = arguments.choice.cluster.clone().or_else(|| Some(map.cluster.to_string()));
+    let archive = arguments.options.open(store, Access::Read)?;
+    ClusterChoice { cluster }.catalog(&archive).await.map(Some)
 }
 
 /// Returns the deletions that the options select.
-fn given(cli: &Cli, map: &ClusterMap, prefix: Bytes, arguments: &UndeleteArgs) -> Result<Target> {
+fn given(
+    cli: &Cli,
+    map: &ClusterMap,
+    prefix: Bytes,
+    arguments: &UndeleteArgs,
+    started: Duration,
+) -> Result<Target> {
     let selection = match (arguments.since, arguments.revision.as_slice()) {
-        (Some(age), _) => Selection::Since(age),
+        (Some(age), _) => Selection::Since(started.saturating_sub(age)),
         (None, [RangeRevision { range: None, revision }]) => Selection::AtEverywhere(*revision),
         (None, several) => {
             let ranges = map.ranges_of(&cli.keyspace).unwrap_or_default();
@@ -108,7 +125,7 @@ fn given(cli: &Cli, map: &ClusterMap, prefix: Bytes, arguments: &UndeleteArgs) -
 
 /// Returns the last deletion that was noted on this machine.
 async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
-    const REMEDY: &str = "select the deletions with --prefix P --since 10m";
+    const REMEDY: &str = "select the deletions with --prefix P --since 5m";
     let named = cli.names_keyspace.then(|| keyspace_of(map, &cli.keyspace)).transpose()?;
     let Some(mut note) = DeletionNote::last(map.cluster, named.map(|keyspace| keyspace.id)) else {
         let place = named.map_or("this cluster".into(), |of| format!("keyspace {:?}", of.name));
@@ -116,13 +133,13 @@ async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
     };
     let keyspace = map.keyspace_with_id(KeyspaceId(note.keyspace_id));
     let points = match keyspace.filter(|keyspace| !keyspace.suspended) {
-        // If this fails, so does the survey of the history. A backup is read without the points.
+        // If this fails, so does the survey.
         Some(keyspace) => current_points(&client.keyspace(&keyspace.name), &note.prefix).await.ok(),
         None => None,
     };
     note.follow_splits(map, &points.unwrap_or_default());
     let selection = if note.is_exact {
-        Selection::At(note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect())
+        Selection::Steps(note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect())
     } else if note.before.is_empty() {
         let prefix = output::escaped(&note.prefix);
         return Err(refused(format!(
@@ -136,40 +153,63 @@ async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
     Ok(Target { keyspace, prefix, selection, note: Some(note) })
 }
 
-fn check_history(keyspace: &KeyspaceDescriptor, target: &Target) -> Result<()> {
-    match (&target.selection, keyspace.history) {
-        (Selection::Since(_), History::Duration(_)) => Ok(()),
-        (Selection::Since(_), _) => Err(refused(format!(
-            "--since requires a history by duration, but keyspace {:?} does not record the times \
-             of its revisions; use --revision, or add --from STORE to read a backup",
-            keyspace.name
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Explains why the survey has failed.
-fn unreadable(keyspace: &KeyspaceDescriptor, target: &Target, error: Error) -> anyhow::Error {
+fn unreadable(error: Error) -> anyhow::Error {
     if !matches!(error, Error::Cluster(holdfast_client::Error::Compacted { .. })) {
         return failure(error);
     }
+    let text = "nothing was restored, because the history was compacted while it was read; extend \
+                it with `holdfast keyspace alter --history`, and run the command again, if \
+                necessary with --from STORE";
+    exit::failure("Compacted", Exit::Usage, text)
+}
+
+/// Refuses a selection that the sources do not cover.
+fn uncovered(
+    keyspace: &KeyspaceDescriptor,
+    target: &Target,
+    survey: &Survey,
+    has_store: bool,
+) -> anyhow::Error {
+    if let Some(error @ (Error::WrongKey { .. } | Error::TooNew { .. })) = &survey.damage {
+        return failure(error.clone());
+    }
+    let (sources, store) = match has_store {
+        true => ("the history and the backups", ""),
+        false => ("the history", "add --from STORE to read them from backups, or "),
+    };
+    let end_ms = survey.gaps.iter().map(|gap| gap.time.latest_ms).max().unwrap_or(0);
     let narrower = match target.selection {
-        Selection::Since(_) => ", or choose a shorter --since",
-        Selection::AtEverywhere(_) if keyspace.ranges > 1 => ", or write --revision RANGE:R",
-        _ => "",
+        Selection::Since(_) => format!("shorten --since to less than {}, or ", age_text(end_ms)),
+        Selection::AtEverywhere(_) if keyspace.ranges > 1 => "write --revision RANGE:R, or ".into(),
+        _ => String::new(),
     };
     let text = format!(
-        "nothing was restored, because the history of keyspace {:?} no longer reaches back that \
-         far in all ranges; add --from STORE to read the keys from a backup{narrower} (`holdfast \
-         keyspace alter {} --history 24h` keeps more history from now on)",
+        "nothing was restored, because deletions may be missing from {sources} of keyspace {:?}: \
+         {}; {store}{narrower}add --allow-partial to put back only what is available",
         keyspace.name,
-        output::word(&keyspace.name)
+        gaps_text(survey)
     );
     exit::failure("Compacted", Exit::Usage, text)
 }
 
+/// Refuses to decide on uncertain deletions.
+fn undecided(survey: &Survey) -> anyhow::Error {
+    let uncertain = survey.deletions.iter().filter(|deletion| deletion.is_uncertain);
+    let described = uncertain.map(|deletion| {
+        format!("\"{}\" ({})", output::escaped(&deletion.first_key), time_text(deletion.time))
+    });
+    refused(format!(
+        "nothing was restored, because {} may have been deleted before the period: {}; list the \
+         deletions with --dry-run, then add --include-uncertain to put these keys back too, or \
+         --allow-partial to leave them deleted",
+        keys_text(survey.uncertain_keys),
+        mentioned(described)
+    ))
+}
+
 /// Explains a failure after the writes have begun.
-fn partial(error: Error, counts: Counts) -> anyhow::Error {
+fn partial(error: Error, counts: Counts, survey: &Survey) -> anyhow::Error {
     if counts.restored == 0 && !counts.is_uncertain {
         return failure(error);
     }
@@ -179,101 +219,11 @@ fn partial(error: Error, counts: Counts) -> anyhow::Error {
         }
         _ => "run the command again to continue",
     };
-    let text = format!("only a part was restored ({}): {error}; {remedy}", counts_text(counts));
+    let start = survey.since_wall_ms.map(format_time);
+    let period = start.map_or(String::new(), |at| format!(", with --since reaching back to {at}"));
+    let text =
+        format!("only a part was restored ({}): {error}; {remedy}{period}", counts_text(counts));
     exit::failure("Unknown", Exit::Unknown, text)
-}
-
-/// Opens the keys under the prefix at the last recorded cut before the deletions.
-async fn snapshot(
-    map: &ClusterMap,
-    keyspace: &KeyspaceDescriptor,
-    target: &Target,
-    store: &str,
-    arguments: &UndeleteArgs,
-) -> Result<Snapshot> {
-    let cluster = arguments.choice.cluster.clone().or_else(|| Some(map.cluster.to_string()));
-    let archive = arguments.options.open(store, Access::Read)?;
-    let catalog = ClusterChoice { cluster }.catalog(&archive).await?;
-    let now_ms = u64::try_from(wall().as_millis()).unwrap_or(u64::MAX);
-    let found = match (&target.note, &target.selection) {
-        (Some(note), _) => before_note(&catalog, map, target, note).await,
-        (None, Selection::Since(age)) => {
-            let at_ms = now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-            last_before(&catalog, at_ms, &target.prefix, |_, name| name == keyspace.name).await
-        }
-        (None, _) => {
-            let first = arguments.revision.iter().map(|given| given.revision).min();
-            let revision = first.unwrap_or_default().saturating_sub(1);
-            at_revision(&catalog, &keyspace.name, &target.prefix, revision).await.map(Some)
-        }
-    };
-    let found = found.map_err(failure)?.ok_or_else(|| {
-        refused(format!(
-            "the store has no backup of the keys {} from before the deletion; see `holdfast backup \
-             list`",
-            subject(keyspace, target)
-        ))
-    })?;
-    Ok(found.with_prefix(target.prefix.clone()))
-}
-
-/// Opens the last cut at or before `at_ms` that has the prefix in a keyspace that `is_wanted`
-/// accepts by its ID and name.
-async fn last_before(
-    catalog: &Catalog,
-    at_ms: u64,
-    prefix: &[u8],
-    is_wanted: impl Fn(u64, &str) -> bool,
-) -> Result<Option<Snapshot>, Error> {
-    let id_in = |moment: &Moment<'_>| {
-        let found = moment.keyspaces().into_iter().find(|of| is_wanted(of.id, &of.name));
-        found.map(|of| of.id).filter(|_| prefix.starts_with(&moment.backup.summary.scope.prefix))
-    };
-    let moment = catalog.last_moment(at_ms, |moment| id_in(moment).is_some())?;
-    match moment.and_then(|moment| Some((moment, id_in(&moment)?))) {
-        Some((moment, id)) => Snapshot::open(catalog, moment, id).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-/// Opens the last cut before a noted deletion. The revisions decide, since clocks can differ.
-async fn before_note(
-    catalog: &Catalog,
-    map: &ClusterMap,
-    target: &Target,
-    note: &DeletionNote,
-) -> Result<Option<Snapshot>, Error> {
-    let newest_intact = |range: RangeId| match note.revisions.get(&range.0) {
-        Some(revisions) if note.is_exact => revisions.first().map(|first| first.saturating_sub(1)),
-        _ if note.is_exact => None,
-        _ => note.before.get(&range.0).copied(),
-    };
-    let is_intact = |start: u64, revision: u64| {
-        let mut ranges = map.ranges.values().filter(|range| range.keyspace == target.keyspace);
-        let range = ranges.find(|range| range.span.contains(start));
-        range.and_then(|range| newest_intact(range.id)).is_none_or(|newest| revision <= newest)
-    };
-    let mut at_ms = note.wall_ms;
-    for _ in 0..LATER_CUTS_MAX {
-        let found = last_before(catalog, at_ms, &target.prefix, |id, _| id == note.keyspace_id);
-        let Some(found) = found.await? else { break };
-        if found.points().iter().all(|point| is_intact(point.span.start, point.revision)) {
-            return Ok(Some(found));
-        }
-        at_ms = found.wall_ms().saturating_sub(1);
-    }
-    Ok(None)
-}
-
-async fn at_revision(
-    catalog: &Catalog,
-    name: &str,
-    prefix: &[u8],
-    revision: u64,
-) -> Result<Snapshot, Error> {
-    let moment = Snapshot::find_revision(catalog, name, prefix, revision).await?;
-    let id = moment.keyspace(name).map_or(0, |keyspace| keyspace.id);
-    Ok(Snapshot::open(catalog, moment, id).await?.at_revision(revision))
 }
 
 fn subject(keyspace: &KeyspaceDescriptor, target: &Target) -> String {
@@ -290,19 +240,27 @@ fn subject(keyspace: &KeyspaceDescriptor, target: &Target) -> String {
 const EFFECT: &str =
     "Keys that exist again keep their value. Keys whose TTL or lease has ended are left out.";
 
-fn history_plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey) -> Plan {
+fn plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey) -> Plan {
     let mut listed: Vec<_> = survey.deletions.iter().take(LISTED_MAX).collect();
     listed.sort_by_key(|deletion| (deletion.range, deletion.revision));
-    let mut table = Table::new(["range", "revision", "keys", "first key"]);
+    let mut table = Table::new(["range", "revision", "keys", "deleted", "first key"]);
     let mut deletions = Vec::new();
     for deletion in &listed {
-        let (range, revision, keys) = (deletion.range.0, deletion.revision, deletion.keys);
-        let cells = [range, revision, keys].map(|number| number.to_string());
-        table.row(cells.into_iter().chain([output::escaped(&deletion.first_key)]).collect());
-        deletions.push(json!({"range": range, "revision": revision, "keys": keys}));
+        let Deletion { range, revision, keys, time, is_uncertain, .. } = **deletion;
+        let cells = [range.0, revision, keys].map(|number| number.to_string());
+        let deleted = time_text(time) + if is_uncertain { " (uncertain)" } else { "" };
+        table.row(
+            cells.into_iter().chain([deleted, output::escaped(&deletion.first_key)]).collect(),
+        );
+        let fields = json!({"range": range.0, "revision": revision, "keys": keys});
+        let mut fields = with_time(fields, time);
+        fields["uncertain"] = is_uncertain.into();
+        deletions.push(fields);
     }
     let mut text = table.render();
-    let unlisted = survey.keys - listed.iter().map(|deletion| deletion.keys).sum::<u64>();
+    let excluded = if survey.options.include_uncertain { 0 } else { survey.uncertain_keys };
+    let unlisted =
+        survey.keys + excluded - listed.iter().map(|deletion| deletion.keys).sum::<u64>();
     if unlisted > 0 {
         text += &format!("… and {unlisted} keys in smaller deletions\n");
     }
@@ -312,23 +270,86 @@ fn history_plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey)
     if matches!(target.selection, Selection::After(_)) {
         text += "It was interrupted, so the list has all deletions under the prefix since then.\n";
     }
+    if let Some(start_ms) = survey.since_wall_ms {
+        text += &format!("The period begins at {}.\n", format_time(start_ms));
+    }
+    text += &caveats(survey);
     text +=
         &format!("Put back {} {}.\n{EFFECT}", keys_text(survey.keys), subject(keyspace, target));
     let document = json!({"keyspace": keyspace.name, "keys": survey.keys, "deletions": deletions});
-    Plan { text, document }
+    Plan { text, document: with_coverage(document, survey) }
 }
 
-fn backup_plan(keyspace: &KeyspaceDescriptor, target: &Target, from: &Snapshot, keys: u64) -> Plan {
-    let text = format!(
-        "Put back up to {} {}, as they were {} ago.\n\
-         Later writes are not in that backup, and keys that were deleted on purpose since then \
-         come back too.\n{EFFECT}",
-        keys_text(keys),
-        subject(keyspace, target),
-        age_text(from.wall_ms())
-    );
-    let document = json!({"keyspace": keyspace.name, "keys": keys, "cut_wall_ms": from.wall_ms()});
-    Plan { text, document }
+/// Returns a line for each way in which the result can differ from the selection.
+fn caveats(survey: &Survey) -> String {
+    let mut text = String::new();
+    if !survey.gaps.is_empty() {
+        text += &format!(
+            "Not available: {}. Keys that were deleted then are missing, or get older values.\n",
+            gaps_text(survey)
+        );
+    }
+    if survey.uncertain_keys > 0 {
+        let fate = match survey.options {
+            Options { include_uncertain: true, .. } => "They are undone too",
+            Options { allow_partial: true, .. } => "They are undone only with --include-uncertain",
+            _ => "Add --include-uncertain to undo them too, or --allow-partial to skip them",
+        };
+        let keys = keys_text(survey.uncertain_keys);
+        text += &format!("Uncertain deletions ({keys}) may be outside the selection. {fate}.\n");
+    }
+    text
+}
+
+fn gaps_text(survey: &Survey) -> String {
+    let gaps = mentioned(survey.gaps.iter().map(|Gap { range, after, upto, time }| {
+        format!("revisions {} to {upto} of range {} ({})", after + 1, range.0, time_text(*time))
+    }));
+    match &survey.damage {
+        Some(error) => format!("{gaps}; a backup cannot be used: {error}"),
+        None => gaps,
+    }
+}
+
+/// Joins the first items, and counts the others.
+fn mentioned(mut items: impl Iterator<Item = String>) -> String {
+    let first = items.by_ref().take(MENTIONED_MAX).collect::<Vec<_>>().join(", ");
+    match items.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+fn time_text(TimeBounds { earliest_ms, latest_ms }: TimeBounds) -> String {
+    match latest_ms - earliest_ms {
+        _ if earliest_ms == 0 => format!("before {}", format_time(latest_ms)),
+        ..1_000 => format_time(earliest_ms),
+        _ => format!("{} to {}", format_time(earliest_ms), format_time(latest_ms)),
+    }
+}
+
+fn with_time(mut document: Value, time: TimeBounds) -> Value {
+    document["earliest_wall_ms"] = time.earliest_ms.into();
+    document["latest_wall_ms"] = time.latest_ms.into();
+    document
+}
+
+/// Adds the fields that the plan and the result share.
+fn with_coverage(mut document: Value, survey: &Survey) -> Value {
+    let gap = |Gap { range, after, upto, time }: &Gap| {
+        with_time(json!({"range": range.0, "after_revision": after, "upto_revision": upto}), *time)
+    };
+    document["complete"] = survey.is_complete().into();
+    document["gaps"] = survey.gaps.iter().map(gap).collect();
+    document["uncertain"] = survey.uncertain_keys.into();
+    for (field, time) in
+        [("since_wall_ms", survey.since_wall_ms), ("cut_wall_ms", survey.cut_wall_ms)]
+    {
+        if let Some(wall_ms) = time {
+            document[field] = wall_ms.into();
+        }
+    }
+    document
 }
 
 fn keys_text(keys: u64) -> String {
@@ -361,7 +382,11 @@ fn counts_text(Counts { restored, kept, left_out, .. }: Counts) -> String {
     )
 }
 
-fn result_json(keyspace: &KeyspaceDescriptor, counts: Counts) -> Value {
+fn result_json(keyspace: &KeyspaceDescriptor, survey: &Survey, counts: Counts) -> Value {
     let Counts { restored, kept, left_out, .. } = counts;
-    json!({"keyspace": keyspace.name, "restored": restored, "kept": kept, "left_out": left_out})
+    let name = &keyspace.name;
+    with_coverage(
+        json!({"keyspace": name, "restored": restored, "kept": kept, "left_out": left_out}),
+        survey,
+    )
 }

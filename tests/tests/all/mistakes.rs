@@ -116,8 +116,8 @@ fn undelete_refuses_a_partial_history_and_reads_a_backup_instead() {
         let etcd = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("etcd");
         fill(&etcd, "a/", 20).await?;
         shell.run("--keyspace etcd del --all", 0)?;
-        let refusal = shell.run("--keyspace etcd undelete --prefix a/ --since 1m --yes", 2)?;
-        ensure!(refusal.stderr.contains("--revision"), "{refusal:?}");
+        let plan = shell.json("--keyspace etcd undelete --prefix a/ --since 1h --dry-run")?;
+        ensure!(plan["deletions"][0]["revision"] == 22, "{plan}");
         ensure!(shell.undelete("")? == json!([20, 0, 0]));
         ensure!(
             shell.undelete("--keyspace etcd --prefix a/001 --revision 22")? == json!([0, 10, 0])

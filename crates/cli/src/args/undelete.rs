@@ -19,8 +19,7 @@ pub struct UndeleteArgs {
     /// Interpret escapes in the prefix (`\xe9`, `\n`, `\\`), as printed by `scan --escaped`.
     #[arg(long, requires = "prefix")]
     pub escaped: bool,
-    /// Undo all deletions within this duration, such as 10m. The keyspace must keep its history by
-    /// duration.
+    /// Undo all deletions within this duration, such as 10m.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "prefix")]
     pub since: Option<Duration>,
     /// Undo the deletion at this revision. Each range counts its own revisions, so write
@@ -28,10 +27,18 @@ pub struct UndeleteArgs {
     #[arg(long, value_name = "[RANGE:]R", value_parser = revision, value_delimiter = ',')]
     #[arg(requires = "prefix")]
     pub revision: Vec<RangeRevision>,
-    /// Read the keys from the last backup before the deletion instead of the history: a directory,
-    /// or an s3://, gs:// or az:// URL.
+    /// Read the deletions that the history no longer has from the backups in this store: a
+    /// directory, or an s3://, gs:// or az:// URL.
     #[arg(long, value_name = "STORE", value_hint = ValueHint::DirPath)]
     pub from: Option<String>,
+    /// Proceed although keys may stay deleted or get outdated values, because some revisions are no
+    /// longer available or some deletions are uncertain.
+    #[arg(long)]
+    pub allow_partial: bool,
+    /// Also undo the deletions whose time or revision is not known precisely enough to decide
+    /// whether they are selected.
+    #[arg(long)]
+    pub include_uncertain: bool,
     /// Whether to ask.
     #[command(flatten)]
     pub confirmation: Confirmation,

@@ -1,0 +1,214 @@
+//! Finds the ranges and the backups that a selection concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_client::ReadPoint;
+use holdfast_model::{RangeId, Span};
+use holdfast_wire::v1::{BackupReadRequest, DeletionTimeline};
+
+use super::sources::{Incarnation, Join, Part, Track};
+use super::timeline::{Timeline, Wanted};
+use super::{Selection, Undelete, current_points};
+use crate::catalog::{Backup, Catalog};
+use crate::{Error, Result};
+
+/// Maximum number of ranges that are asked for their timelines at the same time.
+const PROBES_AT_ONCE: usize = 16;
+
+/// The sources of a selection.
+pub(super) struct Selected {
+    pub parts: Vec<Part>,
+    /// The start of the period on the cluster's clock, if the selection is one.
+    pub since_wall_ms: Option<u64>,
+    /// The reason why a backup was passed over.
+    pub damage: Option<Error>,
+}
+
+/// The state of a range.
+struct Probe {
+    range: RangeId,
+    track: Track,
+    /// A lower bound of the time by which the cluster's clock is ahead of the client's.
+    ahead_ms: i64,
+}
+
+impl Undelete<'_> {
+    pub(super) async fn select(
+        &self,
+        selection: &Selection,
+        store: Option<&Catalog>,
+    ) -> Result<Selected> {
+        let mut probes = Vec::new();
+        for (range, wanted) in self.wanted(selection).await? {
+            probes.push(self.probe(range, wanted));
+        }
+        let probes: Vec<_> = stream::iter(probes).buffered(PROBES_AT_ONCE).try_concat().await?;
+        let ahead_ms = probes.iter().map(|probe| probe.ahead_ms).max().unwrap_or(0);
+        let (ranges, mut tracks): (Vec<_>, Vec<_>) =
+            probes.into_iter().map(|probe| (probe.range, probe.track)).unzip();
+        let mut selected = Selected { parts: Vec::new(), since_wall_ms: None, damage: None };
+        for track in &mut tracks {
+            if let Wanted::Since(start_ms) = &mut track.timeline.wanted {
+                *start_ms = start_ms.saturating_add_signed(ahead_ms);
+                selected.since_wall_ms = Some(*start_ms);
+            }
+        }
+        let earlier = match store {
+            Some(catalog) => self.supply(catalog, selection, &mut tracks, &mut selected).await?,
+            None => Vec::new(),
+        };
+        for (range, track) in ranges.into_iter().zip(tracks) {
+            let earlier = earlier.iter().filter(|earlier| track.span.contains(earlier.span.start));
+            let mut sources: Vec<_> = earlier.flat_map(Track::stored).collect();
+            let mut own = track.sources(matches!(selection, Selection::Steps(_)));
+            if !sources.is_empty() {
+                own[0].join = Join::Gap(0);
+            } else if track.timeline.since() >= track.timeline.upto(track.newest) {
+                continue;
+            }
+            sources.append(&mut own);
+            selected.parts.push(Part { range, sources });
+        }
+        Ok(selected)
+    }
+
+    /// Adds the backups of the keyspace to `tracks`. Returns the tracks of its previous
+    /// incarnation, where the selection reaches back to that.
+    async fn supply(
+        &self,
+        catalog: &Catalog,
+        selection: &Selection,
+        tracks: &mut [Track],
+        selected: &mut Selected,
+    ) -> Result<Vec<Track>> {
+        let recoveries = self.map.recoveries;
+        let is_own_store = catalog.cluster() == self.map.cluster.to_string();
+        let mut backups = catalog.newest_first();
+        let newest = backups.first().filter(|newest| newest.summary.recoveries == recoveries);
+        let lineage = newest.filter(|_| is_own_store).map(|newest| newest.summary.lineage());
+        backups.retain(|backup| self.prefix.starts_with(&backup.summary.scope.prefix));
+        let has = |backup: &Backup, id| backup.summary.keyspaces.iter().any(|one| one.id == id);
+        let (backups, mut others): (Vec<_>, Vec<_>) = backups.into_iter().partition(|backup| {
+            Some(backup.summary.lineage()) == lineage && has(backup, self.keyspace.0)
+        });
+        let own = Incarnation { catalog, keyspace_id: self.keyspace.0, backups };
+        let unreadable = catalog.unreadable().last().map(|backup| backup.error.clone());
+        selected.damage = own.supply(tracks).await?.or(unreadable);
+
+        let name = self.client.keyspace_name();
+        let last = others.iter().find_map(|one| Some((*one, one.moment().keyspace(name)?.id)));
+        let Some((last, keyspace_id)) = last else { return Ok(Vec::new()) };
+        others
+            .retain(|one| one.summary.lineage() == last.summary.lineage() && has(one, keyspace_id));
+        let previous = Incarnation { catalog, keyspace_id, backups: others };
+        let is_other = !is_own_store || keyspace_id != self.keyspace.0;
+        let is_noted = matches!(selection, Selection::Steps(_) | Selection::After(_));
+        // A keyspace that was created again has a complete history of its own.
+        let is_replaced = is_other
+            && selected.since_wall_ms.is_some_and(|start_ms| start_ms < last.summary.wall_ms());
+        let open: Vec<_> = tracks.iter().filter(|one| is_replaced || one.lacks_start()).collect();
+        if open.is_empty() || is_other && is_noted {
+            return Ok(Vec::new());
+        }
+        let mut earlier = previous.tracks_before(&open).await?;
+        selected.damage = previous.supply(&mut earlier).await?.or(selected.damage.take());
+        Ok(earlier)
+    }
+
+    async fn wanted(&self, selection: &Selection) -> Result<Vec<(RangeId, Wanted)>> {
+        let points = current_points(&self.client, &self.prefix).await?;
+        Ok(match selection {
+            Selection::At(revisions) | Selection::Steps(revisions) => {
+                revisions.iter().try_for_each(|(range, of)| check_reached(&points, *range, of))?;
+                revisions.iter().map(|(range, of)| (*range, Wanted::At(of.clone()))).collect()
+            }
+            Selection::AtEverywhere(revision) => {
+                points.iter().map(|point| (point.range, Wanted::At([*revision].into()))).collect()
+            }
+            Selection::After(revisions) => {
+                let spans = self.map.ranges.values().map(|range| (range.id, range.span)).collect();
+                let all =
+                    revisions.clone().into_iter().chain(inherited(&spans, revisions, &points));
+                all.map(|(range, since)| (range, Wanted::After(since))).collect()
+            }
+            Selection::Since(start) => {
+                points.iter().map(|point| (point.range, Wanted::Since(millis(*start)))).collect()
+            }
+        })
+    }
+
+    /// Returns the state of a range, and of those that have split off since the map was read.
+    async fn probe(&self, range: RangeId, wanted: Wanted) -> Result<Vec<Probe>> {
+        let found = self.map.ranges.get(&range).filter(|found| found.keyspace == self.keyspace);
+        let Some(Span { mut start, end }) = found.map(|found| found.span) else {
+            let name = self.client.keyspace_name();
+            let text = format!("range {} is not part of keyspace {name:?}", range.0);
+            return Err(Error::Invalid(text));
+        };
+        let mut probes = Vec::new();
+        loop {
+            let request = BackupReadRequest { start, end, ..self.template() };
+            let page = self.client.backups().read(request.clone()).await?;
+            let DeletionTimeline { marks, oldest_revision, wall_ms } = match page.timeline {
+                Some(timeline) => timeline,
+                None => self.undated(request).await?,
+            };
+            let mut timeline = Timeline::new(wanted.clone(), wall_ms);
+            timeline.extend(marks);
+            let span = Span { start, end: page.end };
+            let newest = page.upto.max(oldest_revision);
+            let track = Track { span, timeline, oldest: oldest_revision, newest, runs: Vec::new() };
+            let ahead_ms = wall_ms.wrapping_sub(millis((self.wall)())).cast_signed();
+            probes.push(Probe { range, track, ahead_ms });
+            if page.end == end {
+                return Ok(probes);
+            }
+            start = page.end;
+        }
+    }
+
+    /// Returns the timeline of a range on a node of version 0.2.0, which reports no times.
+    async fn undated(&self, request: BackupReadRequest) -> Result<DeletionTimeline> {
+        let first = BackupReadRequest { since: Some(0), bytes_max: 1, ..request };
+        let oldest_revision = match self.client.backups().read(first).await {
+            Err(holdfast_client::Error::Compacted { oldest }) => oldest.0,
+            page => page?.since,
+        };
+        Ok(DeletionTimeline { marks: Vec::new(), oldest_revision, wall_ms: millis((self.wall)()) })
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Refuses a revision that a range has not reached, which a read would wait for.
+fn check_reached(points: &[ReadPoint], range: RangeId, revisions: &BTreeSet<u64>) -> Result<()> {
+    let newest = points.iter().find(|point| point.range == range).map(|point| point.revision.0);
+    match newest.zip(revisions.last()) {
+        Some((newest, last)) if *last > newest => Err(Error::Invalid(format!(
+            "range {} has not reached revision {last}; its newest revision is {newest}",
+            range.0
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the ranges of `points` that were split off since `revisions` were noted, each with the
+/// revision of its ancestor. A range keeps its start, so that is the nearest one below it.
+fn inherited(
+    spans: &BTreeMap<RangeId, Span>,
+    revisions: &BTreeMap<RangeId, u64>,
+    points: &[ReadPoint],
+) -> Vec<(RangeId, u64)> {
+    let noted = revisions.iter().filter_map(|(range, at)| Some((spans.get(range)?.start, *at)));
+    let noted: BTreeMap<u64, u64> = noted.collect();
+    let new = points.iter().filter(|point| !revisions.contains_key(&point.range));
+    let inherited = new.filter_map(|point| {
+        let (_, revision) = noted.range(..spans.get(&point.range)?.start).next_back()?;
+        Some((point.range, *revision))
+    });
+    inherited.collect()
+}

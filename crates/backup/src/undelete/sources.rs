@@ -1,0 +1,264 @@
+//! Decides where the versions of each range come from, and finds the gaps between these sources.
+//!
+//! Backups and the history both hold intervals of revisions, which are joined by revision. That is
+//! valid only within one *incarnation* of a keyspace, which lasts until a restore or a recovery.
+//! The backups of the previous incarnation are therefore always followed by a gap.
+
+use std::sync::Arc;
+
+use holdfast_model::{RangeId, Span};
+use holdfast_wire::v1::TimeMark;
+
+use super::timeline::{TimeBounds, Timeline, Verdict, Wanted};
+use crate::catalog::{Backup, Catalog};
+use crate::format::{KeyspaceBackup, Objects, SpanBackup};
+use crate::merge::overlap;
+use crate::{Error, Result};
+
+/// The number of marks of a range beyond which only cuts near the start of the period are added.
+const MARKS_MAX: usize = 2_048;
+/// The distance from the start of the period within which a cut is near it.
+const NEAR_MS: u64 = 10 * 60 * 1_000;
+/// The most by which the time of a cut may precede that of a revision in it.
+const SKEW_MS_MAX: u64 = 1_000;
+
+/// One span of one incarnation, with all that is available of it.
+pub(super) struct Track {
+    pub span: Span,
+    pub timeline: Timeline,
+    /// The history has the state at `oldest`, and the versions from there up to `newest`.
+    pub oldest: u64,
+    pub newest: u64,
+    /// The preferred ones first.
+    pub runs: Vec<StoredRun>,
+}
+
+/// The versions of a span in one backup.
+#[derive(Clone)]
+pub(super) struct StoredRun {
+    pub objects: Arc<Objects>,
+    pub span: Arc<SpanBackup>,
+    pub is_base: bool,
+    /// The time of the backup's cut.
+    pub wall_ms: u64,
+    /// The time by which the wall clock was ahead of the range's clock then.
+    pub ahead_ms: i64,
+}
+
+/// The versions of a span after the revision `since`, up to `upto`.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub span: Span,
+    pub since: u64,
+    pub upto: u64,
+    pub origin: Origin,
+    pub join: Join,
+    pub timeline: Arc<Timeline>,
+}
+
+/// The place from which a source is read.
+#[derive(Clone)]
+pub(super) enum Origin {
+    Backup(StoredRun),
+    History,
+    /// None, because it is known that no key had the prefix.
+    Empty,
+}
+
+/// The relation of a source to the preceding one. Unless it is an increment, a source also has the
+/// state at `since`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Join {
+    First,
+    Increment,
+    /// The preceding sources must have led to the same state.
+    Overlap,
+    /// The versions after this revision are missing, up to `since`.
+    Gap(u64),
+}
+
+/// The sources of one range, oldest first.
+pub(super) struct Part {
+    pub range: RangeId,
+    pub sources: Vec<Source>,
+}
+
+/// The backups of one incarnation of a keyspace.
+pub(super) struct Incarnation<'a> {
+    pub catalog: &'a Catalog,
+    pub keyspace_id: u64,
+    /// Newest first.
+    pub backups: Vec<&'a Backup>,
+}
+
+impl Incarnation<'_> {
+    /// Returns a track without a history for each span of the newest backup that overlaps `tracks`.
+    pub async fn tracks_before(&self, tracks: &[&Track]) -> Result<Vec<Track>> {
+        let is_sound = |backup: &&&Backup| self.catalog.damage(&backup.summary.id).is_none();
+        let Some(newest) = self.backups.iter().find(is_sound) else { return Ok(Vec::new()) };
+        let manifest = self.catalog.manifest(&newest.summary.id).await?;
+        let mut earlier = Vec::new();
+        for stored in manifest.keyspace(self.keyspace_id).iter().flat_map(|found| &found.spans) {
+            earlier.extend(tracks.iter().filter_map(|track| {
+                Some(Track {
+                    span: overlap(track.span, stored.span())?,
+                    timeline: Timeline::new(track.timeline.wanted.clone(), track.timeline.now_ms),
+                    oldest: stored.upto,
+                    newest: stored.upto,
+                    runs: Vec::new(),
+                })
+            }));
+        }
+        Ok(earlier)
+    }
+
+    /// Adds runs and cuts to `tracks`, until each has a base from before its selection. Returns the
+    /// damage of a backup that was passed over.
+    pub async fn supply(&self, tracks: &mut [Track]) -> Result<Option<Error>> {
+        let mut damage = None;
+        for Backup { summary, .. } in &self.backups {
+            if tracks.iter().all(|track| track.first_base().is_some()) {
+                break;
+            }
+            let manifest = match self.catalog.damage(&summary.id) {
+                Some(error) => Err(error),
+                None => self.catalog.manifest(&summary.id).await,
+            };
+            match manifest {
+                Ok(manifest) => {
+                    let objects = self.catalog.archive().objects(&manifest)?;
+                    if let Some(keyspace) = manifest.keyspace(self.keyspace_id) {
+                        add_backup(tracks, keyspace, &objects);
+                    }
+                }
+                Err(error) => damage = damage.or(Some(error)),
+            }
+        }
+        Ok(damage)
+    }
+}
+
+fn add_backup(tracks: &mut [Track], keyspace: &KeyspaceBackup, objects: &Arc<Objects>) {
+    let cuts = keyspace.cuts.iter();
+    let cuts: Vec<_> =
+        cuts.filter_map(|cut| Some((cut.wall_ms, keyspace.points(cut.wall_ms)?))).collect();
+    for track in tracks {
+        let start = track.span.start;
+        let stored =
+            keyspace.spans[..keyspace.spans.partition_point(|at| at.start <= start)].last();
+        let covers = |stored: &&SpanBackup| overlap(stored.span(), track.span) == Some(track.span);
+        let points = cuts.iter().filter_map(|(wall_ms, points)| {
+            Some((*wall_ms, points[..points.partition_point(|at| at.span.start <= start)].last()?))
+        });
+        let Some((stored, (wall_ms, point))) =
+            stored.filter(covers).zip(points.clone().next_back())
+        else {
+            continue;
+        };
+        // After its disks were rolled back, a range uses the revisions of a backup again.
+        let reached_ms = track.timeline.time(stored.upto.saturating_sub(1), u64::MAX).earliest_ms;
+        if stored.upto > track.newest || reached_ms > wall_ms.saturating_add(SKEW_MS_MAX) {
+            continue;
+        }
+        track.runs.push(StoredRun {
+            objects: objects.clone(),
+            span: Arc::new(stored.clone()),
+            is_base: keyspace.is_base,
+            wall_ms,
+            ahead_ms: wall_ms.wrapping_sub(point.clock_ms).cast_signed(),
+        });
+        let start_ms = if let Wanted::Since(ms) = track.timeline.wanted { ms } else { 0 };
+        let has_space = track.timeline.marks() < MARKS_MAX;
+        let useful = points.filter(|(ms, _)| has_space || ms.abs_diff(start_ms) < NEAR_MS);
+        track.timeline.extend(useful.chain([(wall_ms, point)]).map(|(ms, point)| TimeMark {
+            revision: point.revision,
+            before_wall_ms: ms,
+            after_wall_ms: ms,
+        }));
+    }
+}
+
+impl Track {
+    /// Whether neither the history nor a backup has a state from before the selection.
+    pub fn lacks_start(&self) -> bool {
+        self.timeline.since() < self.oldest && self.first_base().is_none()
+    }
+
+    /// Returns the sources of the selection: backups as far as necessary, and then the history.
+    /// `empties_prefix` says that the selected revisions have deleted all keys with the prefix.
+    pub fn sources(&self, empties_prefix: bool) -> Vec<Source> {
+        let timeline = Arc::new(self.timeline.clone());
+        let since = timeline.since().min(self.newest);
+        let upto = timeline.upto(self.newest);
+        let mut sources = if since < self.oldest { self.stored() } else { Vec::new() };
+        let (origin, since, join) = match sources.last().map(|last| last.upto) {
+            None if since >= self.oldest => (Origin::History, since, Join::First),
+            Some(reached) if reached >= self.oldest => (Origin::History, reached, Join::Overlap),
+            Some(reached) if reached >= upto => return sources,
+            Some(at) if empties_prefix && timeline.verdict(at, upto) == Verdict::Selected => {
+                (Origin::Empty, upto, Join::Gap(at))
+            }
+            reached => (Origin::History, self.oldest, Join::Gap(reached.unwrap_or(since))),
+        };
+        let upto = upto.max(since);
+        sources.push(Source { span: self.span, since, upto, origin, join, timeline });
+        sources
+    }
+
+    /// Returns the runs that lead from the start of the selection towards the history.
+    pub fn stored(&self) -> Vec<Source> {
+        let timeline = Arc::new(self.timeline.clone());
+        let source = |run: &StoredRun, since, join| Source {
+            span: self.span,
+            since,
+            upto: run.span.upto,
+            origin: Origin::Backup(run.clone()),
+            join,
+            timeline: timeline.clone(),
+        };
+        let first = self.first_base().map(|run| source(run, run.span.upto, Join::First));
+        let mut sources = Vec::from_iter(first);
+        // Each turn reaches a higher revision with another run.
+        loop {
+            let reached = sources.last().map_or(timeline.since(), |last| last.upto);
+            if reached >= timeline.upto(self.oldest) {
+                return sources;
+            }
+            let later = self.runs.iter().filter(|run| run.span.upto > reached);
+            let continuing = later.clone().rfind(|run| run.span.since <= reached);
+            let bases = later.filter(|run| run.is_base && run.span.upto < self.oldest);
+            let base = bases.min_by_key(|run| run.span.upto);
+            sources.push(match (continuing.filter(|_| !sources.is_empty()), base) {
+                (Some(run), _) => source(run, reached, Join::Increment),
+                (None, Some(run)) => source(run, run.span.upto, Join::Gap(reached)),
+                (None, None) => return sources,
+            });
+        }
+    }
+
+    /// Returns the newest base from before the selection.
+    fn first_base(&self) -> Option<&StoredRun> {
+        let since = self.timeline.since().min(self.newest);
+        self.runs.iter().find(|run| run.is_base && run.span.upto <= since)
+    }
+}
+
+impl Source {
+    /// Judges a deletion in the gap before this source. A gap that follows revision 0 reaches back
+    /// to another incarnation, of which the timeline knows nothing.
+    pub fn gap_verdict(&self) -> Verdict {
+        match self.join {
+            Join::Gap(0) => Verdict::Uncertain,
+            Join::Gap(after) => self.timeline.verdict(after, self.since),
+            Join::First | Join::Increment | Join::Overlap => Verdict::Unselected,
+        }
+    }
+
+    /// Returns the time of a deletion in the gap after the revision `after`.
+    pub fn gap_time(&self, after: u64) -> TimeBounds {
+        let time = self.timeline.time(after, self.since);
+        // The range has deleted nothing itself, so its timeline does not bound the gap.
+        let latest_ms = if time.latest_ms == 0 { self.timeline.now_ms } else { time.latest_ms };
+        TimeBounds { latest_ms, ..time }
+    }
+}

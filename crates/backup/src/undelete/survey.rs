@@ -1,0 +1,270 @@
+//! Counts the deleted keys, and decides whether they can be put back exactly.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_env::defect;
+use holdfast_model::{History, RangeId};
+use parking_lot::Mutex;
+
+use super::finder::{Deleted, Finder};
+use super::select::Selected;
+use super::sources::{Join, Origin, Part, Source, StoredRun};
+use super::timeline::{TimeBounds, Verdict};
+use super::{Options, Selection, Undelete};
+use crate::catalog::Catalog;
+use crate::format::FRAME_BYTES;
+use crate::{Error, Result};
+
+/// Maximum number of ranges that are read at the same time.
+const RANGES_AT_ONCE: usize = 4;
+/// Number of the largest deletions that a survey keeps track of.
+const DELETIONS_MAX: usize = 5_000;
+/// Maximum size of the frames of backups that are in memory at the same time.
+const FRAMES_BYTES_MAX: u64 = 512 << 20;
+
+/// The deleted keys that the sources have.
+pub struct Survey {
+    /// The number of keys to put back.
+    pub keys: u64,
+    /// The number of keys whose deletion is uncertain. `keys` has them only if the options say so.
+    pub uncertain_keys: u64,
+    /// The largest deletions, the largest first. Thousands of smaller ones may be missing.
+    pub deletions: Vec<Deletion>,
+    /// The selected revisions that no source has. If they are an obstacle, no key is counted.
+    pub gaps: Vec<Gap>,
+    /// The reason why a backup was passed over, which may explain a gap.
+    pub damage: Option<Error>,
+    /// The start of the period on the cluster's clock, if the selection is one.
+    pub since_wall_ms: Option<u64>,
+    /// The time of the newest backup that is read.
+    pub cut_wall_ms: Option<u64>,
+    /// The options that it was made with.
+    pub options: Options,
+    pub(super) parts: Vec<Part>,
+}
+
+/// The keys under the prefix that one revision has deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    /// The range.
+    pub range: RangeId,
+    /// Its revision, or the last one of the gap that has it.
+    pub revision: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The first of them.
+    pub first_key: Bytes,
+    /// Its time.
+    pub time: TimeBounds,
+    /// Whether too little is known of its time or revision to decide if it is selected.
+    pub is_uncertain: bool,
+}
+
+/// Revisions that may have selected deletions, and that no source has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The range.
+    pub range: RangeId,
+    /// The revision before the gap.
+    pub after: u64,
+    /// The last revision of the gap.
+    pub upto: u64,
+    /// The time of its deletions.
+    pub time: TimeBounds,
+}
+
+/// The reason why the keys of a survey must not be put back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Keys may be missing or outdated.
+    Gaps,
+    /// The operator has not decided on the uncertain deletions.
+    Uncertain,
+}
+
+impl Survey {
+    /// Returns the deviation from an exact result that the options do not allow.
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        match self.options.allow_partial || self.is_complete() {
+            true => None,
+            false if self.gaps.is_empty() => Some(Obstacle::Uncertain),
+            false => Some(Obstacle::Gaps),
+        }
+    }
+
+    /// Whether the keys to put back are known to include all selected ones.
+    pub fn is_complete(&self) -> bool {
+        self.gaps.is_empty() && (self.uncertain_keys == 0 || self.options.include_uncertain)
+    }
+}
+
+impl Undelete<'_> {
+    /// Finds the deleted keys in the history, and before that in `store`. It changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::Cluster`] with `Compacted`: a history has ended while it was read. Otherwise a
+    /// range or a backup cannot be read.
+    pub async fn survey(
+        &self,
+        selection: &Selection,
+        store: Option<&Catalog>,
+        options: Options,
+    ) -> Result<Survey> {
+        let Selected { parts, since_wall_ms, damage } = self.select(selection, store).await?;
+        let mut survey = Survey {
+            keys: 0,
+            uncertain_keys: 0,
+            deletions: Vec::new(),
+            gaps: parts.iter().flat_map(gaps).collect(),
+            damage,
+            since_wall_ms,
+            cut_wall_ms: parts.iter().flat_map(runs).map(|run| run.wall_ms).max(),
+            options,
+            parts: Vec::new(),
+        };
+        if defect!(UNDELETE_TRUSTS_SETTING) && self.is_within_setting(selection) {
+            survey.gaps.clear();
+        }
+        if survey.obstacle().is_some() {
+            return Ok(survey);
+        }
+        // Locked because the surveys of all ranges add to it.
+        let found = Mutex::new(Found::default());
+        let at_once = ranges_at_once(&parts)?;
+        let surveys: Vec<_> =
+            parts.into_iter().map(|part| self.survey_part(part, &found)).collect();
+        let parts: Vec<_> = stream::iter(surveys).buffered(at_once).try_collect().await?;
+        let mut found = found.into_inner();
+        Ok(Survey {
+            keys: found.keys - if options.include_uncertain { 0 } else { found.uncertain_keys },
+            uncertain_keys: found.uncertain_keys,
+            deletions: found.take_largest(),
+            parts: parts.into_iter().flatten().collect(),
+            ..survey
+        })
+    }
+
+    /// Counts the deleted keys of `part`. Returns it, unless it has no such key.
+    async fn survey_part(&self, mut part: Part, found: &Mutex<Found>) -> Result<Option<Part>> {
+        let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
+        let mut first = None;
+        while let Some(deleted) = finder.next().await? {
+            first = Some(deleted.revision.min(first.unwrap_or(u64::MAX)));
+            found.lock().add(part.range, &deleted);
+        }
+        drop(finder);
+        // The survey may begin where the history is about to end. The second pass needs less.
+        if let ([only], Some(first)) = (part.sources.as_mut_slice(), first) {
+            only.since = first - 1;
+        }
+        Ok(first.map(|_| part))
+    }
+
+    fn is_within_setting(&self, selection: &Selection) -> bool {
+        match (selection, self.map.keyspace_with_id(self.keyspace).map(|found| found.history)) {
+            (Selection::Since(start), Some(History::Duration(kept))) => {
+                (self.wall)().saturating_sub(*start) <= kept
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns the number of parts that can be read at the same time.
+pub(super) fn ranges_at_once(parts: &[Part]) -> Result<usize> {
+    let frame_bytes = |run: &StoredRun| run.span.versions.bytes.min(FRAME_BYTES as u64);
+    let bytes: u64 = parts.iter().map(|part| runs(part).map(frame_bytes).sum()).max().unwrap_or(0);
+    match FRAMES_BYTES_MAX / bytes.max(1) {
+        0 => Err(Error::Invalid(format!(
+            "reading the backups of this period takes {} MiB of memory, which exceeds the limit of \
+             {} MiB; choose a shorter period, or use `holdfast restore`",
+            bytes >> 20,
+            FRAMES_BYTES_MAX >> 20
+        ))),
+        fitting => Ok(RANGES_AT_ONCE.min(fitting as usize)),
+    }
+}
+
+fn runs(part: &Part) -> impl Iterator<Item = &StoredRun> {
+    part.sources.iter().filter_map(|source| match &source.origin {
+        Origin::Backup(run) => Some(run),
+        Origin::History | Origin::Empty => None,
+    })
+}
+
+fn gaps(part: &Part) -> impl Iterator<Item = Gap> {
+    part.sources.iter().filter_map(|source @ Source { origin, join, since, .. }| {
+        let Join::Gap(after) = *join else { return None };
+        let matters =
+            source.gap_verdict() != Verdict::Unselected && !matches!(origin, Origin::Empty);
+        matters.then(|| Gap {
+            range: part.range,
+            after,
+            upto: *since,
+            time: source.gap_time(after),
+        })
+    })
+}
+
+/// The deletions that a survey has found so far.
+#[derive(Debug, Default)]
+struct Found {
+    keys: u64,
+    uncertain_keys: u64,
+    deletions: BTreeMap<(RangeId, u64), Deletion>,
+}
+
+impl Found {
+    fn add(&mut self, range: RangeId, deleted: &Deleted) {
+        let Deleted { revision, time, verdict, .. } = *deleted;
+        let is_uncertain = verdict == Verdict::Uncertain;
+        self.keys += 1;
+        self.uncertain_keys += u64::from(is_uncertain);
+        // A copy, which does not keep the page in memory.
+        let first_key = || Bytes::copy_from_slice(&deleted.last.version.key);
+        let new =
+            || Deletion { range, revision, keys: 0, first_key: first_key(), time, is_uncertain };
+        self.deletions.entry((range, revision)).or_insert_with(new).keys += 1;
+        if self.deletions.len() >= 2 * DELETIONS_MAX {
+            let largest = self.take_largest().into_iter();
+            self.deletions = largest.map(|one| ((one.range, one.revision), one)).collect();
+        }
+    }
+
+    fn take_largest(&mut self) -> Vec<Deletion> {
+        let mut deletions: Vec<_> = std::mem::take(&mut self.deletions).into_values().collect();
+        deletions.sort_by_key(|deletion| Reverse((deletion.keys, deletion.is_uncertain)));
+        deletions.truncate(DELETIONS_MAX);
+        deletions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::undelete::finder::Value;
+
+    #[test]
+    fn survey_keeps_a_large_deletion_among_any_number_of_small_ones() {
+        let mut found = Found::default();
+        let deleted = |revision| Deleted {
+            last: Value { version: <_>::default(), ahead_ms: None },
+            revision,
+            time: TimeBounds::default(),
+            verdict: Verdict::Selected,
+        };
+        for small in 0..3 * DELETIONS_MAX as u64 {
+            found.add(RangeId(1), &deleted(10 + small));
+            found.add(RangeId(1), &deleted(5));
+            assert!(found.deletions.len() < 2 * DELETIONS_MAX);
+        }
+        let half = found.keys / 2;
+        assert_eq!(
+            found.take_largest().first().map(|one| (one.revision, one.keys)),
+            Some((5, half))
+        );
+    }
+}

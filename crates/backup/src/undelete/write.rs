@@ -1,0 +1,177 @@
+//! Writes the keys that a survey has found.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use holdfast_client::{Condition, Entry, Operation};
+use holdfast_model::limits::{BATCH_OPERATIONS_MAX, TTL_MAX, TTL_MIN};
+use holdfast_model::{ClusterMap, LeaseId};
+use holdfast_runtime::sleep;
+use holdfast_wire::v1::KeyVersion;
+use parking_lot::Mutex;
+
+use super::finder::{Finder, Value};
+use super::sources::Part;
+use super::survey::ranges_at_once;
+use super::timeline::Verdict;
+use super::{Counts, Options, Survey, Undelete, empty_scan, serving_name};
+use crate::snapshot::detached;
+use crate::{Error, Result};
+
+/// Size of the values at which a batch of writes is sent.
+const BATCH_BYTES: usize = 4 << 20;
+/// Maximum number of attempts to write a key, apart from those that a rate limit delays.
+const ATTEMPTS_MAX: u32 = 5;
+/// Maximum number of times that a batch waits for the rate limit of its keyspace.
+const TURNS_MAX: u32 = 10_000;
+/// Shortest pause before the next attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A key to put back.
+struct Candidate {
+    version: KeyVersion,
+    expires_wall_ms: Option<u64>,
+}
+
+impl Undelete<'_> {
+    /// Puts back the last value of each key that the survey has found.
+    ///
+    /// # Errors
+    /// Only some of the keys were put back; see [`Undelete::counts`].
+    ///
+    /// # Panics
+    /// If the survey has an [obstacle](Survey::obstacle).
+    pub async fn restore(&self, survey: &Survey) -> Result<Counts> {
+        assert_eq!(survey.obstacle(), None, "an inexact result is the operator's choice");
+        self.check_name().await?;
+        let failure = Mutex::new(None);
+        let mut parts = Vec::new();
+        for part in &survey.parts {
+            // After a failure, the ranges in progress finish, so that their writes are counted.
+            parts.push(async {
+                let has_failed = failure.lock().is_some();
+                if !has_failed && let Err(error) = self.restore_part(part, survey.options).await {
+                    failure.lock().get_or_insert(error);
+                }
+            });
+        }
+        stream::iter(parts).buffer_unordered(ranges_at_once(&survey.parts)?).collect::<()>().await;
+        failure.into_inner().map_or(Ok(()), Err)?;
+        self.check_name().await?;
+        Ok(self.counts())
+    }
+
+    /// Checks that writes, which name their keyspace, still reach the one with the deletions.
+    async fn check_name(&self) -> Result<()> {
+        let map = ClusterMap::try_from(self.client.backups().map().await?);
+        let map = map.map_err(|error| holdfast_client::Error::Malformed(error.to_string()))?;
+        match serving_name(&map, self.keyspace)? == self.client.keyspace_name() {
+            true => Ok(()),
+            false => Err(Error::Invalid("the keyspace was renamed; run the command again".into())),
+        }
+    }
+
+    async fn restore_part(&self, part: &Part, options: Options) -> Result<()> {
+        // The clock of a range can lag behind the wall time. A scan finds out by how much.
+        let mut clocks = empty_scan(&self.client, &self.prefix).range_id(part.range).start()?;
+        clocks.next_page().await?;
+        let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while let Some(deleted) = finder.next().await? {
+            if deleted.verdict == Verdict::Uncertain && !options.include_uncertain {
+                continue;
+            }
+            let Value { version, ahead_ms } = deleted.last;
+            let expires_at_ms = Some(version.expires_at_ms).filter(|ms| *ms != 0);
+            let entry = Entry { key: version.key.clone(), expires_at_ms, ..Entry::default() };
+            let expires_wall_ms = match ahead_ms {
+                Some(ahead_ms) => expires_at_ms.map(|ms| ms.saturating_add_signed(ahead_ms)),
+                None => clocks.expires_at_wall_ms(&entry),
+            };
+            bytes += version.key.len() + version.value.len();
+            batch.push(Candidate { version: detached(version), expires_wall_ms });
+            if batch.len() == BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES {
+                self.write(std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+        }
+        self.write(batch).await
+    }
+
+    /// Writes the keys that do not exist, and counts the outcomes.
+    async fn write(&self, mut open: Vec<Candidate>) -> Result<()> {
+        let mut attempts = 0;
+        for _ in 0..TURNS_MAX {
+            let failure;
+            (open, failure) = self.write_once(open).await?;
+            (self.progress)(self.counts());
+            let pause = match failure {
+                None => return Ok(()),
+                Some(holdfast_client::Error::Overloaded { retry_after, .. }) => retry_after,
+                Some(error) => {
+                    attempts += 1;
+                    if attempts == ATTEMPTS_MAX || !(error.is_retryable() || error.is_unknown()) {
+                        return Err(error.into());
+                    }
+                    RETRY_PAUSE
+                }
+            };
+            sleep(pause.max(RETRY_PAUSE)).await;
+        }
+        Err(holdfast_client::Error::Unavailable("the keyspace remains overloaded".into()).into())
+    }
+
+    /// Sends one batch. Returns the keys that have failed, with the gravest of their errors.
+    async fn write_once(
+        &self,
+        mut open: Vec<Candidate>,
+    ) -> Result<(Vec<Candidate>, Option<holdfast_client::Error>)> {
+        let mut batch = self.client.batch();
+        let mut puts = Vec::new();
+        let before = open.len();
+        let now = (self.wall)();
+        open.retain(|candidate| candidate.put(now).map(|put| puts.push(put)).is_some());
+        self.counts.lock().left_out += (before - open.len()) as u64;
+        for put in puts {
+            batch = batch.push_if(Condition::IfAbsent, put);
+        }
+        let results = if batch.is_empty() { Vec::new() } else { batch.send().await? };
+        let (mut failed, mut gravest) = (Vec::new(), None);
+        let mut counts = self.counts.lock();
+        for (candidate, result) in open.into_iter().zip(results) {
+            match result {
+                Ok(answer) if answer.applied => counts.restored += 1,
+                Ok(_) => counts.kept += 1,
+                Err(holdfast_client::Error::LeaseNotFound(_)) => counts.left_out += 1,
+                Err(error) => {
+                    counts.is_uncertain |= error.is_unknown();
+                    failed.push(candidate);
+                    gravest = gravest.into_iter().chain([error]).max_by_key(gravity);
+                }
+            }
+        }
+        Ok((failed, gravest))
+    }
+}
+
+impl Candidate {
+    /// Returns the write; `None` if the key has less time left than the shortest TTL.
+    fn put(&self, now: Duration) -> Option<Operation> {
+        let KeyVersion { key, value, lease_id, .. } = &self.version;
+        let put = Operation::put(key.clone(), value.clone()).lease(LeaseId(*lease_id));
+        match self.expires_wall_ms.map(|ms| Duration::from_millis(ms).saturating_sub(now)) {
+            None => Some(put),
+            Some(left) => (left >= TTL_MIN).then(|| put.ttl(left.min(TTL_MAX))),
+        }
+    }
+}
+
+/// Orders errors by how little a retry can help.
+fn gravity(error: &holdfast_client::Error) -> u8 {
+    match error {
+        holdfast_client::Error::Overloaded { .. } => 0,
+        error if error.is_retryable() || error.is_unknown() => 1,
+        _ => 2,
+    }
+}
