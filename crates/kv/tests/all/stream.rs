@@ -70,7 +70,8 @@ fn restore_step() -> impl Strategy<Value = Step> {
         .prop_map(|(holder, cut, keep_ms, retain_cut)| Mark { holder, cut, keep_ms, retain_cut });
     let operation = prop_oneof![
         6 => import,
-        1 => (1..70u64, 0..3u64).prop_map(|(floor, order)| Advance { floor, order, outdates_leases: false }.into()),
+        1 => (1..70u64, 0..3u64)
+            .prop_map(|(floor, order)| Advance { floor, order, outdates_leases: false }.into()),
         1 => mark.prop_map(Operation::Mark),
         1 => name().prop_map(|holder| ReleaseMarks { holder, retain_cut: 1 }.into()),
         1 => operation(),

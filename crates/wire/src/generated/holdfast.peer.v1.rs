@@ -128,6 +128,9 @@ pub struct ForcedRange {
     pub start: u64,
     #[prost(fixed64, tag = "8")]
     pub end: u64,
+    /// Whether its leases can no longer be renewed. Requires cluster version 6.
+    #[prost(bool, tag = "9")]
+    pub outdates_leases: bool,
 }
 /// Destroys replicas of held ranges, and notes them as removed, whether or not they exist.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -161,6 +164,9 @@ pub struct EmptyRange {
     /// Whether the range begins suspended.
     #[prost(bool, tag = "4")]
     pub suspended: bool,
+    /// As in `ForcedRange`, for the leases that it is filled with.
+    #[prost(bool, tag = "5")]
+    pub outdates_leases: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForceResult {
@@ -344,6 +350,9 @@ pub struct ReplicaSurvey {
     /// The last membership that it knows to be committed; absent if there is none.
     #[prost(message, optional, tag = "18")]
     pub committed_membership: ::core::option::Option<SurveyedMembership>,
+    /// The cuts that are marked in its log after `applied_index`; absent = unknown.
+    #[prost(message, optional, tag = "19")]
+    pub unapplied_cuts: ::core::option::Option<SurveyedCuts>,
 }
 /// Nested message and enum types in `ReplicaSurvey`.
 pub mod replica_survey {
@@ -392,6 +401,11 @@ pub mod replica_survey {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SurveyedCuts {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SurveyedMembership {
@@ -1661,7 +1675,7 @@ pub struct ForwardResponse {
 pub struct ForwardOutcome {
     #[prost(
         oneof = "forward_outcome::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub kind: ::core::option::Option<forward_outcome::Kind>,
 }
@@ -1698,6 +1712,8 @@ pub mod forward_outcome {
         Marked(super::ForwardMarked),
         #[prost(message, tag = "13")]
         Filled(super::ForwardFilled),
+        #[prost(message, tag = "14")]
+        LeaseDigests(super::ForwardLeaseDigests),
         #[prost(message, tag = "15")]
         Refused(super::super::super::v1::ErrorInfo),
     }
@@ -1730,6 +1746,23 @@ pub struct ForwardFilled {
     pub is_empty: bool,
     #[prost(uint64, tag = "6")]
     pub compacted: u64,
+}
+/// A page of the leases of a range, by ID.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardLeaseDigests {
+    #[prost(message, repeated, tag = "1")]
+    pub leases: ::prost::alloc::vec::Vec<ForwardLeaseDigest>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardLeaseDigest {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// A hash of what is attached to the lease; 0 = nothing is.
+    #[prost(fixed64, tag = "2")]
+    pub attached: u64,
+    /// Whether it can no longer be renewed.
+    #[prost(bool, tag = "3")]
+    pub is_stale: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardAlarms {

@@ -28,6 +28,19 @@ pub struct ClusterVersion {
     #[prost(uint32, tag = "2")]
     pub reached: u32,
 }
+/// sys/lineage. Absent until a recovery or a restore. From cluster version 6 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lineage {
+    #[prost(uint64, tag = "1")]
+    pub recoveries: u64,
+    /// The nodes whose loss `recoveries` includes, so that a repeated recovery counts once.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The time of the last recovery or restore, milliseconds since the Unix epoch. New keyspaces
+    /// start at the floor of this time.
+    #[prost(uint64, tag = "3")]
+    pub began_at_ms: u64,
+}
 /// `sys/nodes/<id>`. Each node compares its own with its configuration at every start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeRecord {
@@ -442,6 +455,9 @@ pub struct BackupScheduleRecord {
     /// The user who created it, unless that user may back up all keyspaces.
     #[prost(string, tag = "4")]
     pub owner: ::prost::alloc::string::String,
+    /// From cluster version 6 on.
+    #[prost(message, optional, tag = "5")]
+    pub condition: ::core::option::Option<super::super::v1::ScheduleCondition>,
 }
 /// `sys/backup-runners/<name>`: the process that runs a schedule. The key is attached to a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -500,7 +500,7 @@ pub struct BackupReadRequest {
     #[prost(uint32, tag = "10")]
     pub bytes_max: u32,
     /// Instead of `since`: the newest revision that is known to be at least this old. The keyspace
-    /// must retain its history by duration.
+    /// must retain its history by duration. Fails if a younger deletion may have been compacted.
     #[prost(uint64, tag = "11")]
     pub since_age_ms: u64,
     /// If set, the replica on this node responds from the state that it has applied, even without a
@@ -534,6 +534,36 @@ pub struct BackupReadResponse {
     /// Set for `BACKUP_PART_ETCD_AUTH`.
     #[prost(message, optional, tag = "9")]
     pub etcd_auth: ::core::option::Option<EtcdAuth>,
+    /// Set if the request asks for versions, but has none of `since`, `since_age_ms`, `upto` and
+    /// `with_base`. Nodes of version 0.2.0 leave it out.
+    #[prost(message, optional, tag = "10")]
+    pub timeline: ::core::option::Option<DeletionTimeline>,
+}
+/// The times at which a range has deleted keys, in milliseconds since the Unix epoch. Expiry counts
+/// as deletion.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeletionTimeline {
+    /// In no particular order. They also describe history that has been compacted.
+    #[prost(message, repeated, tag = "1")]
+    pub marks: ::prost::alloc::vec::Vec<TimeMark>,
+    /// The lowest `since` that the caller can read.
+    #[prost(uint64, tag = "2")]
+    pub oldest_revision: u64,
+    /// The time of the response.
+    #[prost(uint64, tag = "3")]
+    pub wall_ms: u64,
+}
+/// Bounds on the times of the deletions on both sides of a revision.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeMark {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// All deletions up to and including the revision happened at or before this time.
+    #[prost(uint64, tag = "2")]
+    pub before_wall_ms: u64,
+    /// All later deletions happened at or after this time.
+    #[prost(uint64, tag = "3")]
+    pub after_wall_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FillRequest {
@@ -644,10 +674,48 @@ pub struct BackupSchedule {
     /// The age of the cut of the last success, by the clock of the node that responded.
     #[prost(uint64, tag = "7")]
     pub age_ms: u64,
+    /// Unset until something is reported with `Update`.
+    #[prost(message, optional, tag = "8")]
+    pub condition: ::core::option::Option<ScheduleCondition>,
+    /// The age of the cut of the newest verified backup. Unset if none is known.
+    #[prost(uint64, optional, tag = "9")]
+    pub verified_age_ms: ::core::option::Option<u64>,
+}
+/// The reports about a schedule, and the requests to its runner.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleCondition {
+    /// Identifies the address at which the last backup was stored. Opaque to the cluster.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// The reason why the last attempt to back up failed, or empty if it succeeded.
+    #[prost(string, tag = "2")]
+    pub failure: ::prost::alloc::string::String,
+    /// The known damage of backups in the store, or empty if there is none.
+    #[prost(string, tag = "3")]
+    pub damage: ::prost::alloc::string::String,
+    /// The time of the cut of the newest verified backup, or 0 if none is known.
+    #[prost(uint64, tag = "4")]
+    pub verified_cut_wall_ms: u64,
+    /// The number of the last request for a backup. Requests are numbered from 1.
+    #[prost(uint64, tag = "5")]
+    pub requested: u64,
+    /// The number of the last request for a full backup.
+    #[prost(uint64, tag = "6")]
+    pub requested_full: u64,
+    /// The last request that a runner has seen.
+    #[prost(uint64, tag = "7")]
+    pub accepted: u64,
+    /// The last request after which a backup began and succeeded.
+    #[prost(uint64, tag = "8")]
+    pub served: u64,
+    /// The last request after which a backup began and failed.
+    #[prost(uint64, tag = "9")]
+    pub failed: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimScheduleRequest {
-    /// 1 to 64 characters from `a-z`, `0-9`, `.`, `_` and `-`. A cluster has up to 32 schedules.
+    /// 1 to 64 characters from `a-z`, `0-9`, `.`, `_` and `-`. A cluster has up to 32 schedules. A
+    /// further one displaces one without a runner, whose interval is 0 or the same as its own.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// 16 random bytes that identify the caller.
@@ -672,6 +740,39 @@ pub struct ClaimScheduleResponse {
     #[prost(bool, tag = "1")]
     pub granted: bool,
     #[prost(message, optional, tag = "2")]
+    pub schedule: ::core::option::Option<BackupSchedule>,
+}
+/// Changes the fields of `ScheduleCondition` that are set. Texts have up to 1,024 bytes. The numbers
+/// of requests never decrease, and never exceed `requested`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateScheduleRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub store: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub damage: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "5")]
+    pub verified_cut_wall_ms: ::core::option::Option<u64>,
+    /// Asks the runner for a backup now.
+    #[prost(bool, tag = "6")]
+    pub request: bool,
+    /// Asks the runner for a full backup now.
+    #[prost(bool, tag = "7")]
+    pub request_full: bool,
+    #[prost(uint64, tag = "8")]
+    pub accepted: u64,
+    #[prost(uint64, tag = "9")]
+    pub served: u64,
+    #[prost(uint64, tag = "10")]
+    pub failed: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateScheduleResponse {
+    /// Unset if there is no such schedule, or the cluster is not at version 6 yet.
+    #[prost(message, optional, tag = "1")]
     pub schedule: ::core::option::Option<BackupSchedule>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -887,8 +988,9 @@ pub mod backup_client {
             self.inner.unary(req, path, codec).await
         }
         /// Raises the revision and the compacted revision of a suspended range to the floor: the wall time
-        /// in microseconds, or `above + 1` if that is higher. It drops the kept marks. Fails unless most
-        /// nodes agree on the wall time.
+        /// in microseconds, or `above + 1` if that is higher. In an etcd keyspace with revisions below
+        /// 10^14, the time counts in units of 10 microseconds since 2025. It drops the kept marks. Fails
+        /// unless most nodes agree on the wall time.
         pub async fn advance(
             &mut self,
             request: impl tonic::IntoRequest<super::AdvanceRequest>,
@@ -971,8 +1073,9 @@ pub mod backup_server {
             request: tonic::Request<super::ImportRequest>,
         ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
         /// Raises the revision and the compacted revision of a suspended range to the floor: the wall time
-        /// in microseconds, or `above + 1` if that is higher. It drops the kept marks. Fails unless most
-        /// nodes agree on the wall time.
+        /// in microseconds, or `above + 1` if that is higher. In an etcd keyspace with revisions below
+        /// 10^14, the time counts in units of 10 microseconds since 2025. It drops the kept marks. Fails
+        /// unless most nodes agree on the wall time.
         async fn advance(
             &self,
             request: tonic::Request<super::AdvanceRequest>,
@@ -1306,6 +1409,32 @@ pub mod backup_schedules_client {
                 .insert(GrpcMethod::new("holdfast.v1.BackupSchedules", "Claim"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports the condition of a schedule, or asks its runner for a backup. The caller need not be
+        /// the runner. It has no effect before cluster version 6.
+        pub async fn update(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.BackupSchedules/Update",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.BackupSchedules", "Update"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the schedules.
         pub async fn list(
             &mut self,
@@ -1378,6 +1507,15 @@ pub mod backup_schedules_server {
             request: tonic::Request<super::ClaimScheduleRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ClaimScheduleResponse>,
+            tonic::Status,
+        >;
+        /// Reports the condition of a schedule, or asks its runner for a backup. The caller need not be
+        /// the runner. It has no effect before cluster version 6.
+        async fn update(
+            &self,
+            request: tonic::Request<super::UpdateScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateScheduleResponse>,
             tonic::Status,
         >;
         /// Lists the schedules.
@@ -1494,6 +1632,25 @@ pub mod backup_schedules_server {
                     };
                     crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
                 }
+                "/holdfast.v1.BackupSchedules/Update" => {
+                    struct Method;
+                    impl<T: BackupSchedules> crate::unary::Method<T> for Method {
+                        type Request = super::UpdateScheduleRequest;
+                        type Response = super::UpdateScheduleResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as BackupSchedules>::update(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_UPDATESCHEDULEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
                 "/holdfast.v1.BackupSchedules/List" => {
                     struct Method;
                     impl<T: BackupSchedules> crate::unary::Method<T> for Method {
@@ -1573,491 +1730,6 @@ pub mod backup_schedules_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PlanRecoveryRequest {
-    /// The nodes that will never return.
-    #[prost(uint64, repeated, tag = "1")]
-    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
-}
-/// The actions of a recovery, and the data that it may lose.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecoveryPlan {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster_id: ::prost::bytes::Bytes,
-    /// The nodes that will never return, ascending. It includes those of an unfinished recovery.
-    #[prost(uint64, repeated, tag = "2")]
-    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The shortest time for which any remaining node has not heard from any of them.
-    #[prost(uint64, tag = "3")]
-    pub silent_ms: u64,
-    /// The number of ranges in the cluster.
-    #[prost(uint32, tag = "4")]
-    pub range_count: u32,
-    /// The ranges that need recovery, by ID. The others lose nothing.
-    #[prost(message, repeated, tag = "5")]
-    pub ranges: ::prost::alloc::vec::Vec<RangeRecovery>,
-    /// Whether a recovery has begun and is not finished.
-    #[prost(bool, tag = "6")]
-    pub unfinished: bool,
-}
-/// The recovery of one range.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RangeRecovery {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The name and the ID of its keyspace.
-    #[prost(string, tag = "2")]
-    pub keyspace: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "3")]
-    pub keyspace_id: u64,
-    /// The span, as in `Range`.
-    #[prost(uint64, tag = "4")]
-    pub start: u64,
-    #[prost(uint64, tag = "5")]
-    pub end: u64,
-    #[prost(enumeration = "RecoveryAction", tag = "6")]
-    pub action: i32,
-    /// The remaining replica with the newest log. Unset if there is none.
-    #[prost(message, optional, tag = "7")]
-    pub survivor: ::core::option::Option<Survivor>,
-    /// Whether every acknowledged write is certain to be kept.
-    #[prost(bool, tag = "8")]
-    pub lossless: bool,
-    /// The number of revisions that remaining nodes have seen, but the survivor has not applied.
-    #[prost(uint64, tag = "9")]
-    pub lost_revisions: u64,
-}
-/// The replica from which a range is rebuilt.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Survivor {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub replica_id: u64,
-    /// The term, the leader's replica ID and the index of the last entry of its log.
-    #[prost(uint64, tag = "3")]
-    pub last_term: u64,
-    #[prost(uint64, tag = "4")]
-    pub last_leader: u64,
-    #[prost(uint64, tag = "5")]
-    pub last_index: u64,
-    /// The revision that it has applied. All writes up to this revision are kept.
-    #[prost(uint64, tag = "6")]
-    pub revision: u64,
-    /// The time at which it last heard from a leader, in milliseconds since the Unix epoch, or 0 if it
-    /// is not known. If it was lagging then, the time of its newest log entry.
-    #[prost(uint64, tag = "7")]
-    pub kept_until_ms: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecoverRequest {
-    /// The plan that the operator has confirmed, as `GetPlan` returned it.
-    #[prost(message, optional, tag = "1")]
-    pub plan: ::core::option::Option<RecoveryPlan>,
-    #[prost(enumeration = "WithoutSurvivor", tag = "2")]
-    pub without_survivor: i32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecoverResponse {
-    /// True if the recovery has stopped because it would lose more than the confirmed plan said.
-    /// Confirm `plan` and repeat the request with it.
-    #[prost(bool, tag = "1")]
-    pub worse: bool,
-    /// The plan that was carried out, or the worse one.
-    #[prost(message, optional, tag = "2")]
-    pub plan: ::core::option::Option<RecoveryPlan>,
-    /// Consequences that need the operator's attention.
-    #[prost(string, repeated, tag = "3")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// The action of a recovery on a range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RecoveryAction {
-    Unspecified = 0,
-    /// The survivor becomes the only replica. The other remaining replicas are deleted.
-    Force = 1,
-    /// The range has no survivor. It is created again, without data.
-    Recreate = 2,
-    /// An unfinished recovery has already made the survivor the only replica.
-    Finish = 3,
-    /// An earlier recovery has created the range again. It is suspended until it has been filled.
-    Fill = 4,
-}
-impl RecoveryAction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "RECOVERY_ACTION_UNSPECIFIED",
-            Self::Force => "RECOVERY_ACTION_FORCE",
-            Self::Recreate => "RECOVERY_ACTION_RECREATE",
-            Self::Finish => "RECOVERY_ACTION_FINISH",
-            Self::Fill => "RECOVERY_ACTION_FILL",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "RECOVERY_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "RECOVERY_ACTION_FORCE" => Some(Self::Force),
-            "RECOVERY_ACTION_RECREATE" => Some(Self::Recreate),
-            "RECOVERY_ACTION_FINISH" => Some(Self::Finish),
-            "RECOVERY_ACTION_FILL" => Some(Self::Fill),
-            _ => None,
-        }
-    }
-}
-/// The treatment of ranges that have no survivor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum WithoutSurvivor {
-    /// The request fails if there are any.
-    Unspecified = 0,
-    /// They are created empty, and serve clients.
-    Empty = 1,
-    /// They are created suspended. Fill them with `Backup.Import`, and then call `Backup.Resume`.
-    Suspended = 2,
-}
-impl WithoutSurvivor {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "WITHOUT_SURVIVOR_UNSPECIFIED",
-            Self::Empty => "WITHOUT_SURVIVOR_EMPTY",
-            Self::Suspended => "WITHOUT_SURVIVOR_SUSPENDED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "WITHOUT_SURVIVOR_UNSPECIFIED" => Some(Self::Unspecified),
-            "WITHOUT_SURVIVOR_EMPTY" => Some(Self::Empty),
-            "WITHOUT_SURVIVOR_SUSPENDED" => Some(Self::Suspended),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod recovery_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
-    /// accepts these methods, and they do not need the system range. They require cluster version 5.
-    #[derive(Debug, Clone)]
-    pub struct RecoveryClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> RecoveryClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> RecoveryClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            RecoveryClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
-        /// node that is not named responds, and none has recently heard from a node that is.
-        pub async fn get_plan(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PlanRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Recovery/GetPlan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Recovery", "GetPlan"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
-        /// error, request a new plan and repeat the request: it continues where it stopped.
-        pub async fn recover(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecoverRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecoverResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Recovery/Recover",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Recovery", "Recover"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod recovery_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServer.
-    #[async_trait]
-    pub trait Recovery: std::marker::Send + std::marker::Sync + 'static {
-        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
-        /// node that is not named responds, and none has recently heard from a node that is.
-        async fn get_plan(
-            &self,
-            request: tonic::Request<super::PlanRecoveryRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status>;
-        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
-        /// error, request a new plan and repeat the request: it continues where it stopped.
-        async fn recover(
-            &self,
-            request: tonic::Request<super::RecoverRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecoverResponse>, tonic::Status>;
-    }
-    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
-    /// accepts these methods, and they do not need the system range. They require cluster version 5.
-    #[derive(Debug)]
-    pub struct RecoveryServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> RecoveryServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecoveryServer<T>
-    where
-        T: Recovery,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/holdfast.v1.Recovery/GetPlan" => {
-                    struct Method;
-                    impl<T: Recovery> crate::unary::Method<T> for Method {
-                        type Request = super::PlanRecoveryRequest;
-                        type Response = super::RecoveryPlan;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Recovery>::get_plan(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_PLANRECOVERYREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Recovery/Recover" => {
-                    struct Method;
-                    impl<T: Recovery> crate::unary::Method<T> for Method {
-                        type Request = super::RecoverRequest;
-                        type Response = super::RecoverResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Recovery>::recover(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_RECOVERREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for RecoveryServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "holdfast.v1.Recovery";
-    impl<T> tonic::server::NamedService for RecoveryServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
     /// The name of the user.
@@ -2077,8 +1749,12 @@ pub struct LoginResponse {
     #[prost(uint64, tag = "2")]
     pub expires_in_ms: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoamiRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoamiRequest {
+    /// If set, the response has the caller's permission for this keyspace, which need not exist.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoamiResponse {
     /// Whether authentication is enabled.
@@ -2098,6 +1774,10 @@ pub struct WhoamiResponse {
     /// disabled.
     #[prost(bool, tag = "5")]
     pub administers: bool,
+    /// What the cluster's roles allow the caller to do with all keys of the requested keyspace. Nodes
+    /// of version 0.2.0 leave it out.
+    #[prost(message, optional, tag = "6")]
+    pub permission: ::core::option::Option<Permission>,
 }
 /// The operations that a role allows in one or more keyspaces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2833,6 +2513,3319 @@ pub mod auth_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Auth";
     impl<T> tonic::server::NamedService for AuthServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitRequest {
+    /// The peer addresses (`host:port`) of all initial nodes, including the one that receives the
+    /// request. If empty, that node forms a cluster by itself.
+    #[prost(string, repeated, tag = "1")]
+    pub peer_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of replicas for the keyspaces `default` and `etcd`. 0 means 3, or fewer if there are
+    /// fewer nodes.
+    #[prost(uint32, tag = "2")]
+    pub replication_factor: u32,
+    /// Whether the ranges of the keyspace `default` split. It starts with one range if they may, and
+    /// with eight otherwise. Ignored if a node does not support cluster version 5.
+    #[prost(enumeration = "Splits", tag = "3")]
+    pub splits: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InitResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<Node>,
+    /// True if the cluster had already been bootstrapped with the same nodes. Nothing was changed.
+    #[prost(bool, tag = "3")]
+    pub already: bool,
+}
+/// A member of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Node {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The advertised address of the client port.
+    #[prost(string, tag = "2")]
+    pub client_address: ::prost::alloc::string::String,
+    /// The advertised address of the peer port.
+    #[prost(string, tag = "3")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// The advertised address of the HTTP port.
+    #[prost(string, tag = "4")]
+    pub http_address: ::prost::alloc::string::String,
+    /// The failure zone of the node.
+    #[prost(string, tag = "5")]
+    pub zone: ::prost::alloc::string::String,
+    /// The placement weight of the node, in thousandths: 1000 means a weight of 1.0.
+    #[prost(uint32, tag = "6")]
+    pub weight_milli: u32,
+}
+/// One copy of a range.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Replica {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The node that hosts the replica.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// True for a voting member of the Raft group, false for a learner.
+    #[prost(bool, tag = "3")]
+    pub voter: bool,
+}
+/// A shard of a keyspace. It owns a span of the hash ring and is replicated by its own Raft group.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Range {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub keyspace_id: u64,
+    /// The first hash position of the span, inclusive.
+    #[prost(uint64, tag = "3")]
+    pub start: u64,
+    /// The hash position at which the span stops, exclusive. 0 means the top of the ring.
+    #[prost(uint64, tag = "4")]
+    pub end: u64,
+    /// The number of changes to the span.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// The Raft term of the log entry that defined `replicas`.
+    #[prost(uint64, tag = "6")]
+    pub membership_term: u64,
+    /// The index of the log entry that defined `replicas`.
+    #[prost(uint64, tag = "7")]
+    pub membership_index: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub replicas: ::prost::alloc::vec::Vec<Replica>,
+    /// A hint at the current leader, or 0 if unknown.
+    #[prost(uint64, tag = "9")]
+    pub leader_node_id: u64,
+    /// Set in the map while this range is being split: the range that takes the upper half of the
+    /// span. It may not exist yet. Once this range reports a higher `epoch`, the split has happened.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub child: ::core::option::Option<::prost::alloc::boxed::Box<Range>>,
+}
+/// The retention policy for old versions of the keys in a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct History {
+    #[prost(oneof = "history::Kind", tags = "1, 2, 3, 4")]
+    pub kind: ::core::option::Option<history::Kind>,
+}
+/// Nested message and enum types in `History`.
+pub mod history {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// Retains only the newest version.
+        #[prost(bool, tag = "1")]
+        Latest(bool),
+        /// Retains old versions for this long.
+        #[prost(uint64, tag = "2")]
+        DurationMs(u64),
+        /// Retains this many revisions.
+        #[prost(uint64, tag = "3")]
+        Revisions(u64),
+        /// Retains old versions until the history is compacted manually.
+        #[prost(bool, tag = "4")]
+        Manual(bool),
+    }
+}
+/// A named set of keys with its own ranges and settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Keyspace {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of ranges.
+    #[prost(uint32, tag = "3")]
+    pub ranges: u32,
+    /// The number of replicas of each range. It is at most the number of nodes.
+    #[prost(uint32, tag = "4")]
+    pub replication_factor: u32,
+    #[prost(message, optional, tag = "5")]
+    pub history: ::core::option::Option<History>,
+    #[prost(enumeration = "Compaction", tag = "6")]
+    pub compaction: i32,
+    #[prost(enumeration = "KeyspaceKind", tag = "7")]
+    pub kind: i32,
+    /// The maximum total size of the newest versions of all keys, or 0 for no quota. Beyond the quota,
+    /// writes that add data fail with `ERROR_CODE_DISK_FULL`. Reads and deletes still work, and a
+    /// delete frees quota immediately.
+    #[prost(uint64, tag = "8")]
+    pub quota_bytes: u64,
+    /// Further limits, if there are any. Requires cluster version 4 or later.
+    #[prost(message, optional, tag = "9")]
+    pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// The replication factor that was set, which `replication_factor` reaches once the cluster has
+    /// enough nodes. 0 if it is not known, as with older server versions.
+    #[prost(uint32, tag = "10")]
+    pub replication_factor_requested: u32,
+    /// Whether the keyspace rejects clients, because it is being restored or has been replaced.
+    #[prost(bool, tag = "11")]
+    pub suspended: bool,
+    /// The name that the keyspace was created with, or empty if no replacement has ever renamed it.
+    #[prost(string, tag = "12")]
+    pub original_name: ::prost::alloc::string::String,
+    /// Whether the ranges split.
+    #[prost(enumeration = "Splits", tag = "13")]
+    pub splits: i32,
+    /// The size of a range's files above which it splits automatically, or 0 for the default of
+    /// 10 GiB.
+    #[prost(uint64, tag = "14")]
+    pub range_bytes: u64,
+    /// The number of ranges that was requested with `AlterKeyspace`, or 0. The widest ranges split
+    /// until `ranges` reaches it.
+    #[prost(uint32, tag = "15")]
+    pub ranges_requested: u32,
+}
+/// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
+/// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
+/// keep-alives.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceLimits {
+    /// The maximum number of keys. It is enforced in the same way as `quota_bytes`.
+    #[prost(uint64, optional, tag = "1")]
+    pub keys: ::core::option::Option<u64>,
+    /// The maximum rate of key reads and writes, summed over all nodes.
+    #[prost(uint64, optional, tag = "2")]
+    pub operations_per_second: ::core::option::Option<u64>,
+    /// The maximum throughput of keys and values in those operations, summed over all nodes.
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes_per_second: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MapRequest {}
+/// The cluster map.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MapResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// The revision of the system range that the map reflects.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<Node>,
+    #[prost(message, repeated, tag = "4")]
+    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
+    #[prost(message, repeated, tag = "5")]
+    pub ranges: ::prost::alloc::vec::Vec<Range>,
+    /// The node that responded.
+    #[prost(uint64, tag = "6")]
+    pub node_id: u64,
+    /// Whether authentication is enabled for the cluster.
+    #[prost(bool, tag = "7")]
+    pub has_users: bool,
+    /// Whether the map omits keyspaces that the caller may not access.
+    #[prost(bool, tag = "8")]
+    pub partial: bool,
+    /// The number of recoveries from a lost majority, counted from cluster version 6 on. It does not
+    /// rise among the nodes that a recovery has declared lost.
+    #[prost(uint64, tag = "9")]
+    pub recoveries: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusRequest {
+    /// The node whose status is wanted, or 0 for the node that receives the request. The receiver
+    /// gets another node's status over the peer port, so a client needs to reach only one node.
+    /// Version 0.1.0 ignores this field, so check the `node_id` of the response.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
+/// The status of one replica on a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaStatus {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
+    /// One of `leader`, `follower`, `candidate`, `learner`, `starting` and `stopped`.
+    #[prost(string, tag = "3")]
+    pub role: ::prost::alloc::string::String,
+    /// The current Raft term.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// The leader of the range as far as this replica knows, or 0 if unknown.
+    #[prost(uint64, tag = "5")]
+    pub leader_node_id: u64,
+    /// The index of the last entry in the replica's Raft log.
+    #[prost(uint64, tag = "6")]
+    pub last_log_index: u64,
+    /// The index of the last entry that is known to be committed.
+    #[prost(uint64, tag = "7")]
+    pub committed_index: u64,
+    /// The index of the last entry that was applied to the state machine.
+    #[prost(uint64, tag = "8")]
+    pub applied_index: u64,
+    /// The index up to which the applied state is persisted by the storage engine.
+    #[prost(uint64, tag = "9")]
+    pub durable_index: u64,
+    /// The current revision of the range on this replica.
+    #[prost(uint64, tag = "10")]
+    pub revision: u64,
+    /// The range time on this replica.
+    #[prost(uint64, tag = "11")]
+    pub clock_ms: u64,
+    /// The size of the data of the replica.
+    #[prost(uint64, tag = "12")]
+    pub data_bytes: u64,
+    /// Set by the leader only. True if every replica is connected and at most 500 entries and 64 MiB
+    /// behind.
+    #[prost(bool, tag = "13")]
+    pub fully_replicated: bool,
+    /// The name of the keyspace that the range belongs to.
+    #[prost(string, tag = "14")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The reason why the replica stopped by itself, or empty if it did not. A corrupt replica is
+    /// retired: it never votes or serves requests again, and must be replaced.
+    #[prost(string, tag = "15")]
+    pub failure: ::prost::alloc::string::String,
+    /// Set by the leader only. The nodes whose replicas are disconnected, or further behind than
+    /// `fully_replicated` allows.
+    #[prost(uint64, repeated, tag = "16")]
+    pub behind_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Whether `live_bytes` and `live_keys` are tracked. They are tracked only in keyspaces with a
+    /// quota.
+    #[prost(bool, tag = "17")]
+    pub is_counted: bool,
+    /// The total size of the newest versions of the keys.
+    #[prost(uint64, tag = "18")]
+    pub live_bytes: u64,
+    /// The number of keys.
+    #[prost(uint64, tag = "19")]
+    pub live_keys: u64,
+    /// The availability of the range as this replica sees it. A leader that has lost its quorum keeps
+    /// its role, so use this field to tell whether the range works.
+    #[prost(enumeration = "Availability", tag = "20")]
+    pub availability: i32,
+    /// Set by the leader only. The number of voters that the range has yet to gain to reach its
+    /// replication factor, as far as the nodes of the cluster allow it.
+    #[prost(uint32, tag = "21")]
+    pub missing_voters: u32,
+    /// Whether the range rejects clients on purpose. See `Backup.Suspend`.
+    #[prost(bool, tag = "22")]
+    pub suspended: bool,
+    /// The size of the tables that still contain records of the other half after a split. Compactions
+    /// rewrite them in the background.
+    #[prost(uint64, tag = "23")]
+    pub foreign_bytes: u64,
+    /// The reason why the range is suspended although its keyspace is in service, with the remedy.
+    #[prost(string, tag = "24")]
+    pub suspension: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StatusResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// The version of the server binary.
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    /// One of `starting`, `empty` (not yet part of a cluster), `serving` and `draining`.
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
+    #[prost(uint64, tag = "6")]
+    pub uptime_ms: u64,
+    /// The peers that this node can currently reach.
+    #[prost(uint64, repeated, tag = "7")]
+    pub connected_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the disk is so full that the node rejects writes that add data.
+    #[prost(bool, tag = "8")]
+    pub disk_full: bool,
+    /// The format version of the data directory. It equals `cluster_version`.
+    #[prost(uint32, tag = "9")]
+    pub format_version: u32,
+    /// The disk space left before the node rejects writes that add data. 0 if there is none, or if it
+    /// is not known yet.
+    #[prost(uint64, tag = "10")]
+    pub room_bytes: u64,
+    /// The problems that keep the node from working fully, one sentence each.
+    #[prost(string, repeated, tag = "11")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster version that the node is operating at. A node that reports 0 is at version 1.
+    #[prost(uint32, tag = "12")]
+    pub cluster_version: u32,
+    /// The newest cluster version that the node supports, where 0 also means 1. It differs from
+    /// `cluster_version` until an upgrade is finalized.
+    #[prost(uint32, tag = "13")]
+    pub newest_version: u32,
+    /// Ranges that need to split, or to gain or lose replicas, but cannot do so yet. The node reports
+    /// those that it decides on, as the leader of the range or of the system range. These waits do not
+    /// keep clients from using the cluster.
+    #[prost(message, repeated, tag = "14")]
+    pub waits: ::prost::alloc::vec::Vec<RangeWait>,
+    /// Statistics of the node. Unset if the node runs an older version.
+    #[prost(message, optional, tag = "15")]
+    pub figures: ::core::option::Option<NodeFigures>,
+    /// The reason why the node fails its readiness check, or empty if it is ready.
+    #[prost(string, tag = "16")]
+    pub unready: ::prost::alloc::string::String,
+    /// Conditions that need attention but do no harm yet, one sentence each.
+    #[prost(string, repeated, tag = "17")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The revision of the node's copy of the cluster map.
+    #[prost(uint64, tag = "18")]
+    pub map_revision: u64,
+    /// The backup schedules, as far as this node knows them.
+    #[prost(message, repeated, tag = "19")]
+    pub backups: ::prost::alloc::vec::Vec<BackupSchedule>,
+    /// The client ports of the node. Nodes of version 0.2.0 report none.
+    #[prost(message, repeated, tag = "20")]
+    pub etcd_ports: ::prost::alloc::vec::Vec<EtcdPort>,
+}
+/// A client port, as etcd clients use it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EtcdPort {
+    /// The advertised address.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The keyspace of requests that name none, or empty if the caller may not access it.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+/// The disk usage of a node, and its counters since it started.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeFigures {
+    /// A latency histogram of completed key reads. The first bucket counts latencies up to 50 µs, and
+    /// each further upper bound is 1.5 times the previous one. The last bucket counts all slower
+    /// reads.
+    #[prost(uint64, repeated, tag = "1")]
+    pub reads: ::prost::alloc::vec::Vec<u64>,
+    /// A latency histogram of completed key writes, with the same buckets as `reads`.
+    #[prost(uint64, repeated, tag = "2")]
+    pub writes: ::prost::alloc::vec::Vec<u64>,
+    /// The disk space that is available for data.
+    #[prost(uint64, tag = "3")]
+    pub free_bytes: u64,
+    /// The total size of the tables and the journal.
+    #[prost(uint64, tag = "4")]
+    pub used_bytes: u64,
+    /// The amount of data that is waiting for LSM compaction.
+    #[prost(uint64, tag = "5")]
+    pub compaction_debt_bytes: u64,
+    /// The largest replication lag in any range that this node leads, in bytes of log.
+    #[prost(uint64, tag = "6")]
+    pub lag_bytes: u64,
+}
+/// A range whose split or replica change is blocked.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeWait {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The reason, in one sentence. It includes the remedy if an operator needs to act.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateHashRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateHashResponse {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    /// The last log entry that the hash reflects. Replicas at the same index have the same hash.
+    #[prost(uint64, tag = "2")]
+    pub applied_index: u64,
+    /// A hash of the entire logical state: data, leases, locks, sessions, expiry index, span and
+    /// clock.
+    #[prost(uint64, tag = "3")]
+    pub hash: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferLeaderRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The node that should become the leader, or 0 for any up-to-date voter.
+    #[prost(uint64, tag = "2")]
+    pub to_node_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferLeaderResponse {
+    /// The new leader.
+    #[prost(uint64, tag = "1")]
+    pub leader_node_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyspaceRequest {
+    /// 1 to 255 characters from `a-z`, `0-9`, `.`, `_` and `-`. It must not start with a dot.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The initial number of ranges, a power of two from 1 to 256. 0 selects 1 if the ranges may
+    /// split, and 8 otherwise. An etcd keyspace always has one range.
+    #[prost(uint32, tag = "2")]
+    pub ranges: u32,
+    /// The number of replicas of each range, or 0 for the cluster's default.
+    #[prost(uint32, tag = "3")]
+    pub replication_factor: u32,
+    /// The history retention. The default is 10 minutes, or manual for an etcd keyspace.
+    #[prost(message, optional, tag = "4")]
+    pub history: ::core::option::Option<History>,
+    /// The LSM compaction strategy, leveled by default. It cannot be changed later.
+    #[prost(enumeration = "Compaction", tag = "5")]
+    pub compaction: i32,
+    /// The kind of keyspace, native by default. It cannot be changed later.
+    #[prost(enumeration = "KeyspaceKind", tag = "6")]
+    pub kind: i32,
+    /// The size quota, as in `Keyspace`, or 0 for none.
+    #[prost(uint64, tag = "7")]
+    pub quota_bytes: u64,
+    #[prost(message, optional, tag = "8")]
+    pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// Creates the keyspace with all its ranges suspended, so that `Backup.Import` can fill them.
+    /// `ReplaceKeyspace` puts it into service, as does `Backup.Resume` for an etcd keyspace. Requires
+    /// cluster version 5.
+    #[prost(bool, tag = "9")]
+    pub suspended: bool,
+    /// Whether the ranges split. Those of an etcd keyspace never do. Splits require cluster version 5.
+    #[prost(enumeration = "Splits", tag = "10")]
+    pub splits: i32,
+    /// As in `Keyspace`: 0, or at least 1 MiB.
+    #[prost(uint64, tag = "11")]
+    pub range_bytes: u64,
+    /// Whether `splits` is only a preference, which is ignored if the cluster version or the kind of
+    /// the keyspace does not allow it.
+    #[prost(bool, tag = "12")]
+    pub splits_optional: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyspaceResponse {
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+}
+/// At least one setting must be given. Settings that are unset remain unchanged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<History>,
+    /// The size quota, as in `Keyspace`. 0 removes the quota.
+    #[prost(uint64, optional, tag = "3")]
+    pub quota_bytes: ::core::option::Option<u64>,
+    /// The number of replicas of each range: 1, 3 or more. Replicas are added or removed in the
+    /// background.
+    #[prost(uint32, optional, tag = "4")]
+    pub replication_factor: ::core::option::Option<u32>,
+    /// Limits that are unset remain unchanged, and 0 removes a limit.
+    #[prost(message, optional, tag = "5")]
+    pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// Whether the ranges split. `SPLITS_NEVER` withdraws the splits that have not begun.
+    #[prost(enumeration = "Splits", optional, tag = "6")]
+    pub splits: ::core::option::Option<i32>,
+    /// As in `Keyspace`. 0 restores the default.
+    #[prost(uint64, optional, tag = "7")]
+    pub range_bytes: ::core::option::Option<u64>,
+    /// The number of ranges, from the current number to 4,096. The widest ranges split in the
+    /// background until it is reached. The ranges of the keyspace must be allowed to split.
+    #[prost(uint32, optional, tag = "8")]
+    pub ranges: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterKeyspaceResponse {
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Frees the name even if unreachable replicas could still form a quorum of a range. If their
+    /// nodes are still running, they continue to serve the old keyspace under that name until they
+    /// reconnect to the cluster.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+    /// If set, the request fails unless the keyspace has this ID. A replacement can give the name to
+    /// another keyspace. Version 0.1.0 ignores this field.
+    #[prost(uint64, tag = "3")]
+    pub id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropKeyspaceResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountKeysRequest {
+    /// The name of the keyspace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+/// The totals so far. They reflect every write that was acknowledged before the request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountKeysResponse {
+    /// The number of keys, including expired keys that have not been deleted yet.
+    #[prost(uint64, tag = "1")]
+    pub live_keys: u64,
+    /// The total size of the newest versions of these keys, as a quota counts it.
+    #[prost(uint64, tag = "2")]
+    pub live_bytes: u64,
+    /// The size of the stored data, including old versions, for one replica of each range.
+    #[prost(uint64, tag = "3")]
+    pub data_bytes: u64,
+    /// Whether all keys have been counted.
+    #[prost(bool, tag = "4")]
+    pub complete: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeRequest {
+    /// Lost nodes, which are not required to respond.
+    #[prost(uint64, repeated, tag = "1")]
+    pub without_node_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeResponse {
+    /// The cluster version that is now in effect.
+    #[prost(uint32, tag = "1")]
+    pub cluster_version: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MovesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub moves: ::prost::alloc::vec::Vec<Move>,
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeStanding>,
+    /// The manual and rebalancing moves that were cancelled in the last 10 minutes, unless their range
+    /// has moved since. Only the node that cancelled a move, as leader of the system range, lists it.
+    #[prost(message, repeated, tag = "3")]
+    pub cancelled: ::prost::alloc::vec::Vec<CancelledMove>,
+    /// The splits that are requested or in progress.
+    #[prost(message, repeated, tag = "4")]
+    pub splits: ::prost::alloc::vec::Vec<Split>,
+}
+/// A split that is requested or in progress.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Split {
+    /// The range that splits. It keeps its ID and the lower half of its span.
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The name of the keyspace that the range belongs to.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The epoch of the range before the split.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The range that takes the upper half, or 0 if the split has not begun.
+    #[prost(uint64, tag = "4")]
+    pub child_range_id: u64,
+    /// One of `manual`, `ranges`, `size`, `nodes` and `load`.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+    /// The time of the request or decision, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "6")]
+    pub since_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitRangeRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The epoch of the range that the caller has seen, or 0 for the current one. If the range has
+    /// split since then, nothing happens, so that a retry does not split it again.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitRangeResponse {
+    /// The requested split. It has finished when the map shows the range with a higher epoch.
+    #[prost(message, optional, tag = "1")]
+    pub split: ::core::option::Option<Split>,
+}
+/// A move that the cluster gave up. The replica stays where it was.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelledMove {
+    #[prost(message, optional, tag = "1")]
+    pub planned: ::core::option::Option<Move>,
+    /// The reason, in one sentence.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// A change to the replicas of a range that is in progress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Move {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The name of the keyspace that the range belongs to.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The replicas being added.
+    #[prost(message, repeated, tag = "3")]
+    pub add: ::prost::alloc::vec::Vec<Replica>,
+    /// The replicas being removed.
+    #[prost(message, repeated, tag = "4")]
+    pub remove: ::prost::alloc::vec::Vec<Replica>,
+    /// One of `damaged`, `lost`, `drain`, `missing`, `zones`, `surplus` and `balance`.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+    /// The start of the move, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "6")]
+    pub since_ms: u64,
+    /// The combined progress of the Raft snapshots being sent to the replicas in `add`. Only the
+    /// leader of the range reports it, because the leader sends them.
+    #[prost(message, optional, tag = "7")]
+    pub snapshot: ::core::option::Option<SnapshotProgress>,
+}
+/// The progress of a Raft snapshot transfer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotProgress {
+    /// The bytes transferred, including those that the receiver kept from an earlier attempt.
+    #[prost(uint64, tag = "1")]
+    pub sent_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub total_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes_per_second: u64,
+}
+/// The membership state of a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeStanding {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// One of `joining`, `active`, `draining` and `removed`.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// The time at which maintenance mode expires, in milliseconds since the Unix epoch. 0 if the node
+    /// is not in maintenance mode.
+    #[prost(uint64, tag = "3")]
+    pub maintained_until_ms: u64,
+    /// The number of replicas that the node hosts, is about to receive or still has to delete.
+    #[prost(uint32, tag = "4")]
+    pub replicas: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveReplicaRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The node that currently hosts the replica.
+    #[prost(uint64, tag = "2")]
+    pub from_node_id: u64,
+    /// The destination node, or 0 to let the cluster choose the most suitable one.
+    #[prost(uint64, tag = "3")]
+    pub to_node_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MoveReplicaResponse {
+    /// The planned move.
+    #[prost(message, optional, tag = "1")]
+    pub wished: ::core::option::Option<Move>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainNodeRequest {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Cancels the drain, so that the node accepts replicas again. Replicas that have already moved
+    /// return only if load balancing requires it.
+    #[prost(bool, tag = "2")]
+    pub cancel: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainNodeResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeRequest {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MaintainNodeRequest {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The duration of maintenance mode, starting now. 0 turns maintenance mode off.
+    #[prost(uint64, tag = "2")]
+    pub duration_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MaintainNodeResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HotKeysRequest {
+    /// Also returns the request rates of the last hour, by range and minute.
+    #[prost(bool, tag = "1")]
+    pub history: bool,
+}
+/// All rates are estimates, based on a sample of one request in 64.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HotKeysResponse {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The busiest keys, in descending order. A batch or transaction counts once for each of its keys.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<HotKey>,
+    /// The request rates by range.
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<RangeCalls>,
+    /// Keyspaces whose keys are omitted, because they have users and the caller is not their
+    /// administrator.
+    #[prost(string, repeated, tag = "4")]
+    pub withheld_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The last hour, if `history` was set. Minutes without sampled requests are omitted.
+    #[prost(message, repeated, tag = "5")]
+    pub minutes: ::prost::alloc::vec::Vec<CallMinute>,
+}
+/// The request rates of one key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HotKey {
+    /// The name of the keyspace that the key belongs to.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub range_id: u64,
+    /// The key, truncated to 128 bytes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    /// The length of the full key. If it exceeds the length of `key`, the key was truncated.
+    #[prost(uint32, tag = "4")]
+    pub key_bytes: u32,
+    /// The XXH3-64 hash of the full key, which distinguishes truncated keys.
+    #[prost(fixed64, tag = "5")]
+    pub key_hash: u64,
+    #[prost(uint64, tag = "6")]
+    pub reads_per_s: u64,
+    /// The part of `reads_per_s` that is linearizable and not part of a write.
+    #[prost(uint64, tag = "7")]
+    pub linearizable_reads_per_s: u64,
+    #[prost(uint64, tag = "8")]
+    pub writes_per_s: u64,
+    /// The part of `writes_per_s` that consists of increments.
+    #[prost(uint64, tag = "9")]
+    pub increments_per_s: u64,
+}
+/// The request rate of one range.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeCalls {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// Key reads and writes per second, including scans.
+    #[prost(uint64, tag = "2")]
+    pub calls_per_s: u64,
+    /// The part of `calls_per_s` that consists of writes.
+    #[prost(uint64, tag = "3")]
+    pub writes_per_s: u64,
+}
+/// The request rates during one minute.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallMinute {
+    /// 1 means the last complete minute.
+    #[prost(uint32, tag = "1")]
+    pub minutes_ago: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<RangeCalls>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+}
+/// The progress or result of a consistency check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckResponse {
+    /// The bytes read so far by the slowest replica. 0 until all replicas have started.
+    #[prost(uint64, tag = "1")]
+    pub read_bytes: u64,
+    /// The total that this replica has to read. 0 until all replicas have started.
+    #[prost(uint64, tag = "2")]
+    pub total_bytes: u64,
+    /// Set in the last message only.
+    #[prost(message, optional, tag = "3")]
+    pub result: ::core::option::Option<CheckResult>,
+}
+/// The result of a consistency check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckResult {
+    /// The number of replicas that were compared. 1 means that the range has no other replica.
+    #[prost(uint32, tag = "1")]
+    pub replicas: u32,
+    /// The reason why some replicas could not be compared, or empty if all were compared.
+    #[prost(string, tag = "2")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// The replicas that have diverged.
+    #[prost(message, repeated, tag = "3")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
+    /// The consequence of the differences, in one sentence. Empty if there are none.
+    #[prost(string, tag = "4")]
+    pub consequence: ::prost::alloc::string::String,
+}
+/// A replica that differs from the majority or, if no majority agrees, from any other replica.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Difference {
+    #[prost(uint64, tag = "1")]
+    pub replica_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// Human-readable names of the parts of the state that differ. Empty if no majority agrees.
+    #[prost(string, repeated, tag = "3")]
+    pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Up to 100 records that differ, without those that the caller may not read.
+    #[prost(message, repeated, tag = "4")]
+    pub records: ::prost::alloc::vec::Vec<RecordDifference>,
+    /// Whether `records` lists every record that differs.
+    #[prost(bool, tag = "5")]
+    pub records_complete: bool,
+    /// The reason why it may not. A leader that runs version 0.2.0 gives neither records nor a reason.
+    #[prost(string, tag = "6")]
+    pub records_obstacle: ::prost::alloc::string::String,
+    /// The node of the reference replica, with which the records were compared, or 0. It belongs to
+    /// the majority if there is one.
+    #[prost(uint64, tag = "7")]
+    pub reference_node_id: u64,
+}
+/// A record in which a replica differs from the reference replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordDifference {
+    #[prost(enumeration = "record_difference::Kind", tag = "1")]
+    pub kind: i32,
+    /// The key, the name of the lock, or the ID of the lease or session in hexadecimal.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(enumeration = "record_difference::Change", tag = "3")]
+    pub change: i32,
+    /// If the record is an index entry that refers to `name`, a human-readable description of it.
+    #[prost(string, tag = "4")]
+    pub index_entry: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `RecordDifference`.
+pub mod record_difference {
+    /// The kind of thing that a record is about.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        /// Unknown, because the record's stored key is malformed.
+        Unspecified = 0,
+        Key = 1,
+        Lock = 2,
+        Lease = 3,
+        Session = 4,
+        /// The range's revision, clock, configuration, alarms and users, which count as one record.
+        Settings = 5,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::Key => "KIND_KEY",
+                Self::Lock => "KIND_LOCK",
+                Self::Lease => "KIND_LEASE",
+                Self::Session => "KIND_SESSION",
+                Self::Settings => "KIND_SETTINGS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_KEY" => Some(Self::Key),
+                "KIND_LOCK" => Some(Self::Lock),
+                "KIND_LEASE" => Some(Self::Lease),
+                "KIND_SESSION" => Some(Self::Session),
+                "KIND_SETTINGS" => Some(Self::Settings),
+                _ => None,
+            }
+        }
+    }
+    /// The way in which a record differs.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Change {
+        Unspecified = 0,
+        /// Only the reference replica has the record.
+        Missing = 1,
+        /// The reference replica does not have the record.
+        Extra = 2,
+        /// Both have the record, but its value or metadata differs.
+        Changed = 3,
+    }
+    impl Change {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "CHANGE_UNSPECIFIED",
+                Self::Missing => "CHANGE_MISSING",
+                Self::Extra => "CHANGE_EXTRA",
+                Self::Changed => "CHANGE_CHANGED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+                "CHANGE_MISSING" => Some(Self::Missing),
+                "CHANGE_EXTRA" => Some(Self::Extra),
+                "CHANGE_CHANGED" => Some(Self::Changed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutRequest {
+    /// The names of the keyspaces. Empty means all that are not suspended.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name under which the marks of the cut are kept, as in `ClaimScheduleRequest`. Kept marks
+    /// retain all later versions for `Backup.Read`. If empty, no marks are kept.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The time for which the marks are kept, up to a day. 0 means a day, or from cluster version 6
+    /// on, if the holder is a schedule, one and a half of its intervals, from 36 hours to 35 days.
+    #[prost(uint64, tag = "3")]
+    pub keep_ms: u64,
+    /// An earlier cut of the holder whose marks stay, or 0. Its other marks are released.
+    #[prost(fixed64, tag = "4")]
+    pub retain_cut_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// Identifies the cut. It is never 0.
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// The time of the cut, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub wall_ms: u64,
+    /// The revision of the system range at the cut.
+    #[prost(uint64, tag = "4")]
+    pub system_revision: u64,
+    /// The keyspaces with their settings, by name.
+    #[prost(message, repeated, tag = "5")]
+    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
+    /// By keyspace ID and position. The spans of each keyspace cover the ring exactly once.
+    #[prost(message, repeated, tag = "6")]
+    pub spans: ::prost::alloc::vec::Vec<CutSpan>,
+    /// The longest time for which a node held back writes, in microseconds.
+    #[prost(uint64, tag = "7")]
+    pub paused_us: u64,
+    /// As in `MapResponse`, at the cut.
+    #[prost(uint64, tag = "8")]
+    pub recoveries: u64,
+}
+/// The place of a cut in one span.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutSpan {
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    /// The span, as in `Range`.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    /// The range that owned the span, with its revision and its clock at the cut.
+    #[prost(message, optional, tag = "4")]
+    pub point: ::core::option::Option<ReadPoint>,
+    /// The size of the data of the range on its leader.
+    #[prost(uint64, tag = "5")]
+    pub data_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseMarksRequest {
+    /// The keyspaces, as in `CutRequest`.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// A cut whose marks stay, or 0 to release all marks of the holder.
+    #[prost(fixed64, tag = "3")]
+    pub retain_cut_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseMarksResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceKeyspaceRequest {
+    /// The name that clients use. If no keyspace has it, `with` is only renamed and put into service.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name of the keyspace that takes its place. The caller must have filled it completely.
+    #[prost(string, tag = "2")]
+    pub with: ::prost::alloc::string::String,
+    /// The ID of that keyspace. It is required, so that a retry does not swap the two back.
+    #[prost(uint64, tag = "3")]
+    pub with_id: u64,
+    /// Fails, and changes nothing, if the keyspace `name` has keys, leases, locks or users. Otherwise
+    /// that keyspace is dropped after it has been replaced.
+    #[prost(bool, tag = "4")]
+    pub only_if_empty: bool,
+    /// The highest revision that the caller knows to have been used.
+    #[prost(uint64, tag = "5")]
+    pub above: u64,
+    /// If set, the ID of the keyspace `name`, which is dropped with all its data. Both must be
+    /// suspended etcd keyspaces. `with` takes the name in the same step, stays suspended and keeps its
+    /// revision. Excludes `only_if_empty` and `above`.
+    #[prost(uint64, tag = "6")]
+    pub discard_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceKeyspaceResponse {
+    /// The keyspace that has the name now.
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+    /// The name that the replaced keyspace has now, or empty if there is none.
+    #[prost(string, tag = "2")]
+    pub replaced: ::prost::alloc::string::String,
+}
+/// Whether the ranges of a keyspace split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Splits {
+    /// The same as `SPLITS_NEVER`.
+    Unspecified = 0,
+    /// The keyspace keeps its ranges.
+    Never = 1,
+    /// Ranges split on request.
+    Manual = 2,
+    /// Ranges split on request, and by themselves when their size, their load or new nodes call for
+    /// it.
+    Auto = 3,
+}
+impl Splits {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SPLITS_UNSPECIFIED",
+            Self::Never => "SPLITS_NEVER",
+            Self::Manual => "SPLITS_MANUAL",
+            Self::Auto => "SPLITS_AUTO",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SPLITS_UNSPECIFIED" => Some(Self::Unspecified),
+            "SPLITS_NEVER" => Some(Self::Never),
+            "SPLITS_MANUAL" => Some(Self::Manual),
+            "SPLITS_AUTO" => Some(Self::Auto),
+            _ => None,
+        }
+    }
+}
+/// The LSM compaction strategy, which determines how the storage engine merges its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Compaction {
+    /// The same as `COMPACTION_LEVELED`.
+    Unspecified = 0,
+    /// Keeps little obsolete data and few files to search, at the cost of rewriting data more often.
+    Leveled = 1,
+    /// Merges sorted runs of similar size. This rewrites less data, which suits write-heavy workloads,
+    /// but uses up to twice the disk space and leaves more files to search.
+    Tiered = 2,
+}
+impl Compaction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "COMPACTION_UNSPECIFIED",
+            Self::Leveled => "COMPACTION_LEVELED",
+            Self::Tiered => "COMPACTION_TIERED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "COMPACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "COMPACTION_LEVELED" => Some(Self::Leveled),
+            "COMPACTION_TIERED" => Some(Self::Tiered),
+            _ => None,
+        }
+    }
+}
+/// The API that a keyspace is designed for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum KeyspaceKind {
+    /// The same as `KEYSPACE_KIND_NATIVE`.
+    Unspecified = 0,
+    /// A keyspace that can be sharded over many ranges.
+    Native = 1,
+    /// A keyspace that behaves like one etcd cluster, with one range and consecutive revisions. It
+    /// does not support per-key TTLs or native locks.
+    Etcd = 2,
+}
+impl KeyspaceKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "KEYSPACE_KIND_UNSPECIFIED",
+            Self::Native => "KEYSPACE_KIND_NATIVE",
+            Self::Etcd => "KEYSPACE_KIND_ETCD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "KEYSPACE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "KEYSPACE_KIND_NATIVE" => Some(Self::Native),
+            "KEYSPACE_KIND_ETCD" => Some(Self::Etcd),
+            _ => None,
+        }
+    }
+}
+/// The requests that a range can serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Availability {
+    /// Not known, or not reported by an older version.
+    Unspecified = 0,
+    /// The range has a leader that can commit, and accepts all writes.
+    Writable = 1,
+    /// The range rejects writes that add data, because its keyspace has reached a quota.
+    QuotaReached = 2,
+    /// The range rejects writes, because an etcd alarm is raised.
+    Alarm = 3,
+    /// The range rejects writes that add data, because disks or journals are full.
+    DiskFull = 4,
+    /// The range has a leader, but commits nothing: too few replicas can append to their logs.
+    Stalled = 5,
+    /// The range has no leader that is in contact with a quorum.
+    NoQuorum = 6,
+}
+impl Availability {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "AVAILABILITY_UNSPECIFIED",
+            Self::Writable => "AVAILABILITY_WRITABLE",
+            Self::QuotaReached => "AVAILABILITY_QUOTA_REACHED",
+            Self::Alarm => "AVAILABILITY_ALARM",
+            Self::DiskFull => "AVAILABILITY_DISK_FULL",
+            Self::Stalled => "AVAILABILITY_STALLED",
+            Self::NoQuorum => "AVAILABILITY_NO_QUORUM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "AVAILABILITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "AVAILABILITY_WRITABLE" => Some(Self::Writable),
+            "AVAILABILITY_QUOTA_REACHED" => Some(Self::QuotaReached),
+            "AVAILABILITY_ALARM" => Some(Self::Alarm),
+            "AVAILABILITY_DISK_FULL" => Some(Self::DiskFull),
+            "AVAILABILITY_STALLED" => Some(Self::Stalled),
+            "AVAILABILITY_NO_QUORUM" => Some(Self::NoQuorum),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod cluster_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Inspects and manages the cluster, its nodes and its keyspaces.
+    #[derive(Debug, Clone)]
+    pub struct ClusterClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ClusterClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClusterClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ClusterClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Bootstraps a new cluster from the node that receives the request and the listed empty nodes. A
+        /// cluster is bootstrapped only once.
+        pub async fn init(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Init");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Init"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
+        /// The node responds from its own copy, which is out of date if the node is cut off.
+        pub async fn map(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Map");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Map"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a cluster map that reflects every change that was acknowledged before the request
+        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
+        pub async fn current_map(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/CurrentMap",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CurrentMap"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams the complete cluster map, first immediately and then after every change. If the node is
+        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
+        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
+        pub async fn watch_map(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MapRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::MapResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/WatchMap",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "WatchMap"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns the status of the node that receives the request.
+        pub async fn status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StatusRequest>,
+        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/Status",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a hash of this node's replica of a range, for comparison with other replicas.
+        pub async fn state_hash(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StateHashRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StateHashResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/StateHash",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "StateHash"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Transfers the leadership of a range to another node.
+        pub async fn transfer_leader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/TransferLeader",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "TransferLeader"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
+        /// requests.
+        pub async fn create_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/CreateKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CreateKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the settings of a keyspace.
+        pub async fn alter_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/AlterKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "AlterKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a keyspace and its data. Succeeds once none of its ranges can serve requests any more.
+        /// Until then the name remains reserved. The drop continues even if the deadline passes.
+        pub async fn drop_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DropKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DropKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/DropKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "DropKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
+        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
+        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
+        /// the request stops the count.
+        pub async fn count_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CountKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CountKeysResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/CountKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CountKeys"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Raises the cluster version to the newest version that any node supports. If a node does not
+        /// support that version, the request is rejected and the error identifies the node. Afterwards,
+        /// older server versions can no longer start in this cluster. Returns when the system range has
+        /// recorded the version; `Status` shows whether a node has adopted it.
+        pub async fn finalize_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/FinalizeUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "FinalizeUpgrade"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
+        /// this node knows them.
+        pub async fn moves(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MovesRequest>,
+        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/Moves",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Moves"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Requests that a replica be moved to another node. Returns when the move is planned. The leader
+        /// of the range then carries it out.
+        pub async fn move_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveReplicaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/MoveReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "MoveReplica"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
+        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
+        pub async fn split_range(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SplitRangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SplitRangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/SplitRange",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "SplitRange"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
+        /// drain could never finish, the request is rejected and the error gives the remedy.
+        pub async fn drain_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/DrainNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "DrainNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Permanently removes a drained node from the cluster.
+        pub async fn remove_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/RemoveNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "RemoveNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Puts a node into maintenance mode for a limited time, during which it is not replaced if it is
+        /// unreachable.
+        pub async fn maintain_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MaintainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MaintainNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/MaintainNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "MaintainNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the keys for which this node has served the most requests in the last few seconds. Keys
+        /// may be sensitive, so only administrators can see them.
+        pub async fn hot_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HotKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HotKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/HotKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "HotKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Verifies that the replicas of a range have the same contents at the same log index, without
+        /// blocking writes. Send the request to the leader of the range. The stream reports progress, and
+        /// its last message contains the result. Canceling the request stops the check.
+        pub async fn check(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CheckResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/Check",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Check"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
+        /// acknowledged before the request. If one write was acknowledged or read before another began,
+        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
+        /// has no quorum. Requires cluster version 5.
+        pub async fn cut(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Cut");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Cut"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
+        pub async fn release_marks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseMarksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseMarksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/ReleaseMarks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReleaseMarks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
+        /// and takes the other name. Revisions continue above all that either keyspace has used. The
+        /// replacement continues even if the deadline passes. Requires cluster version 5.
+        pub async fn replace_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/ReplaceKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReplaceKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod cluster_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
+    #[async_trait]
+    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+        /// Bootstraps a new cluster from the node that receives the request and the listed empty nodes. A
+        /// cluster is bootstrapped only once.
+        async fn init(
+            &self,
+            request: tonic::Request<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
+        /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
+        /// The node responds from its own copy, which is out of date if the node is cut off.
+        async fn map(
+            &self,
+            request: tonic::Request<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
+        /// Returns a cluster map that reflects every change that was acknowledged before the request
+        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
+        async fn current_map(
+            &self,
+            request: tonic::Request<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
+        /// Server streaming response type for the WatchMap method.
+        type WatchMapStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::MapResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the complete cluster map, first immediately and then after every change. If the node is
+        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
+        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
+        async fn watch_map(
+            &self,
+            request: tonic::Request<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchMapStream>, tonic::Status>;
+        /// Returns the status of the node that receives the request.
+        async fn status(
+            &self,
+            request: tonic::Request<super::StatusRequest>,
+        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Returns a hash of this node's replica of a range, for comparison with other replicas.
+        async fn state_hash(
+            &self,
+            request: tonic::Request<super::StateHashRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StateHashResponse>,
+            tonic::Status,
+        >;
+        /// Transfers the leadership of a range to another node.
+        async fn transfer_leader(
+            &self,
+            request: tonic::Request<super::TransferLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
+        /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
+        /// requests.
+        async fn create_keyspace(
+            &self,
+            request: tonic::Request<super::CreateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateKeyspaceResponse>,
+            tonic::Status,
+        >;
+        /// Changes the settings of a keyspace.
+        async fn alter_keyspace(
+            &self,
+            request: tonic::Request<super::AlterKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AlterKeyspaceResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a keyspace and its data. Succeeds once none of its ranges can serve requests any more.
+        /// Until then the name remains reserved. The drop continues even if the deadline passes.
+        async fn drop_keyspace(
+            &self,
+            request: tonic::Request<super::DropKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DropKeyspaceResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the CountKeys method.
+        type CountKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CountKeysResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
+        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
+        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
+        /// the request stops the count.
+        async fn count_keys(
+            &self,
+            request: tonic::Request<super::CountKeysRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CountKeysStream>, tonic::Status>;
+        /// Raises the cluster version to the newest version that any node supports. If a node does not
+        /// support that version, the request is rejected and the error identifies the node. Afterwards,
+        /// older server versions can no longer start in this cluster. Returns when the system range has
+        /// recorded the version; `Status` shows whether a node has adopted it.
+        async fn finalize_upgrade(
+            &self,
+            request: tonic::Request<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
+            tonic::Status,
+        >;
+        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
+        /// this node knows them.
+        async fn moves(
+            &self,
+            request: tonic::Request<super::MovesRequest>,
+        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status>;
+        /// Requests that a replica be moved to another node. Returns when the move is planned. The leader
+        /// of the range then carries it out.
+        async fn move_replica(
+            &self,
+            request: tonic::Request<super::MoveReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveReplicaResponse>,
+            tonic::Status,
+        >;
+        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
+        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
+        async fn split_range(
+            &self,
+            request: tonic::Request<super::SplitRangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SplitRangeResponse>,
+            tonic::Status,
+        >;
+        /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
+        /// drain could never finish, the request is rejected and the error gives the remedy.
+        async fn drain_node(
+            &self,
+            request: tonic::Request<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        >;
+        /// Permanently removes a drained node from the cluster.
+        async fn remove_node(
+            &self,
+            request: tonic::Request<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeResponse>,
+            tonic::Status,
+        >;
+        /// Puts a node into maintenance mode for a limited time, during which it is not replaced if it is
+        /// unreachable.
+        async fn maintain_node(
+            &self,
+            request: tonic::Request<super::MaintainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MaintainNodeResponse>,
+            tonic::Status,
+        >;
+        /// Returns the keys for which this node has served the most requests in the last few seconds. Keys
+        /// may be sensitive, so only administrators can see them.
+        async fn hot_keys(
+            &self,
+            request: tonic::Request<super::HotKeysRequest>,
+        ) -> std::result::Result<tonic::Response<super::HotKeysResponse>, tonic::Status>;
+        /// Server streaming response type for the Check method.
+        type CheckStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CheckResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Verifies that the replicas of a range have the same contents at the same log index, without
+        /// blocking writes. Send the request to the leader of the range. The stream reports progress, and
+        /// its last message contains the result. Canceling the request stops the check.
+        async fn check(
+            &self,
+            request: tonic::Request<super::CheckRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CheckStream>, tonic::Status>;
+        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
+        /// acknowledged before the request. If one write was acknowledged or read before another began,
+        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
+        /// has no quorum. Requires cluster version 5.
+        async fn cut(
+            &self,
+            request: tonic::Request<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status>;
+        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
+        async fn release_marks(
+            &self,
+            request: tonic::Request<super::ReleaseMarksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseMarksResponse>,
+            tonic::Status,
+        >;
+        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
+        /// and takes the other name. Revisions continue above all that either keyspace has used. The
+        /// replacement continues even if the deadline passes. Requires cluster version 5.
+        async fn replace_keyspace(
+            &self,
+            request: tonic::Request<super::ReplaceKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceKeyspaceResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Inspects and manages the cluster, its nodes and its keyspaces.
+    #[derive(Debug)]
+    pub struct ClusterServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ClusterServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
+    where
+        T: Cluster,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Cluster/Init" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::InitRequest;
+                        type Response = super::InitResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::init(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_INITREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/Map" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MapRequest;
+                        type Response = super::MapResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::map(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/CurrentMap" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MapRequest;
+                        type Response = super::MapResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::current_map(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/WatchMap" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchMapSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::MapRequest>
+                    for WatchMapSvc<T> {
+                        type Response = super::MapResponse;
+                        type ResponseStream = T::WatchMapStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MapRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::watch_map(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchMapSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_MAPREQUEST))
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Cluster/Status" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::StatusRequest;
+                        type Response = super::StatusResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::status(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_STATUSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/StateHash" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::StateHashRequest;
+                        type Response = super::StateHashResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::state_hash(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_STATEHASHREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/TransferLeader" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::TransferLeaderRequest;
+                        type Response = super::TransferLeaderResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::transfer_leader(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_TRANSFERLEADERREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/CreateKeyspace" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::CreateKeyspaceRequest;
+                        type Response = super::CreateKeyspaceResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::create_keyspace(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_CREATEKEYSPACEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/AlterKeyspace" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::AlterKeyspaceRequest;
+                        type Response = super::AlterKeyspaceResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::alter_keyspace(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_ALTERKEYSPACEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/DropKeyspace" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::DropKeyspaceRequest;
+                        type Response = super::DropKeyspaceResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::drop_keyspace(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_DROPKEYSPACEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/CountKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct CountKeysSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::CountKeysRequest>
+                    for CountKeysSvc<T> {
+                        type Response = super::CountKeysResponse;
+                        type ResponseStream = T::CountKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CountKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::count_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CountKeysSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_COUNTKEYSREQUEST))
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Cluster/FinalizeUpgrade" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::FinalizeUpgradeRequest;
+                        type Response = super::FinalizeUpgradeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::finalize_upgrade(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_FINALIZEUPGRADEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/Moves" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MovesRequest;
+                        type Response = super::MovesResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::moves(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MOVESREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/MoveReplica" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MoveReplicaRequest;
+                        type Response = super::MoveReplicaResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::move_replica(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MOVEREPLICAREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/SplitRange" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::SplitRangeRequest;
+                        type Response = super::SplitRangeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::split_range(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_SPLITRANGEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/DrainNode" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::DrainNodeRequest;
+                        type Response = super::DrainNodeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::drain_node(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_DRAINNODEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/RemoveNode" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::RemoveNodeRequest;
+                        type Response = super::RemoveNodeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::remove_node(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_REMOVENODEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/MaintainNode" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MaintainNodeRequest;
+                        type Response = super::MaintainNodeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::maintain_node(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MAINTAINNODEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/HotKeys" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::HotKeysRequest;
+                        type Response = super::HotKeysResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::hot_keys(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_HOTKEYSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/Check" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::CheckRequest>
+                    for CheckSvc<T> {
+                        type Response = super::CheckResponse;
+                        type ResponseStream = T::CheckStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::check(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_CHECKREQUEST))
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.v1.Cluster/Cut" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::CutRequest;
+                        type Response = super::CutResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::cut(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_CUTREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/ReleaseMarks" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::ReleaseMarksRequest;
+                        type Response = super::ReleaseMarksResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::release_marks(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_RELEASEMARKSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/ReplaceKeyspace" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::ReplaceKeyspaceRequest;
+                        type Response = super::ReplaceKeyspaceResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::replace_keyspace(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_REPLACEKEYSPACEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ClusterServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Cluster";
+    impl<T> tonic::server::NamedService for ClusterServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanRecoveryRequest {
+    /// The nodes that will never return.
+    #[prost(uint64, repeated, tag = "1")]
+    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The backups from which the caller can fill ranges.
+    #[prost(message, optional, tag = "2")]
+    pub backups: ::core::option::Option<RecoveryBackups>,
+}
+/// The newest data in a backup store. A recovery deletes the survivors that are older, so read the
+/// backups back before you confirm its plan.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryBackups {
+    #[prost(message, repeated, tag = "1")]
+    pub spans: ::prost::alloc::vec::Vec<BackedUpSpan>,
+    /// The keyspaces that the remaining nodes may not know. Unless they were dropped, they are created
+    /// again under their IDs, and their ranges count as ranges without a survivor.
+    #[prost(message, repeated, tag = "2")]
+    pub keyspaces: ::prost::alloc::vec::Vec<BackedUpKeyspace>,
+    /// The highest `CutResponse.recoveries` in the store. The cluster continues above it.
+    #[prost(uint64, tag = "3")]
+    pub recoveries: u64,
+}
+/// The newest backup of a span.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackedUpSpan {
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    /// The span, as in `Range`.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    /// The highest revision of any part of the span at the cut.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The ID of the cut, or 0 for a salvage.
+    #[prost(fixed64, tag = "5")]
+    pub cut_id: u64,
+}
+/// A keyspace in a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackedUpKeyspace {
+    /// Its ID, name and settings. `ranges` is a power of two from 1 to 256.
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+    /// The revision of the system range at the cut.
+    #[prost(uint64, tag = "2")]
+    pub system_revision: u64,
+}
+/// The actions of a recovery, and the data that it may lose.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryPlan {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// The nodes that will never return, ascending. It includes those of an unfinished recovery.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The shortest time for which any remaining node has not heard from any of them.
+    #[prost(uint64, tag = "3")]
+    pub silent_ms: u64,
+    /// The number of ranges in the cluster.
+    #[prost(uint32, tag = "4")]
+    pub range_count: u32,
+    /// The ranges that need recovery, by ID. The others lose nothing.
+    #[prost(message, repeated, tag = "5")]
+    pub ranges: ::prost::alloc::vec::Vec<RangeRecovery>,
+    /// Whether a recovery has begun and is not finished.
+    #[prost(bool, tag = "6")]
+    pub unfinished: bool,
+    /// The backups of the request. Version 0.2.0 ignores them, and leaves this field unset.
+    #[prost(message, optional, tag = "7")]
+    pub backups: ::core::option::Option<RecoveryBackups>,
+}
+/// The recovery of one range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeRecovery {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The name and the ID of its keyspace.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub keyspace_id: u64,
+    /// The span, as in `Range`.
+    #[prost(uint64, tag = "4")]
+    pub start: u64,
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+    #[prost(enumeration = "RecoveryAction", tag = "6")]
+    pub action: i32,
+    /// The remaining replica with the newest log. Unset if there is none.
+    #[prost(message, optional, tag = "7")]
+    pub survivor: ::core::option::Option<Survivor>,
+    /// Whether every acknowledged write is certain to be kept.
+    #[prost(bool, tag = "8")]
+    pub lossless: bool,
+    /// The number of revisions that remaining nodes have seen, but the survivor has not applied.
+    #[prost(uint64, tag = "9")]
+    pub lost_revisions: u64,
+    #[prost(enumeration = "BackupComparison", tag = "10")]
+    pub backup: i32,
+}
+/// The replica from which a range is rebuilt.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Survivor {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
+    /// The term, the leader's replica ID and the index of the last entry of its log.
+    #[prost(uint64, tag = "3")]
+    pub last_term: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_leader: u64,
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// The revision that it has applied. All writes up to this revision are kept.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+    /// The time at which it last heard from a leader, in milliseconds since the Unix epoch, or 0 if it
+    /// is not known. If it was lagging then, the time of its newest log entry.
+    #[prost(uint64, tag = "7")]
+    pub kept_until_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverRequest {
+    /// The plan that the operator has confirmed, as `GetPlan` returned it.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<RecoveryPlan>,
+    #[prost(enumeration = "WithoutSurvivor", tag = "2")]
+    pub without_survivor: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverResponse {
+    /// True if the recovery has stopped because it would lose more than the confirmed plan said.
+    /// Confirm `plan` and repeat the request with it.
+    #[prost(bool, tag = "1")]
+    pub worse: bool,
+    /// The plan that was carried out, or the worse one.
+    #[prost(message, optional, tag = "2")]
+    pub plan: ::core::option::Option<RecoveryPlan>,
+    /// Consequences that need the operator's attention.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The replacement of the caller's login token, if the recovery has revoked it.
+    #[prost(message, optional, tag = "4")]
+    pub login: ::core::option::Option<LoginResponse>,
+}
+/// The result of comparing the remains of a range with its backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupComparison {
+    /// They were not compared.
+    Unspecified = 0,
+    /// The survivor has every write of the backup.
+    NotNewer = 1,
+    /// The backup has every acknowledged write of the survivor, and a higher revision. The survivor is
+    /// deleted, and the range is created again.
+    Newer = 2,
+    /// The backup may be newer, but cannot replace the survivor: its keyspace is suspended, or its
+    /// node has not described its log. Such a plan cannot be carried out.
+    Unusable = 3,
+    /// Only the backup has the keyspace.
+    OnlyCopy = 4,
+}
+impl BackupComparison {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_COMPARISON_UNSPECIFIED",
+            Self::NotNewer => "BACKUP_COMPARISON_NOT_NEWER",
+            Self::Newer => "BACKUP_COMPARISON_NEWER",
+            Self::Unusable => "BACKUP_COMPARISON_UNUSABLE",
+            Self::OnlyCopy => "BACKUP_COMPARISON_ONLY_COPY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_COMPARISON_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_COMPARISON_NOT_NEWER" => Some(Self::NotNewer),
+            "BACKUP_COMPARISON_NEWER" => Some(Self::Newer),
+            "BACKUP_COMPARISON_UNUSABLE" => Some(Self::Unusable),
+            "BACKUP_COMPARISON_ONLY_COPY" => Some(Self::OnlyCopy),
+            _ => None,
+        }
+    }
+}
+/// The action of a recovery on a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecoveryAction {
+    Unspecified = 0,
+    /// The survivor becomes the only replica. The other remaining replicas are deleted.
+    Force = 1,
+    /// The range has no survivor, or one that is older than its backup. It is created again, without
+    /// data.
+    Recreate = 2,
+    /// An unfinished recovery has already made the survivor the only replica.
+    Finish = 3,
+    /// An earlier recovery has created the range again. It is suspended until it has been filled.
+    Fill = 4,
+}
+impl RecoveryAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECOVERY_ACTION_UNSPECIFIED",
+            Self::Force => "RECOVERY_ACTION_FORCE",
+            Self::Recreate => "RECOVERY_ACTION_RECREATE",
+            Self::Finish => "RECOVERY_ACTION_FINISH",
+            Self::Fill => "RECOVERY_ACTION_FILL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERY_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECOVERY_ACTION_FORCE" => Some(Self::Force),
+            "RECOVERY_ACTION_RECREATE" => Some(Self::Recreate),
+            "RECOVERY_ACTION_FINISH" => Some(Self::Finish),
+            "RECOVERY_ACTION_FILL" => Some(Self::Fill),
+            _ => None,
+        }
+    }
+}
+/// The treatment of ranges that have no survivor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WithoutSurvivor {
+    /// The request fails if there are any.
+    Unspecified = 0,
+    /// They are created empty, and serve clients.
+    Empty = 1,
+    /// They are created suspended. Fill them with `Backup.Import`, and then call `Backup.Resume`.
+    Suspended = 2,
+}
+impl WithoutSurvivor {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WITHOUT_SURVIVOR_UNSPECIFIED",
+            Self::Empty => "WITHOUT_SURVIVOR_EMPTY",
+            Self::Suspended => "WITHOUT_SURVIVOR_SUSPENDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WITHOUT_SURVIVOR_UNSPECIFIED" => Some(Self::Unspecified),
+            "WITHOUT_SURVIVOR_EMPTY" => Some(Self::Empty),
+            "WITHOUT_SURVIVOR_SUSPENDED" => Some(Self::Suspended),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod recovery_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
+    /// accepts these methods, and they do not need the system range. They require cluster version 5.
+    #[derive(Debug, Clone)]
+    pub struct RecoveryClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> RecoveryClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecoveryClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecoveryClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
+        /// node that is not named responds, and none has recently heard from a node that is.
+        pub async fn get_plan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRecoveryRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Recovery/GetPlan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Recovery", "GetPlan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
+        /// error, request a new plan and repeat the request: it continues where it stopped.
+        pub async fn recover(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Recovery/Recover",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Recovery", "Recover"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod recovery_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServer.
+    #[async_trait]
+    pub trait Recovery: std::marker::Send + std::marker::Sync + 'static {
+        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
+        /// node that is not named responds, and none has recently heard from a node that is.
+        async fn get_plan(
+            &self,
+            request: tonic::Request<super::PlanRecoveryRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status>;
+        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
+        /// error, request a new plan and repeat the request: it continues where it stopped.
+        async fn recover(
+            &self,
+            request: tonic::Request<super::RecoverRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoverResponse>, tonic::Status>;
+    }
+    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
+    /// accepts these methods, and they do not need the system range. They require cluster version 5.
+    #[derive(Debug)]
+    pub struct RecoveryServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RecoveryServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecoveryServer<T>
+    where
+        T: Recovery,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Recovery/GetPlan" => {
+                    struct Method;
+                    impl<T: Recovery> crate::unary::Method<T> for Method {
+                        type Request = super::PlanRecoveryRequest;
+                        type Response = super::RecoveryPlan;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Recovery>::get_plan(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_PLANRECOVERYREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Recovery/Recover" => {
+                    struct Method;
+                    impl<T: Recovery> crate::unary::Method<T> for Method {
+                        type Request = super::RecoverRequest;
+                        type Response = super::RecoverResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Recovery>::recover(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_RECOVERREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RecoveryServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Recovery";
+    impl<T> tonic::server::NamedService for RecoveryServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -5795,2714 +8788,6 @@ pub mod lock_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "holdfast.v1.Lock";
     impl<T> tonic::server::NamedService for LockServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitRequest {
-    /// The peer addresses (`host:port`) of all initial nodes, including the one that receives the
-    /// request. If empty, that node forms a cluster by itself.
-    #[prost(string, repeated, tag = "1")]
-    pub peer_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of replicas for the keyspaces `default` and `etcd`. 0 means 3, or fewer if there are
-    /// fewer nodes.
-    #[prost(uint32, tag = "2")]
-    pub replication_factor: u32,
-    /// Whether the ranges of the keyspace `default` split. It starts with one range if they may, and
-    /// with eight otherwise. Ignored if a node does not support cluster version 5.
-    #[prost(enumeration = "Splits", tag = "3")]
-    pub splits: i32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InitResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster_id: ::prost::bytes::Bytes,
-    #[prost(message, repeated, tag = "2")]
-    pub nodes: ::prost::alloc::vec::Vec<Node>,
-    /// True if the cluster had already been bootstrapped with the same nodes. Nothing was changed.
-    #[prost(bool, tag = "3")]
-    pub already: bool,
-}
-/// A member of the cluster.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Node {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// The advertised address of the client port.
-    #[prost(string, tag = "2")]
-    pub client_address: ::prost::alloc::string::String,
-    /// The advertised address of the peer port.
-    #[prost(string, tag = "3")]
-    pub peer_address: ::prost::alloc::string::String,
-    /// The advertised address of the HTTP port.
-    #[prost(string, tag = "4")]
-    pub http_address: ::prost::alloc::string::String,
-    /// The failure zone of the node.
-    #[prost(string, tag = "5")]
-    pub zone: ::prost::alloc::string::String,
-    /// The placement weight of the node, in thousandths: 1000 means a weight of 1.0.
-    #[prost(uint32, tag = "6")]
-    pub weight_milli: u32,
-}
-/// One copy of a range.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Replica {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// The node that hosts the replica.
-    #[prost(uint64, tag = "2")]
-    pub node_id: u64,
-    /// True for a voting member of the Raft group, false for a learner.
-    #[prost(bool, tag = "3")]
-    pub voter: bool,
-}
-/// A shard of a keyspace. It owns a span of the hash ring and is replicated by its own Raft group.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Range {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(uint64, tag = "2")]
-    pub keyspace_id: u64,
-    /// The first hash position of the span, inclusive.
-    #[prost(uint64, tag = "3")]
-    pub start: u64,
-    /// The hash position at which the span stops, exclusive. 0 means the top of the ring.
-    #[prost(uint64, tag = "4")]
-    pub end: u64,
-    /// The number of changes to the span.
-    #[prost(uint64, tag = "5")]
-    pub epoch: u64,
-    /// The Raft term of the log entry that defined `replicas`.
-    #[prost(uint64, tag = "6")]
-    pub membership_term: u64,
-    /// The index of the log entry that defined `replicas`.
-    #[prost(uint64, tag = "7")]
-    pub membership_index: u64,
-    #[prost(message, repeated, tag = "8")]
-    pub replicas: ::prost::alloc::vec::Vec<Replica>,
-    /// A hint at the current leader, or 0 if unknown.
-    #[prost(uint64, tag = "9")]
-    pub leader_node_id: u64,
-    /// Set in the map while this range is being split: the range that takes the upper half of the
-    /// span. It may not exist yet. Once this range reports a higher `epoch`, the split has happened.
-    #[prost(message, optional, boxed, tag = "10")]
-    pub child: ::core::option::Option<::prost::alloc::boxed::Box<Range>>,
-}
-/// The retention policy for old versions of the keys in a keyspace.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct History {
-    #[prost(oneof = "history::Kind", tags = "1, 2, 3, 4")]
-    pub kind: ::core::option::Option<history::Kind>,
-}
-/// Nested message and enum types in `History`.
-pub mod history {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Kind {
-        /// Retains only the newest version.
-        #[prost(bool, tag = "1")]
-        Latest(bool),
-        /// Retains old versions for this long.
-        #[prost(uint64, tag = "2")]
-        DurationMs(u64),
-        /// Retains this many revisions.
-        #[prost(uint64, tag = "3")]
-        Revisions(u64),
-        /// Retains old versions until the history is compacted manually.
-        #[prost(bool, tag = "4")]
-        Manual(bool),
-    }
-}
-/// A named set of keys with its own ranges and settings.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Keyspace {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// The number of ranges.
-    #[prost(uint32, tag = "3")]
-    pub ranges: u32,
-    /// The number of replicas of each range. It is at most the number of nodes.
-    #[prost(uint32, tag = "4")]
-    pub replication_factor: u32,
-    #[prost(message, optional, tag = "5")]
-    pub history: ::core::option::Option<History>,
-    #[prost(enumeration = "Compaction", tag = "6")]
-    pub compaction: i32,
-    #[prost(enumeration = "KeyspaceKind", tag = "7")]
-    pub kind: i32,
-    /// The maximum total size of the newest versions of all keys, or 0 for no quota. Beyond the quota,
-    /// writes that add data fail with `ERROR_CODE_DISK_FULL`. Reads and deletes still work, and a
-    /// delete frees quota immediately.
-    #[prost(uint64, tag = "8")]
-    pub quota_bytes: u64,
-    /// Further limits, if there are any. Requires cluster version 4 or later.
-    #[prost(message, optional, tag = "9")]
-    pub limits: ::core::option::Option<KeyspaceLimits>,
-    /// The replication factor that was set, which `replication_factor` reaches once the cluster has
-    /// enough nodes. 0 if it is not known, as with older server versions.
-    #[prost(uint32, tag = "10")]
-    pub replication_factor_requested: u32,
-    /// Whether the keyspace rejects clients, because it is being restored or has been replaced.
-    #[prost(bool, tag = "11")]
-    pub suspended: bool,
-    /// The name that the keyspace was created with, or empty if no replacement has ever renamed it.
-    #[prost(string, tag = "12")]
-    pub original_name: ::prost::alloc::string::String,
-    /// Whether the ranges split.
-    #[prost(enumeration = "Splits", tag = "13")]
-    pub splits: i32,
-    /// The size of a range's files above which it splits automatically, or 0 for the default of
-    /// 10 GiB.
-    #[prost(uint64, tag = "14")]
-    pub range_bytes: u64,
-    /// The number of ranges that was requested with `AlterKeyspace`, or 0. The widest ranges split
-    /// until `ranges` reaches it.
-    #[prost(uint32, tag = "15")]
-    pub ranges_requested: u32,
-}
-/// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
-/// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
-/// keep-alives.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeyspaceLimits {
-    /// The maximum number of keys. It is enforced in the same way as `quota_bytes`.
-    #[prost(uint64, optional, tag = "1")]
-    pub keys: ::core::option::Option<u64>,
-    /// The maximum rate of key reads and writes, summed over all nodes.
-    #[prost(uint64, optional, tag = "2")]
-    pub operations_per_second: ::core::option::Option<u64>,
-    /// The maximum throughput of keys and values in those operations, summed over all nodes.
-    #[prost(uint64, optional, tag = "3")]
-    pub bytes_per_second: ::core::option::Option<u64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MapRequest {}
-/// The cluster map.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MapResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster_id: ::prost::bytes::Bytes,
-    /// The revision of the system range that the map reflects.
-    #[prost(uint64, tag = "2")]
-    pub revision: u64,
-    #[prost(message, repeated, tag = "3")]
-    pub nodes: ::prost::alloc::vec::Vec<Node>,
-    #[prost(message, repeated, tag = "4")]
-    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
-    #[prost(message, repeated, tag = "5")]
-    pub ranges: ::prost::alloc::vec::Vec<Range>,
-    /// The node that responded.
-    #[prost(uint64, tag = "6")]
-    pub node_id: u64,
-    /// Whether authentication is enabled for the cluster.
-    #[prost(bool, tag = "7")]
-    pub has_users: bool,
-    /// Whether the map omits keyspaces that the caller may not access.
-    #[prost(bool, tag = "8")]
-    pub partial: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StatusRequest {
-    /// The node whose status is wanted, or 0 for the node that receives the request. The receiver
-    /// gets another node's status over the peer port, so a client needs to reach only one node.
-    /// Version 0.1.0 ignores this field, so check the `node_id` of the response.
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-}
-/// The status of one replica on a node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplicaStatus {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub replica_id: u64,
-    /// One of `leader`, `follower`, `candidate`, `learner`, `starting` and `stopped`.
-    #[prost(string, tag = "3")]
-    pub role: ::prost::alloc::string::String,
-    /// The current Raft term.
-    #[prost(uint64, tag = "4")]
-    pub term: u64,
-    /// The leader of the range as far as this replica knows, or 0 if unknown.
-    #[prost(uint64, tag = "5")]
-    pub leader_node_id: u64,
-    /// The index of the last entry in the replica's Raft log.
-    #[prost(uint64, tag = "6")]
-    pub last_log_index: u64,
-    /// The index of the last entry that is known to be committed.
-    #[prost(uint64, tag = "7")]
-    pub committed_index: u64,
-    /// The index of the last entry that was applied to the state machine.
-    #[prost(uint64, tag = "8")]
-    pub applied_index: u64,
-    /// The index up to which the applied state is persisted by the storage engine.
-    #[prost(uint64, tag = "9")]
-    pub durable_index: u64,
-    /// The current revision of the range on this replica.
-    #[prost(uint64, tag = "10")]
-    pub revision: u64,
-    /// The range time on this replica.
-    #[prost(uint64, tag = "11")]
-    pub clock_ms: u64,
-    /// The size of the data of the replica.
-    #[prost(uint64, tag = "12")]
-    pub data_bytes: u64,
-    /// Set by the leader only. True if every replica is connected and at most 500 entries and 64 MiB
-    /// behind.
-    #[prost(bool, tag = "13")]
-    pub fully_replicated: bool,
-    /// The name of the keyspace that the range belongs to.
-    #[prost(string, tag = "14")]
-    pub keyspace: ::prost::alloc::string::String,
-    /// The reason why the replica stopped by itself, or empty if it did not. A corrupt replica is
-    /// retired: it never votes or serves requests again, and must be replaced.
-    #[prost(string, tag = "15")]
-    pub failure: ::prost::alloc::string::String,
-    /// Set by the leader only. The nodes whose replicas are disconnected, or further behind than
-    /// `fully_replicated` allows.
-    #[prost(uint64, repeated, tag = "16")]
-    pub behind_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// Whether `live_bytes` and `live_keys` are tracked. They are tracked only in keyspaces with a
-    /// quota.
-    #[prost(bool, tag = "17")]
-    pub is_counted: bool,
-    /// The total size of the newest versions of the keys.
-    #[prost(uint64, tag = "18")]
-    pub live_bytes: u64,
-    /// The number of keys.
-    #[prost(uint64, tag = "19")]
-    pub live_keys: u64,
-    /// The availability of the range as this replica sees it. A leader that has lost its quorum keeps
-    /// its role, so use this field to tell whether the range works.
-    #[prost(enumeration = "Availability", tag = "20")]
-    pub availability: i32,
-    /// Set by the leader only. The number of voters that the range has yet to gain to reach its
-    /// replication factor, as far as the nodes of the cluster allow it.
-    #[prost(uint32, tag = "21")]
-    pub missing_voters: u32,
-    /// Whether the range rejects clients on purpose. See `Backup.Suspend`.
-    #[prost(bool, tag = "22")]
-    pub suspended: bool,
-    /// The size of the tables that still contain records of the other half after a split. Compactions
-    /// rewrite them in the background.
-    #[prost(uint64, tag = "23")]
-    pub foreign_bytes: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StatusResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster_id: ::prost::bytes::Bytes,
-    #[prost(uint64, tag = "2")]
-    pub node_id: u64,
-    /// The version of the server binary.
-    #[prost(string, tag = "3")]
-    pub version: ::prost::alloc::string::String,
-    /// One of `starting`, `empty` (not yet part of a cluster), `serving` and `draining`.
-    #[prost(string, tag = "4")]
-    pub state: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "5")]
-    pub replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
-    #[prost(uint64, tag = "6")]
-    pub uptime_ms: u64,
-    /// The peers that this node can currently reach.
-    #[prost(uint64, repeated, tag = "7")]
-    pub connected_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// Whether the disk is so full that the node rejects writes that add data.
-    #[prost(bool, tag = "8")]
-    pub disk_full: bool,
-    /// The format version of the data directory. It equals `cluster_version`.
-    #[prost(uint32, tag = "9")]
-    pub format_version: u32,
-    /// The disk space left before the node rejects writes that add data. 0 if there is none, or if it
-    /// is not known yet.
-    #[prost(uint64, tag = "10")]
-    pub room_bytes: u64,
-    /// The problems that keep the node from working fully, one sentence each.
-    #[prost(string, repeated, tag = "11")]
-    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The cluster version that the node is operating at. A node that reports 0 is at version 1.
-    #[prost(uint32, tag = "12")]
-    pub cluster_version: u32,
-    /// The newest cluster version that the node supports, where 0 also means 1. It differs from
-    /// `cluster_version` until an upgrade is finalized.
-    #[prost(uint32, tag = "13")]
-    pub newest_version: u32,
-    /// Ranges that need to split, or to gain or lose replicas, but cannot do so yet. The node reports
-    /// those that it decides on, as the leader of the range or of the system range. These waits do not
-    /// keep clients from using the cluster.
-    #[prost(message, repeated, tag = "14")]
-    pub waits: ::prost::alloc::vec::Vec<RangeWait>,
-    /// Statistics of the node. Unset if the node runs an older version.
-    #[prost(message, optional, tag = "15")]
-    pub figures: ::core::option::Option<NodeFigures>,
-    /// The reason why the node fails its readiness check, or empty if it is ready.
-    #[prost(string, tag = "16")]
-    pub unready: ::prost::alloc::string::String,
-    /// Conditions that need attention but do no harm yet, one sentence each.
-    #[prost(string, repeated, tag = "17")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The revision of the node's copy of the cluster map.
-    #[prost(uint64, tag = "18")]
-    pub map_revision: u64,
-    /// The backup schedules, as far as this node knows them.
-    #[prost(message, repeated, tag = "19")]
-    pub backups: ::prost::alloc::vec::Vec<BackupSchedule>,
-}
-/// The disk usage of a node, and its counters since it started.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeFigures {
-    /// A latency histogram of completed key reads. The first bucket counts latencies up to 50 µs, and
-    /// each further upper bound is 1.5 times the previous one. The last bucket counts all slower
-    /// reads.
-    #[prost(uint64, repeated, tag = "1")]
-    pub reads: ::prost::alloc::vec::Vec<u64>,
-    /// A latency histogram of completed key writes, with the same buckets as `reads`.
-    #[prost(uint64, repeated, tag = "2")]
-    pub writes: ::prost::alloc::vec::Vec<u64>,
-    /// The disk space that is available for data.
-    #[prost(uint64, tag = "3")]
-    pub free_bytes: u64,
-    /// The total size of the tables and the journal.
-    #[prost(uint64, tag = "4")]
-    pub used_bytes: u64,
-    /// The amount of data that is waiting for LSM compaction.
-    #[prost(uint64, tag = "5")]
-    pub compaction_debt_bytes: u64,
-    /// The largest replication lag in any range that this node leads, in bytes of log.
-    #[prost(uint64, tag = "6")]
-    pub lag_bytes: u64,
-}
-/// A range whose split or replica change is blocked.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RangeWait {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The reason, in one sentence. It includes the remedy if an operator needs to act.
-    #[prost(string, tag = "2")]
-    pub reason: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StateHashRequest {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StateHashResponse {
-    #[prost(uint64, tag = "1")]
-    pub replica_id: u64,
-    /// The last log entry that the hash reflects. Replicas at the same index have the same hash.
-    #[prost(uint64, tag = "2")]
-    pub applied_index: u64,
-    /// A hash of the entire logical state: data, leases, locks, sessions, expiry index, span and
-    /// clock.
-    #[prost(uint64, tag = "3")]
-    pub hash: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferLeaderRequest {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The node that should become the leader, or 0 for any up-to-date voter.
-    #[prost(uint64, tag = "2")]
-    pub to_node_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferLeaderResponse {
-    /// The new leader.
-    #[prost(uint64, tag = "1")]
-    pub leader_node_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateKeyspaceRequest {
-    /// 1 to 255 characters from `a-z`, `0-9`, `.`, `_` and `-`. It must not start with a dot.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The initial number of ranges, a power of two from 1 to 256. 0 selects 1 if the ranges may
-    /// split, and 8 otherwise. An etcd keyspace always has one range.
-    #[prost(uint32, tag = "2")]
-    pub ranges: u32,
-    /// The number of replicas of each range, or 0 for the cluster's default.
-    #[prost(uint32, tag = "3")]
-    pub replication_factor: u32,
-    /// The history retention. The default is 10 minutes, or manual for an etcd keyspace.
-    #[prost(message, optional, tag = "4")]
-    pub history: ::core::option::Option<History>,
-    /// The LSM compaction strategy, leveled by default. It cannot be changed later.
-    #[prost(enumeration = "Compaction", tag = "5")]
-    pub compaction: i32,
-    /// The kind of keyspace, native by default. It cannot be changed later.
-    #[prost(enumeration = "KeyspaceKind", tag = "6")]
-    pub kind: i32,
-    /// The size quota, as in `Keyspace`, or 0 for none.
-    #[prost(uint64, tag = "7")]
-    pub quota_bytes: u64,
-    #[prost(message, optional, tag = "8")]
-    pub limits: ::core::option::Option<KeyspaceLimits>,
-    /// Creates the keyspace with all its ranges suspended, so that `Backup.Import` can fill them.
-    /// `ReplaceKeyspace` puts it into service, as does `Backup.Resume` for an etcd keyspace. Requires
-    /// cluster version 5.
-    #[prost(bool, tag = "9")]
-    pub suspended: bool,
-    /// Whether the ranges split. Those of an etcd keyspace never do. Splits require cluster version 5.
-    #[prost(enumeration = "Splits", tag = "10")]
-    pub splits: i32,
-    /// As in `Keyspace`: 0, or at least 1 MiB.
-    #[prost(uint64, tag = "11")]
-    pub range_bytes: u64,
-    /// Whether `splits` is only a preference, which is ignored if the cluster version or the kind of
-    /// the keyspace does not allow it.
-    #[prost(bool, tag = "12")]
-    pub splits_optional: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateKeyspaceResponse {
-    #[prost(message, optional, tag = "1")]
-    pub keyspace: ::core::option::Option<Keyspace>,
-}
-/// At least one setting must be given. Settings that are unset remain unchanged.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AlterKeyspaceRequest {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub history: ::core::option::Option<History>,
-    /// The size quota, as in `Keyspace`. 0 removes the quota.
-    #[prost(uint64, optional, tag = "3")]
-    pub quota_bytes: ::core::option::Option<u64>,
-    /// The number of replicas of each range: 1, 3 or more. Replicas are added or removed in the
-    /// background.
-    #[prost(uint32, optional, tag = "4")]
-    pub replication_factor: ::core::option::Option<u32>,
-    /// Limits that are unset remain unchanged, and 0 removes a limit.
-    #[prost(message, optional, tag = "5")]
-    pub limits: ::core::option::Option<KeyspaceLimits>,
-    /// Whether the ranges split. `SPLITS_NEVER` withdraws the splits that have not begun.
-    #[prost(enumeration = "Splits", optional, tag = "6")]
-    pub splits: ::core::option::Option<i32>,
-    /// As in `Keyspace`. 0 restores the default.
-    #[prost(uint64, optional, tag = "7")]
-    pub range_bytes: ::core::option::Option<u64>,
-    /// The number of ranges, from the current number to 4,096. The widest ranges split in the
-    /// background until it is reached. The ranges of the keyspace must be allowed to split.
-    #[prost(uint32, optional, tag = "8")]
-    pub ranges: ::core::option::Option<u32>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AlterKeyspaceResponse {
-    #[prost(message, optional, tag = "1")]
-    pub keyspace: ::core::option::Option<Keyspace>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DropKeyspaceRequest {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Frees the name even if unreachable replicas could still form a quorum of a range. If their
-    /// nodes are still running, they continue to serve the old keyspace under that name until they
-    /// reconnect to the cluster.
-    #[prost(bool, tag = "2")]
-    pub force: bool,
-    /// If set, the request fails unless the keyspace has this ID. A replacement can give the name to
-    /// another keyspace. Version 0.1.0 ignores this field.
-    #[prost(uint64, tag = "3")]
-    pub id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DropKeyspaceResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CountKeysRequest {
-    /// The name of the keyspace. Empty means `default`.
-    #[prost(string, tag = "1")]
-    pub keyspace: ::prost::alloc::string::String,
-}
-/// The totals so far. They reflect every write that was acknowledged before the request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CountKeysResponse {
-    /// The number of keys, including expired keys that have not been deleted yet.
-    #[prost(uint64, tag = "1")]
-    pub live_keys: u64,
-    /// The total size of the newest versions of these keys, as a quota counts it.
-    #[prost(uint64, tag = "2")]
-    pub live_bytes: u64,
-    /// The size of the stored data, including old versions, for one replica of each range.
-    #[prost(uint64, tag = "3")]
-    pub data_bytes: u64,
-    /// Whether all keys have been counted.
-    #[prost(bool, tag = "4")]
-    pub complete: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FinalizeUpgradeRequest {
-    /// Lost nodes, which are not required to respond.
-    #[prost(uint64, repeated, tag = "1")]
-    pub without_node_ids: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FinalizeUpgradeResponse {
-    /// The cluster version that is now in effect.
-    #[prost(uint32, tag = "1")]
-    pub cluster_version: u32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MovesRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MovesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub moves: ::prost::alloc::vec::Vec<Move>,
-    #[prost(message, repeated, tag = "2")]
-    pub nodes: ::prost::alloc::vec::Vec<NodeStanding>,
-    /// The manual and rebalancing moves that were cancelled in the last 10 minutes, unless their range
-    /// has moved since. Only the node that cancelled a move, as leader of the system range, lists it.
-    #[prost(message, repeated, tag = "3")]
-    pub cancelled: ::prost::alloc::vec::Vec<CancelledMove>,
-    /// The splits that are requested or in progress.
-    #[prost(message, repeated, tag = "4")]
-    pub splits: ::prost::alloc::vec::Vec<Split>,
-}
-/// A split that is requested or in progress.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Split {
-    /// The range that splits. It keeps its ID and the lower half of its span.
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The name of the keyspace that the range belongs to.
-    #[prost(string, tag = "2")]
-    pub keyspace: ::prost::alloc::string::String,
-    /// The epoch of the range before the split.
-    #[prost(uint64, tag = "3")]
-    pub epoch: u64,
-    /// The range that takes the upper half, or 0 if the split has not begun.
-    #[prost(uint64, tag = "4")]
-    pub child_range_id: u64,
-    /// One of `manual`, `ranges`, `size`, `nodes` and `load`.
-    #[prost(string, tag = "5")]
-    pub cause: ::prost::alloc::string::String,
-    /// The time of the request or decision, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "6")]
-    pub since_ms: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SplitRangeRequest {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The epoch of the range that the caller has seen, or 0 for the current one. If the range has
-    /// split since then, nothing happens, so that a retry does not split it again.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SplitRangeResponse {
-    /// The requested split. It has finished when the map shows the range with a higher epoch.
-    #[prost(message, optional, tag = "1")]
-    pub split: ::core::option::Option<Split>,
-}
-/// A move that the cluster gave up. The replica stays where it was.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CancelledMove {
-    #[prost(message, optional, tag = "1")]
-    pub planned: ::core::option::Option<Move>,
-    /// The reason, in one sentence.
-    #[prost(string, tag = "2")]
-    pub reason: ::prost::alloc::string::String,
-}
-/// A change to the replicas of a range that is in progress.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Move {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The name of the keyspace that the range belongs to.
-    #[prost(string, tag = "2")]
-    pub keyspace: ::prost::alloc::string::String,
-    /// The replicas being added.
-    #[prost(message, repeated, tag = "3")]
-    pub add: ::prost::alloc::vec::Vec<Replica>,
-    /// The replicas being removed.
-    #[prost(message, repeated, tag = "4")]
-    pub remove: ::prost::alloc::vec::Vec<Replica>,
-    /// One of `damaged`, `lost`, `drain`, `missing`, `zones`, `surplus` and `balance`.
-    #[prost(string, tag = "5")]
-    pub cause: ::prost::alloc::string::String,
-    /// The start of the move, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "6")]
-    pub since_ms: u64,
-    /// The combined progress of the Raft snapshots being sent to the replicas in `add`. Only the
-    /// leader of the range reports it, because the leader sends them.
-    #[prost(message, optional, tag = "7")]
-    pub snapshot: ::core::option::Option<SnapshotProgress>,
-}
-/// The progress of a Raft snapshot transfer.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotProgress {
-    /// The bytes transferred, including those that the receiver kept from an earlier attempt.
-    #[prost(uint64, tag = "1")]
-    pub sent_bytes: u64,
-    #[prost(uint64, tag = "2")]
-    pub total_bytes: u64,
-    #[prost(uint64, tag = "3")]
-    pub bytes_per_second: u64,
-}
-/// The membership state of a node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeStanding {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// One of `joining`, `active`, `draining` and `removed`.
-    #[prost(string, tag = "2")]
-    pub state: ::prost::alloc::string::String,
-    /// The time at which maintenance mode expires, in milliseconds since the Unix epoch. 0 if the node
-    /// is not in maintenance mode.
-    #[prost(uint64, tag = "3")]
-    pub maintained_until_ms: u64,
-    /// The number of replicas that the node hosts, is about to receive or still has to delete.
-    #[prost(uint32, tag = "4")]
-    pub replicas: u32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MoveReplicaRequest {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// The node that currently hosts the replica.
-    #[prost(uint64, tag = "2")]
-    pub from_node_id: u64,
-    /// The destination node, or 0 to let the cluster choose the most suitable one.
-    #[prost(uint64, tag = "3")]
-    pub to_node_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MoveReplicaResponse {
-    /// The planned move.
-    #[prost(message, optional, tag = "1")]
-    pub wished: ::core::option::Option<Move>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DrainNodeRequest {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// Cancels the drain, so that the node accepts replicas again. Replicas that have already moved
-    /// return only if load balancing requires it.
-    #[prost(bool, tag = "2")]
-    pub cancel: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DrainNodeResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveNodeRequest {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveNodeResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MaintainNodeRequest {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// The duration of maintenance mode, starting now. 0 turns maintenance mode off.
-    #[prost(uint64, tag = "2")]
-    pub duration_ms: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MaintainNodeResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HotKeysRequest {
-    /// Also returns the request rates of the last hour, by range and minute.
-    #[prost(bool, tag = "1")]
-    pub history: bool,
-}
-/// All rates are estimates, based on a sample of one request in 64.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HotKeysResponse {
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// The busiest keys, in descending order. A batch or transaction counts once for each of its keys.
-    #[prost(message, repeated, tag = "2")]
-    pub keys: ::prost::alloc::vec::Vec<HotKey>,
-    /// The request rates by range.
-    #[prost(message, repeated, tag = "3")]
-    pub ranges: ::prost::alloc::vec::Vec<RangeCalls>,
-    /// Keyspaces whose keys are omitted, because they have users and the caller is not their
-    /// administrator.
-    #[prost(string, repeated, tag = "4")]
-    pub withheld_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The last hour, if `history` was set. Minutes without sampled requests are omitted.
-    #[prost(message, repeated, tag = "5")]
-    pub minutes: ::prost::alloc::vec::Vec<CallMinute>,
-}
-/// The request rates of one key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HotKey {
-    /// The name of the keyspace that the key belongs to.
-    #[prost(string, tag = "1")]
-    pub keyspace: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub range_id: u64,
-    /// The key, truncated to 128 bytes.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub key: ::prost::bytes::Bytes,
-    /// The length of the full key. If it exceeds the length of `key`, the key was truncated.
-    #[prost(uint32, tag = "4")]
-    pub key_bytes: u32,
-    /// The XXH3-64 hash of the full key, which distinguishes truncated keys.
-    #[prost(fixed64, tag = "5")]
-    pub key_hash: u64,
-    #[prost(uint64, tag = "6")]
-    pub reads_per_s: u64,
-    /// The part of `reads_per_s` that is linearizable and not part of a write.
-    #[prost(uint64, tag = "7")]
-    pub linearizable_reads_per_s: u64,
-    #[prost(uint64, tag = "8")]
-    pub writes_per_s: u64,
-    /// The part of `writes_per_s` that consists of increments.
-    #[prost(uint64, tag = "9")]
-    pub increments_per_s: u64,
-}
-/// The request rate of one range.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RangeCalls {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-    /// Key reads and writes per second, including scans.
-    #[prost(uint64, tag = "2")]
-    pub calls_per_s: u64,
-    /// The part of `calls_per_s` that consists of writes.
-    #[prost(uint64, tag = "3")]
-    pub writes_per_s: u64,
-}
-/// The request rates during one minute.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CallMinute {
-    /// 1 means the last complete minute.
-    #[prost(uint32, tag = "1")]
-    pub minutes_ago: u32,
-    #[prost(message, repeated, tag = "2")]
-    pub ranges: ::prost::alloc::vec::Vec<RangeCalls>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckRequest {
-    #[prost(uint64, tag = "1")]
-    pub range_id: u64,
-}
-/// The progress or result of a consistency check.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CheckResponse {
-    /// The bytes read so far by the slowest replica. 0 until all replicas have started.
-    #[prost(uint64, tag = "1")]
-    pub read_bytes: u64,
-    /// The total that this replica has to read. 0 until all replicas have started.
-    #[prost(uint64, tag = "2")]
-    pub total_bytes: u64,
-    /// Set in the last message only.
-    #[prost(message, optional, tag = "3")]
-    pub result: ::core::option::Option<CheckResult>,
-}
-/// The result of a consistency check.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CheckResult {
-    /// The number of replicas that were compared. 1 means that the range has no other replica.
-    #[prost(uint32, tag = "1")]
-    pub replicas: u32,
-    /// The reason why some replicas could not be compared, or empty if all were compared.
-    #[prost(string, tag = "2")]
-    pub obstacle: ::prost::alloc::string::String,
-    /// The replicas that have diverged.
-    #[prost(message, repeated, tag = "3")]
-    pub differences: ::prost::alloc::vec::Vec<Difference>,
-    /// The consequence of the differences, in one sentence. Empty if there are none.
-    #[prost(string, tag = "4")]
-    pub consequence: ::prost::alloc::string::String,
-}
-/// A replica that differs from the majority or, if no majority agrees, from any other replica.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Difference {
-    #[prost(uint64, tag = "1")]
-    pub replica_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub node_id: u64,
-    /// Human-readable names of the parts of the state that differ. Empty if no majority agrees.
-    #[prost(string, repeated, tag = "3")]
-    pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Up to 100 records that differ, without those that the caller may not read.
-    #[prost(message, repeated, tag = "4")]
-    pub records: ::prost::alloc::vec::Vec<RecordDifference>,
-    /// Whether `records` lists every record that differs.
-    #[prost(bool, tag = "5")]
-    pub records_complete: bool,
-    /// The reason why it may not. A leader that runs version 0.2.0 gives neither records nor a reason.
-    #[prost(string, tag = "6")]
-    pub records_obstacle: ::prost::alloc::string::String,
-    /// The node of the reference replica, with which the records were compared, or 0. It belongs to
-    /// the majority if there is one.
-    #[prost(uint64, tag = "7")]
-    pub reference_node_id: u64,
-}
-/// A record in which a replica differs from the reference replica.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordDifference {
-    #[prost(enumeration = "record_difference::Kind", tag = "1")]
-    pub kind: i32,
-    /// The key, the name of the lock, or the ID of the lease or session in hexadecimal.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub name: ::prost::bytes::Bytes,
-    #[prost(enumeration = "record_difference::Change", tag = "3")]
-    pub change: i32,
-    /// If the record is an index entry that refers to `name`, a human-readable description of it.
-    #[prost(string, tag = "4")]
-    pub index_entry: ::prost::alloc::string::String,
-}
-/// Nested message and enum types in `RecordDifference`.
-pub mod record_difference {
-    /// The kind of thing that a record is about.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Kind {
-        /// Unknown, because the record's stored key is malformed.
-        Unspecified = 0,
-        Key = 1,
-        Lock = 2,
-        Lease = 3,
-        Session = 4,
-        /// The range's revision, clock, configuration, alarms and users, which count as one record.
-        Settings = 5,
-    }
-    impl Kind {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Unspecified => "KIND_UNSPECIFIED",
-                Self::Key => "KIND_KEY",
-                Self::Lock => "KIND_LOCK",
-                Self::Lease => "KIND_LEASE",
-                Self::Session => "KIND_SESSION",
-                Self::Settings => "KIND_SETTINGS",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
-                "KIND_KEY" => Some(Self::Key),
-                "KIND_LOCK" => Some(Self::Lock),
-                "KIND_LEASE" => Some(Self::Lease),
-                "KIND_SESSION" => Some(Self::Session),
-                "KIND_SETTINGS" => Some(Self::Settings),
-                _ => None,
-            }
-        }
-    }
-    /// The way in which a record differs.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Change {
-        Unspecified = 0,
-        /// Only the reference replica has the record.
-        Missing = 1,
-        /// The reference replica does not have the record.
-        Extra = 2,
-        /// Both have the record, but its value or metadata differs.
-        Changed = 3,
-    }
-    impl Change {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Unspecified => "CHANGE_UNSPECIFIED",
-                Self::Missing => "CHANGE_MISSING",
-                Self::Extra => "CHANGE_EXTRA",
-                Self::Changed => "CHANGE_CHANGED",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
-                "CHANGE_MISSING" => Some(Self::Missing),
-                "CHANGE_EXTRA" => Some(Self::Extra),
-                "CHANGE_CHANGED" => Some(Self::Changed),
-                _ => None,
-            }
-        }
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CutRequest {
-    /// The names of the keyspaces. Empty means all that are not suspended.
-    #[prost(string, repeated, tag = "1")]
-    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The name under which the marks of the cut are kept, as in `ClaimScheduleRequest`. Kept marks
-    /// retain all later versions for `Backup.Read`. If empty, no marks are kept.
-    #[prost(string, tag = "2")]
-    pub holder: ::prost::alloc::string::String,
-    /// The time for which the marks are kept, up to a day, which 0 also means.
-    #[prost(uint64, tag = "3")]
-    pub keep_ms: u64,
-    /// An earlier cut of the holder whose marks stay, or 0. Its other marks are released.
-    #[prost(fixed64, tag = "4")]
-    pub retain_cut_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CutResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub cluster_id: ::prost::bytes::Bytes,
-    /// Identifies the cut. It is never 0.
-    #[prost(fixed64, tag = "2")]
-    pub id: u64,
-    /// The time of the cut, in milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "3")]
-    pub wall_ms: u64,
-    /// The revision of the system range at the cut.
-    #[prost(uint64, tag = "4")]
-    pub system_revision: u64,
-    /// The keyspaces with their settings, by name.
-    #[prost(message, repeated, tag = "5")]
-    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
-    /// By keyspace ID and position. The spans of each keyspace cover the ring exactly once.
-    #[prost(message, repeated, tag = "6")]
-    pub spans: ::prost::alloc::vec::Vec<CutSpan>,
-    /// The longest time for which a node held back writes, in microseconds.
-    #[prost(uint64, tag = "7")]
-    pub paused_us: u64,
-}
-/// The place of a cut in one span.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CutSpan {
-    #[prost(uint64, tag = "1")]
-    pub keyspace_id: u64,
-    /// The span, as in `Range`.
-    #[prost(uint64, tag = "2")]
-    pub start: u64,
-    #[prost(uint64, tag = "3")]
-    pub end: u64,
-    /// The range that owned the span, with its revision and its clock at the cut.
-    #[prost(message, optional, tag = "4")]
-    pub point: ::core::option::Option<ReadPoint>,
-    /// The size of the data of the range on its leader.
-    #[prost(uint64, tag = "5")]
-    pub data_bytes: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseMarksRequest {
-    /// The keyspaces, as in `CutRequest`.
-    #[prost(string, repeated, tag = "1")]
-    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, tag = "2")]
-    pub holder: ::prost::alloc::string::String,
-    /// A cut whose marks stay, or 0 to release all marks of the holder.
-    #[prost(fixed64, tag = "3")]
-    pub retain_cut_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseMarksResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplaceKeyspaceRequest {
-    /// The name that clients use. If no keyspace has it, `with` is only renamed and put into service.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The name of the keyspace that takes its place. The caller must have filled it completely.
-    #[prost(string, tag = "2")]
-    pub with: ::prost::alloc::string::String,
-    /// The ID of that keyspace. It is required, so that a retry does not swap the two back.
-    #[prost(uint64, tag = "3")]
-    pub with_id: u64,
-    /// Fails, and changes nothing, if the keyspace `name` has keys, leases, locks or users. Otherwise
-    /// that keyspace is dropped after it has been replaced.
-    #[prost(bool, tag = "4")]
-    pub only_if_empty: bool,
-    /// The highest revision that the caller knows to have been used.
-    #[prost(uint64, tag = "5")]
-    pub above: u64,
-    /// If set, the ID of the keyspace `name`, which is dropped with all its data. Both must be
-    /// suspended etcd keyspaces. `with` takes the name in the same step, stays suspended and keeps its
-    /// revision. Excludes `only_if_empty` and `above`.
-    #[prost(uint64, tag = "6")]
-    pub discard_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplaceKeyspaceResponse {
-    /// The keyspace that has the name now.
-    #[prost(message, optional, tag = "1")]
-    pub keyspace: ::core::option::Option<Keyspace>,
-    /// The name that the replaced keyspace has now, or empty if there is none.
-    #[prost(string, tag = "2")]
-    pub replaced: ::prost::alloc::string::String,
-}
-/// Whether the ranges of a keyspace split.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Splits {
-    /// The same as `SPLITS_NEVER`.
-    Unspecified = 0,
-    /// The keyspace keeps its ranges.
-    Never = 1,
-    /// Ranges split on request.
-    Manual = 2,
-    /// Ranges split on request, and by themselves when their size, their load or new nodes call for
-    /// it.
-    Auto = 3,
-}
-impl Splits {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "SPLITS_UNSPECIFIED",
-            Self::Never => "SPLITS_NEVER",
-            Self::Manual => "SPLITS_MANUAL",
-            Self::Auto => "SPLITS_AUTO",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "SPLITS_UNSPECIFIED" => Some(Self::Unspecified),
-            "SPLITS_NEVER" => Some(Self::Never),
-            "SPLITS_MANUAL" => Some(Self::Manual),
-            "SPLITS_AUTO" => Some(Self::Auto),
-            _ => None,
-        }
-    }
-}
-/// The LSM compaction strategy, which determines how the storage engine merges its files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Compaction {
-    /// The same as `COMPACTION_LEVELED`.
-    Unspecified = 0,
-    /// Keeps little obsolete data and few files to search, at the cost of rewriting data more often.
-    Leveled = 1,
-    /// Merges sorted runs of similar size. This rewrites less data, which suits write-heavy workloads,
-    /// but uses up to twice the disk space and leaves more files to search.
-    Tiered = 2,
-}
-impl Compaction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "COMPACTION_UNSPECIFIED",
-            Self::Leveled => "COMPACTION_LEVELED",
-            Self::Tiered => "COMPACTION_TIERED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "COMPACTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "COMPACTION_LEVELED" => Some(Self::Leveled),
-            "COMPACTION_TIERED" => Some(Self::Tiered),
-            _ => None,
-        }
-    }
-}
-/// The API that a keyspace is designed for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum KeyspaceKind {
-    /// The same as `KEYSPACE_KIND_NATIVE`.
-    Unspecified = 0,
-    /// A keyspace that can be sharded over many ranges.
-    Native = 1,
-    /// A keyspace that behaves like one etcd cluster, with one range and consecutive revisions. It
-    /// does not support per-key TTLs or native locks.
-    Etcd = 2,
-}
-impl KeyspaceKind {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "KEYSPACE_KIND_UNSPECIFIED",
-            Self::Native => "KEYSPACE_KIND_NATIVE",
-            Self::Etcd => "KEYSPACE_KIND_ETCD",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "KEYSPACE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
-            "KEYSPACE_KIND_NATIVE" => Some(Self::Native),
-            "KEYSPACE_KIND_ETCD" => Some(Self::Etcd),
-            _ => None,
-        }
-    }
-}
-/// The requests that a range can serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Availability {
-    /// Not known, or not reported by an older version.
-    Unspecified = 0,
-    /// The range has a leader that can commit, and accepts all writes.
-    Writable = 1,
-    /// The range rejects writes that add data, because its keyspace has reached a quota.
-    QuotaReached = 2,
-    /// The range rejects writes, because an etcd alarm is raised.
-    Alarm = 3,
-    /// The range rejects writes that add data, because disks or journals are full.
-    DiskFull = 4,
-    /// The range has a leader, but commits nothing: too few replicas can append to their logs.
-    Stalled = 5,
-    /// The range has no leader that is in contact with a quorum.
-    NoQuorum = 6,
-}
-impl Availability {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "AVAILABILITY_UNSPECIFIED",
-            Self::Writable => "AVAILABILITY_WRITABLE",
-            Self::QuotaReached => "AVAILABILITY_QUOTA_REACHED",
-            Self::Alarm => "AVAILABILITY_ALARM",
-            Self::DiskFull => "AVAILABILITY_DISK_FULL",
-            Self::Stalled => "AVAILABILITY_STALLED",
-            Self::NoQuorum => "AVAILABILITY_NO_QUORUM",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "AVAILABILITY_UNSPECIFIED" => Some(Self::Unspecified),
-            "AVAILABILITY_WRITABLE" => Some(Self::Writable),
-            "AVAILABILITY_QUOTA_REACHED" => Some(Self::QuotaReached),
-            "AVAILABILITY_ALARM" => Some(Self::Alarm),
-            "AVAILABILITY_DISK_FULL" => Some(Self::DiskFull),
-            "AVAILABILITY_STALLED" => Some(Self::Stalled),
-            "AVAILABILITY_NO_QUORUM" => Some(Self::NoQuorum),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod cluster_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Inspects and manages the cluster, its nodes and its keyspaces.
-    #[derive(Debug, Clone)]
-    pub struct ClusterClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> ClusterClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ClusterClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ClusterClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Bootstraps a new cluster from the node that receives the request and the listed empty nodes. A
-        /// cluster is bootstrapped only once.
-        pub async fn init(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Init");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Init"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
-        /// The node responds from its own copy, which is out of date if the node is cut off.
-        pub async fn map(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MapRequest>,
-        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Map");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Map"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a cluster map that reflects every change that was acknowledged before the request
-        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
-        pub async fn current_map(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MapRequest>,
-        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/CurrentMap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CurrentMap"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Streams the complete cluster map, first immediately and then after every change. If the node is
-        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
-        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
-        pub async fn watch_map(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MapRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::MapResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/WatchMap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "WatchMap"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Returns the status of the node that receives the request.
-        pub async fn status(
-            &mut self,
-            request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "Status"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a hash of this node's replica of a range, for comparison with other replicas.
-        pub async fn state_hash(
-            &mut self,
-            request: impl tonic::IntoRequest<super::StateHashRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StateHashResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/StateHash",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "StateHash"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Transfers the leadership of a range to another node.
-        pub async fn transfer_leader(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeaderResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/TransferLeader",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "TransferLeader"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
-        /// requests.
-        pub async fn create_keyspace(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateKeyspaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/CreateKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CreateKeyspace"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Changes the settings of a keyspace.
-        pub async fn alter_keyspace(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AlterKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterKeyspaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/AlterKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "AlterKeyspace"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes a keyspace and its data. Succeeds once none of its ranges can serve requests any more.
-        /// Until then the name remains reserved. The drop continues even if the deadline passes.
-        pub async fn drop_keyspace(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DropKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DropKeyspaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/DropKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "DropKeyspace"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
-        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
-        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
-        /// the request stops the count.
-        pub async fn count_keys(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CountKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::CountKeysResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/CountKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CountKeys"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Raises the cluster version to the newest version that any node supports. If a node does not
-        /// support that version, the request is rejected and the error identifies the node. Afterwards,
-        /// older server versions can no longer start in this cluster. Returns when the system range has
-        /// recorded the version; `Status` shows whether a node has adopted it.
-        pub async fn finalize_upgrade(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FinalizeUpgradeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/FinalizeUpgrade",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "FinalizeUpgrade"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
-        /// this node knows them.
-        pub async fn moves(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MovesRequest>,
-        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/Moves",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Moves"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Requests that a replica be moved to another node. Returns when the move is planned. The leader
-        /// of the range then carries it out.
-        pub async fn move_replica(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MoveReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MoveReplicaResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/MoveReplica",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "MoveReplica"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
-        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
-        pub async fn split_range(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SplitRangeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SplitRangeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/SplitRange",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "SplitRange"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
-        /// drain could never finish, the request is rejected and the error gives the remedy.
-        pub async fn drain_node(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DrainNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DrainNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/DrainNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "DrainNode"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Permanently removes a drained node from the cluster.
-        pub async fn remove_node(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/RemoveNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Puts a node into maintenance mode for a limited time, during which it is not replaced if it is
-        /// unreachable.
-        pub async fn maintain_node(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MaintainNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MaintainNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/MaintainNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "MaintainNode"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the keys for which this node has served the most requests in the last few seconds. Keys
-        /// may be sensitive, so only administrators can see them.
-        pub async fn hot_keys(
-            &mut self,
-            request: impl tonic::IntoRequest<super::HotKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HotKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/HotKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "HotKeys"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Verifies that the replicas of a range have the same contents at the same log index, without
-        /// blocking writes. Send the request to the leader of the range. The stream reports progress, and
-        /// its last message contains the result. Canceling the request stops the check.
-        pub async fn check(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CheckRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::CheckResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/Check",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Check"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
-        /// acknowledged before the request. If one write was acknowledged or read before another began,
-        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
-        /// has no quorum. Requires cluster version 5.
-        pub async fn cut(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CutRequest>,
-        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Cut");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Cut"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
-        pub async fn release_marks(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReleaseMarksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseMarksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/ReleaseMarks",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReleaseMarks"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
-        /// and takes the other name. Revisions continue above all that either keyspace has used. The
-        /// replacement continues even if the deadline passes. Requires cluster version 5.
-        pub async fn replace_keyspace(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReplaceKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceKeyspaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::Codec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/holdfast.v1.Cluster/ReplaceKeyspace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReplaceKeyspace"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod cluster_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
-    #[async_trait]
-    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Bootstraps a new cluster from the node that receives the request and the listed empty nodes. A
-        /// cluster is bootstrapped only once.
-        async fn init(
-            &self,
-            request: tonic::Request<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
-        /// The node responds from its own copy, which is out of date if the node is cut off.
-        async fn map(
-            &self,
-            request: tonic::Request<super::MapRequest>,
-        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
-        /// Returns a cluster map that reflects every change that was acknowledged before the request
-        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
-        async fn current_map(
-            &self,
-            request: tonic::Request<super::MapRequest>,
-        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
-        /// Server streaming response type for the WatchMap method.
-        type WatchMapStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::MapResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Streams the complete cluster map, first immediately and then after every change. If the node is
-        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
-        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
-        async fn watch_map(
-            &self,
-            request: tonic::Request<super::MapRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchMapStream>, tonic::Status>;
-        /// Returns the status of the node that receives the request.
-        async fn status(
-            &self,
-            request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// Returns a hash of this node's replica of a range, for comparison with other replicas.
-        async fn state_hash(
-            &self,
-            request: tonic::Request<super::StateHashRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StateHashResponse>,
-            tonic::Status,
-        >;
-        /// Transfers the leadership of a range to another node.
-        async fn transfer_leader(
-            &self,
-            request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeaderResponse>,
-            tonic::Status,
-        >;
-        /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
-        /// requests.
-        async fn create_keyspace(
-            &self,
-            request: tonic::Request<super::CreateKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateKeyspaceResponse>,
-            tonic::Status,
-        >;
-        /// Changes the settings of a keyspace.
-        async fn alter_keyspace(
-            &self,
-            request: tonic::Request<super::AlterKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterKeyspaceResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a keyspace and its data. Succeeds once none of its ranges can serve requests any more.
-        /// Until then the name remains reserved. The drop continues even if the deadline passes.
-        async fn drop_keyspace(
-            &self,
-            request: tonic::Request<super::DropKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DropKeyspaceResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the CountKeys method.
-        type CountKeysStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CountKeysResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
-        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
-        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
-        /// the request stops the count.
-        async fn count_keys(
-            &self,
-            request: tonic::Request<super::CountKeysRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CountKeysStream>, tonic::Status>;
-        /// Raises the cluster version to the newest version that any node supports. If a node does not
-        /// support that version, the request is rejected and the error identifies the node. Afterwards,
-        /// older server versions can no longer start in this cluster. Returns when the system range has
-        /// recorded the version; `Status` shows whether a node has adopted it.
-        async fn finalize_upgrade(
-            &self,
-            request: tonic::Request<super::FinalizeUpgradeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FinalizeUpgradeResponse>,
-            tonic::Status,
-        >;
-        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
-        /// this node knows them.
-        async fn moves(
-            &self,
-            request: tonic::Request<super::MovesRequest>,
-        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status>;
-        /// Requests that a replica be moved to another node. Returns when the move is planned. The leader
-        /// of the range then carries it out.
-        async fn move_replica(
-            &self,
-            request: tonic::Request<super::MoveReplicaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MoveReplicaResponse>,
-            tonic::Status,
-        >;
-        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
-        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
-        async fn split_range(
-            &self,
-            request: tonic::Request<super::SplitRangeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SplitRangeResponse>,
-            tonic::Status,
-        >;
-        /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
-        /// drain could never finish, the request is rejected and the error gives the remedy.
-        async fn drain_node(
-            &self,
-            request: tonic::Request<super::DrainNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DrainNodeResponse>,
-            tonic::Status,
-        >;
-        /// Permanently removes a drained node from the cluster.
-        async fn remove_node(
-            &self,
-            request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNodeResponse>,
-            tonic::Status,
-        >;
-        /// Puts a node into maintenance mode for a limited time, during which it is not replaced if it is
-        /// unreachable.
-        async fn maintain_node(
-            &self,
-            request: tonic::Request<super::MaintainNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MaintainNodeResponse>,
-            tonic::Status,
-        >;
-        /// Returns the keys for which this node has served the most requests in the last few seconds. Keys
-        /// may be sensitive, so only administrators can see them.
-        async fn hot_keys(
-            &self,
-            request: tonic::Request<super::HotKeysRequest>,
-        ) -> std::result::Result<tonic::Response<super::HotKeysResponse>, tonic::Status>;
-        /// Server streaming response type for the Check method.
-        type CheckStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CheckResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Verifies that the replicas of a range have the same contents at the same log index, without
-        /// blocking writes. Send the request to the leader of the range. The stream reports progress, and
-        /// its last message contains the result. Canceling the request stops the check.
-        async fn check(
-            &self,
-            request: tonic::Request<super::CheckRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CheckStream>, tonic::Status>;
-        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
-        /// acknowledged before the request. If one write was acknowledged or read before another began,
-        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
-        /// has no quorum. Requires cluster version 5.
-        async fn cut(
-            &self,
-            request: tonic::Request<super::CutRequest>,
-        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status>;
-        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
-        async fn release_marks(
-            &self,
-            request: tonic::Request<super::ReleaseMarksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseMarksResponse>,
-            tonic::Status,
-        >;
-        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
-        /// and takes the other name. Revisions continue above all that either keyspace has used. The
-        /// replacement continues even if the deadline passes. Requires cluster version 5.
-        async fn replace_keyspace(
-            &self,
-            request: tonic::Request<super::ReplaceKeyspaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceKeyspaceResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Inspects and manages the cluster, its nodes and its keyspaces.
-    #[derive(Debug)]
-    pub struct ClusterServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ClusterServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
-    where
-        T: Cluster,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/holdfast.v1.Cluster/Init" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::InitRequest;
-                        type Response = super::InitResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::init(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_INITREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/Map" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::MapRequest;
-                        type Response = super::MapResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::map(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/CurrentMap" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::MapRequest;
-                        type Response = super::MapResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::current_map(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/WatchMap" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchMapSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::MapRequest>
-                    for WatchMapSvc<T> {
-                        type Response = super::MapResponse;
-                        type ResponseStream = T::WatchMapStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MapRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::watch_map(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchMapSvc(inner);
-                        let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_MAPREQUEST))
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/holdfast.v1.Cluster/Status" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::StatusRequest;
-                        type Response = super::StatusResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::status(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_STATUSREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/StateHash" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::StateHashRequest;
-                        type Response = super::StateHashResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::state_hash(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_STATEHASHREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/TransferLeader" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::TransferLeaderRequest;
-                        type Response = super::TransferLeaderResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::transfer_leader(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_TRANSFERLEADERREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/CreateKeyspace" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::CreateKeyspaceRequest;
-                        type Response = super::CreateKeyspaceResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::create_keyspace(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_CREATEKEYSPACEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/AlterKeyspace" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::AlterKeyspaceRequest;
-                        type Response = super::AlterKeyspaceResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::alter_keyspace(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_ALTERKEYSPACEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/DropKeyspace" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::DropKeyspaceRequest;
-                        type Response = super::DropKeyspaceResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::drop_keyspace(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_DROPKEYSPACEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/CountKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountKeysSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::CountKeysRequest>
-                    for CountKeysSvc<T> {
-                        type Response = super::CountKeysResponse;
-                        type ResponseStream = T::CountKeysStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CountKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::count_keys(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountKeysSvc(inner);
-                        let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_COUNTKEYSREQUEST))
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/holdfast.v1.Cluster/FinalizeUpgrade" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::FinalizeUpgradeRequest;
-                        type Response = super::FinalizeUpgradeResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::finalize_upgrade(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_FINALIZEUPGRADEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/Moves" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::MovesRequest;
-                        type Response = super::MovesResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::moves(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_MOVESREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/MoveReplica" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::MoveReplicaRequest;
-                        type Response = super::MoveReplicaResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::move_replica(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_MOVEREPLICAREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/SplitRange" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::SplitRangeRequest;
-                        type Response = super::SplitRangeResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::split_range(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_SPLITRANGEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/DrainNode" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::DrainNodeRequest;
-                        type Response = super::DrainNodeResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::drain_node(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_DRAINNODEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/RemoveNode" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::RemoveNodeRequest;
-                        type Response = super::RemoveNodeResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::remove_node(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_REMOVENODEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/MaintainNode" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::MaintainNodeRequest;
-                        type Response = super::MaintainNodeResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::maintain_node(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_MAINTAINNODEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/HotKeys" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::HotKeysRequest;
-                        type Response = super::HotKeysResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::hot_keys(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_HOTKEYSREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/Check" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::CheckRequest>
-                    for CheckSvc<T> {
-                        type Response = super::CheckResponse;
-                        type ResponseStream = T::CheckStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::check(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckSvc(inner);
-                        let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_CHECKREQUEST))
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/holdfast.v1.Cluster/Cut" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::CutRequest;
-                        type Response = super::CutResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::cut(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_CUTREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/ReleaseMarks" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::ReleaseMarksRequest;
-                        type Response = super::ReleaseMarksResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::release_marks(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_RELEASEMARKSREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                "/holdfast.v1.Cluster/ReplaceKeyspace" => {
-                    struct Method;
-                    impl<T: Cluster> crate::unary::Method<T> for Method {
-                        type Request = super::ReplaceKeyspaceRequest;
-                        type Response = super::ReplaceKeyspaceResponse;
-                        fn call(
-                            service: &T,
-                            request: tonic::Request<Self::Request>,
-                        ) -> crate::unary::Answer<'_, Self::Response> {
-                            <T as Cluster>::replace_keyspace(service, request)
-                        }
-                    }
-                    let settings = crate::unary::Settings {
-                        shape: Some(&crate::shape::HOLDFAST_V1_REPLACEKEYSPACEREQUEST),
-                        max_decoding_message_size: self.max_decoding_message_size,
-                        max_encoding_message_size: self.max_encoding_message_size,
-                    };
-                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ClusterServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "holdfast.v1.Cluster";
-    impl<T> tonic::server::NamedService for ClusterServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
 //!    This waits until neither keyspace has a planned split.
-//! 2. **Resume** the successor's ranges, and swap the names in one transaction. Before that, confirm
+//! 2. **Resume** the successor's ranges, and swap the names in one transaction. First confirm
 //!    the leases whose keys stay the same (`leases.rs`); step 1 has made all of them stale.
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
