@@ -32,6 +32,28 @@ groups:
         annotations:
           summary: "{{ $value }} ranges of keyspace {{ $labels.keyspace }} have no leader that can commit; `holdfast cluster status` shows the reason."
 
+      - alert: HoldfastRangeSuspended
+        # Allows time for the replacement of a keyspace.
+        expr: sum by (job) (holdfast_suspended_ranges) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} ranges are suspended and reject clients; `holdfast cluster status` shows the command that resumes them."
+
+      - alert: HoldfastRecoveryUnfinished
+        expr: max by (job) (holdfast_unfinished{operation="recovery"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A recovery is not finished; if it was interrupted, repeat `holdfast cluster recover`."
+
+      - alert: HoldfastRestoreUnfinished
+        expr: max by (job) (holdfast_unfinished{operation="restore"}) == 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "A restore is not finished; if it was interrupted, repeat `holdfast restore`."
+
       - alert: HoldfastNodeNotReady
         # Allows time for a restart.
         expr: holdfast_ready == 0
@@ -114,6 +136,29 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The next backup of schedule {{ $labels.schedule }} is overdue; `holdfast cluster status` shows whether a process is running it."
+
+      - alert: HoldfastBackupFailing
+        expr: min by (job, schedule) (holdfast_backup_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup of schedule {{ $labels.schedule }} failed; `holdfast cluster status` shows the error."
+
+      - alert: HoldfastBackupDamaged
+        expr: max by (job, schedule) (holdfast_backup_damaged) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "Schedule {{ $labels.schedule }} has a damaged backup; `holdfast backup list` shows which ones can be restored."
+
+      - alert: HoldfastBackupUnverified
+        # A single backup becomes too old for this rule before it fires.
+        expr: >-
+          min by (job, schedule) (holdfast_backup_age_seconds) < 2 * 86400
+          unless min by (job, schedule) (holdfast_backup_verified_age_seconds) < 14 * 86400
+        for: 3d
+        labels: { severity: warning }
+        annotations:
+          summary: "No backup of schedule {{ $labels.schedule }} from the last 14 days is verified; run `holdfast backup verify`."
 
       - alert: HoldfastAuditLogIncomplete
         expr: increase(holdfast_audit_lost_records_total[10m]) > 0

@@ -279,6 +279,52 @@ tests:
           - { labels: '{alertname="HoldfastBackupLate"}', value: 1 }
       - { expr: *firing, eval_time: 22m, exp_samples: [] }
 
+  - name: damage is reported at once, and a failed backup unless its retry succeeds
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_backup_failing{instance="a",schedule="main"}', values: 1x2 0x6 1x10 }
+      - { series: 'holdfast_backup_damaged{instance="a",schedule="main"}', values: 1x5 0x15 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="HoldfastBackupDamaged"}', value: 1 }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="HoldfastBackupFailing"}', value: 1 }
+
+  - name: only regular backups must be verified
+    interval: 4m
+    input_series:
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="once"}', values: 0+240x1100 }
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="never"}', values: 60x1100 }
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="main"}', values: 60x1100 }
+      - { series: 'holdfast_backup_verified_age_seconds{instance="a",schedule="main"}', values: 0+240x1100 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 73h
+        exp_samples:
+          - { labels: '{alertname="HoldfastBackupUnverified"}', value: 1 }
+
+  - name: unfinished work raises alerts once it has taken too long
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_suspended_ranges{instance="a"}', values: 3x20 0x400 }
+      - { series: 'holdfast_unfinished{instance="a",operation="recovery"}', values: 1x20 0x400 }
+      - { series: 'holdfast_unfinished{instance="a",operation="restore"}', values: 1x420 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="HoldfastRangeSuspended"}', value: 1 }
+          - { labels: '{alertname="HoldfastRecoveryUnfinished"}', value: 1 }
+      - expr: *firing
+        eval_time: 362m
+        exp_samples:
+          - { labels: '{alertname="HoldfastRestoreUnfinished"}', value: 1 }
+
   - name: 30 ms is slow for a get, but not for a put
     interval: 1m
     input_series:

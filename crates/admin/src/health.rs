@@ -69,9 +69,11 @@ impl Health {
     }
 
     /// Returns the problems of nodes and replicas. Keyspaces that have reached their quota, and
-    /// ranges that are still gaining voters, are left out.
+    /// ranges that are suspended or still gaining voters, are left out.
     pub fn faults(&self) -> Vec<String> {
-        self.findings(|kind| !matches!(kind, Kind::Quota | Kind::Growth | Kind::Warning))
+        self.findings(|kind| {
+            !matches!(kind, Kind::Suspended | Kind::Quota | Kind::Growth | Kind::Warning)
+        })
     }
 }
 

@@ -9,13 +9,17 @@
 mod archive;
 pub mod catalog;
 pub mod create;
+mod damage;
 mod digest;
 mod error;
 pub mod format;
 mod merge;
+pub mod newest;
 pub mod prune;
+pub mod recover;
 pub mod restore;
 mod snapshot;
+mod splice;
 pub mod store;
 #[cfg(test)]
 mod test_chain;

@@ -58,6 +58,8 @@ pub struct RangeRecovery {
     pub is_lossless: bool,
     /// The number of revisions that remaining nodes have seen, but the survivor has not applied.
     pub lost_revisions: u64,
+    /// The result of the comparison with the backups of [`Recovery::plan_with_backups`].
+    pub backup: v1::BackupComparison,
 }
 
 /// The action of a recovery on a range.
@@ -66,7 +68,7 @@ pub struct RangeRecovery {
 pub enum RecoveryAction {
     /// The survivor becomes the only replica.
     Force,
-    /// The range has no survivor, and is created again without data.
+    /// The range has no survivor or an outdated one, and is created again without data.
     Recreate,
     /// An unfinished recovery has already made the survivor the only replica.
     Finish,
@@ -113,6 +115,13 @@ pub enum RecoveryOutcome {
     Worse(RecoveryPlan),
 }
 
+impl RecoveryPlan {
+    /// Whether the node that made the plan compares backups, which version 0.2.0 does not.
+    pub fn compares_backups(&self) -> bool {
+        self.message.backups.is_some()
+    }
+}
+
 impl Client {
     /// Returns the API for recovery after a lost majority.
     pub fn recovery(&self) -> Recovery {
@@ -128,13 +137,27 @@ impl Recovery {
     /// Returns [`Error::FailedPrecondition`] if a named node was heard from recently, another node
     /// does not respond, or too little remains. The message names the remedy.
     pub async fn plan(&self, lost: &[NodeId]) -> Result<RecoveryPlan, Error> {
+        self.plan_with_backups(lost, v1::RecoveryBackups::default()).await
+    }
+
+    /// Returns a plan that prefers `backups` wherever they are newer than the remaining replicas.
+    /// Carrying it out deletes those replicas, so read the backups back first.
+    ///
+    /// # Errors
+    /// Those of [`Recovery::plan`].
+    pub async fn plan_with_backups(
+        &self,
+        lost: &[NodeId],
+        backups: v1::RecoveryBackups,
+    ) -> Result<RecoveryPlan, Error> {
         let lost_node_ids = lost.iter().map(|node| node.0).collect();
-        let request = v1::PlanRecoveryRequest { lost_node_ids };
+        let request = v1::PlanRecoveryRequest { lost_node_ids, backups: Some(backups) };
         let limit = Limit::after(self.client.deadline.max(PLAN_PATIENCE));
         Ok(self.ask(&method::RECOVERY_PLAN, &request, Kind::Read, limit).await?.into())
     }
 
-    /// Carries out `plan`. The lost nodes are permanently refused from its first step on.
+    /// Carries out `plan`. The lost nodes are permanently refused from its first step on. If the
+    /// recovery revokes the login token of this client, the client receives a new one.
     ///
     /// # Errors
     /// Those of [`Recovery::plan`], and [`Error::Unknown`] if the recovery is not finished. Request
@@ -155,6 +178,9 @@ impl Recovery {
         };
         let limit = Limit::after(self.client.deadline.max(PATIENCE));
         let response = self.ask(&method::RECOVERY_RECOVER, &request, Kind::Once, limit).await?;
+        if let Some(login) = &response.login {
+            self.client.set_token(&login.token)?;
+        }
         let plan = response.plan.unwrap_or_default().into();
         if response.worse {
             return Ok(RecoveryOutcome::Worse(plan));
@@ -227,6 +253,7 @@ impl From<&v1::RangeRecovery> for RangeRecovery {
             survivor: range.survivor.as_ref().map(survivor),
             is_lossless: range.lossless,
             lost_revisions: range.lost_revisions,
+            backup: range.backup(),
         }
     }
 }

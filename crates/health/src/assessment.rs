@@ -94,7 +94,9 @@ impl Assessment {
 
     /// Returns the IDs of the ranges that are not known to accept all writes.
     pub fn unwritable(&self) -> Vec<u64> {
-        self.ranges_where(|range| range.availability != Availability::Writable)
+        self.ranges_where(|range| {
+            range.availability != Availability::Writable || range.suspension.is_some()
+        })
     }
 
     /// Returns the number of ranges that `node` leads with a quorum.
@@ -116,8 +118,12 @@ impl Assessment {
     /// Describes how many ranges do not accept writes; `None` if all do.
     pub fn outage(&self) -> Option<String> {
         let all = count(self.ranges.len(), "range");
+        let for_clients = |range: &RangeHealth| match range.suspension {
+            Some(_) => Availability::Stalled,
+            None => range.availability,
+        };
         let share = |state: &str, is_so: fn(Availability) -> bool| {
-            let found = self.ranges_where(|range| is_so(range.availability)).len();
+            let found = self.ranges_where(|range| is_so(for_clients(range))).len();
             (found > 0).then(|| format!("{found} of {all} {state}"))
         };
         let shares = [

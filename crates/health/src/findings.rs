@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{ClusterMap, ETCD_KEYSPACE, KeyspaceKind, NodeId, RangeId};
+use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1::{Availability, StatusResponse};
 
 use crate::assessment::{Assessment, Observation, Observations, Presence};
-use crate::backups::describe_backups;
+use crate::backups;
 use crate::links;
 use crate::ranges::voters;
 use crate::readiness::is_growth_warning;
+use crate::suspensions::{suspended_ranges, unfinished_keyspaces};
 use crate::words::{self, count, of_ranges};
 
 /// The kinds of findings, the most severe first.
@@ -17,6 +18,8 @@ use crate::words::{self, count, of_ranges};
 pub enum Kind {
     /// Ranges do not commit, reject writes for lack of disk space, or could not be observed.
     Outage,
+    /// Ranges of a keyspace in service reject clients. The nodes are not at fault.
+    Suspended,
     /// A keyspace rejects writes because of its quota or an alarm. The nodes are not at fault.
     Quota,
     /// A node is down, or reports a problem.
@@ -51,6 +54,7 @@ pub(crate) fn of(
         findings.extend(texts.into_iter().map(|text| Finding { kind, text }));
     };
     add(Kind::Outage, outages(observations, assessment));
+    add(Kind::Suspended, suspended_ranges(map, assessment));
     add(Kind::Quota, quotas(map, assessment));
     for (id, observation) in observations {
         add(Kind::Node, of_node(map, assessment, *id, observation));
@@ -62,9 +66,8 @@ pub(crate) fn of(
     add(Kind::Link, links::describe(&assessment.nodes));
     add(Kind::Behind, behind(assessment));
     add(Kind::Growth, growth(assessment));
-    let late = assessment.backups.iter().filter(|schedule| schedule.late);
-    add(Kind::Warning, late.map(describe_backups).collect());
-    add(Kind::Warning, suspended(map));
+    add(Kind::Warning, assessment.backups.iter().flat_map(backups::warnings).collect());
+    add(Kind::Warning, unfinished_keyspaces(map));
     add(Kind::Warning, without_third_node(map, assessment).into_iter().collect());
     add(Kind::Warning, relayed(observations).into_iter().collect());
     findings.sort_by_key(|finding| finding.kind);
@@ -99,15 +102,6 @@ fn outages(observations: &Observations<'_>, assessment: &Assessment) -> Vec<Stri
         sentence(Availability::Unspecified, unknown, "most replicas did not respond"),
     ];
     sentences.into_iter().flatten().collect()
-}
-
-/// Returns a sentence for each suspended etcd keyspace, except those that a replacement has set
-/// aside under another name.
-fn suspended(map: &ClusterMap) -> Vec<String> {
-    let all = map.keyspaces.values().filter(|one| one.suspended && one.kind == KeyspaceKind::Etcd);
-    let awaited = all.filter(|one| one.original_name.is_none() || one.name == ETCD_KEYSPACE);
-    let state = "is suspended: it rejects clients until its import or restore is complete";
-    awaited.map(|one| format!("keyspace {:?} {state}", one.name)).collect()
 }
 
 /// Returns a sentence for each keyspace that rejects writes because of its quota or an alarm.

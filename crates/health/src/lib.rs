@@ -17,6 +17,7 @@ mod findings;
 mod links;
 mod ranges;
 mod readiness;
+mod suspensions;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -31,6 +32,7 @@ pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
 pub use ranges::{RangeHealth, can_commit, voters};
 pub use readiness::{growth_warning, is_ready};
+pub use suspensions::{awaits_restore, unfinished_keyspaces};
 pub use view::View;
 pub use waits::{SPLIT_WAIT, waits};
 pub use words::{count, named};

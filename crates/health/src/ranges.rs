@@ -22,6 +22,8 @@ pub struct RangeHealth {
     pub voters: usize,
     /// The number of voters that it has yet to gain.
     pub missing_voters: usize,
+    /// The reason why it is suspended although its keyspace is in service, with the remedy.
+    pub suspension: Option<String>,
 }
 
 /// Whether a range commits log entries, even if it rejects some kinds of writes.
@@ -87,9 +89,21 @@ pub(crate) fn judge(
         let reports = reports.get(&range.id.0).map_or(&[][..], Vec::as_slice);
         let found = by_leader(range, reports);
         let found = found.unwrap_or_else(|| by_followers(range, reports, &is_unobserved));
-        (range.id, RangeHealth { voters: voters(range).count(), ..found })
+        let is_in_service = map.keyspace_with_id(range.keyspace).is_some_and(|one| !one.suspended);
+        let suspension = suspension(reports).filter(|_| is_in_service);
+        (range.id, RangeHealth { voters: voters(range).count(), suspension, ..found })
     });
     judged.collect()
+}
+
+/// Returns the reason why a range is suspended, if its most advanced replica is.
+fn suspension(reports: &[Report<'_>]) -> Option<String> {
+    let replicas = reports.iter().map(|report| report.replica);
+    let newest = replicas.max_by_key(|one| (one.applied_index, !one.suspension.is_empty()))?;
+    newest.suspended.then(|| match newest.suspension.as_str() {
+        "" => "finish the recovery, replacement or export that has suspended it".to_owned(),
+        reason => reason.to_owned(),
+    })
 }
 
 /// Judges a range by the leader that has a quorum, if one has responded.

@@ -233,6 +233,8 @@ pub struct ClusterMap {
     pub has_users: bool,
     /// Whether keyspaces are missing that the reader of this copy may not use.
     pub is_partial: bool,
+    /// The number of recoveries from a lost majority, counted from cluster version 6 on.
+    pub recoveries: u64,
     /// Ranges by keyspace and span start; maintained by [`ClusterMap::put_range`].
     by_start: BTreeMap<(KeyspaceId, u64), RangeId>,
     names: Names,

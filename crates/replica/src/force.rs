@@ -79,6 +79,19 @@ impl Replica {
         })
     }
 
+    /// Returns the cuts whose marks are in the log, but are not applied yet; `None` if the log
+    /// cannot be read. Cost: reads all entries that are not applied.
+    pub fn unapplied_cuts(&self) -> BoxFuture<'_, Option<Vec<u64>>> {
+        let inner = self.inner.clone();
+        let read = move || {
+            let mut cuts = Vec::new();
+            let applied = inner.reader.point().index.0;
+            let note = |entry: &Entry| cuts.extend(cuts_in(entry));
+            visit_after(&inner.journal, inner.group, applied, note).ok().map(|()| cuts)
+        };
+        Box::pin(async move { self.inner.pool.run(read).await.ok()? })
+    }
+
     /// Whether a stopped replica has also finished applying, so that its engine may be given to
     /// another one once everything in it is durable.
     pub fn has_released_engine(&self) -> bool {
@@ -135,14 +148,37 @@ fn splits_after(
     applied: u64,
     mut members: u64,
 ) -> holdfast_journal::Result<Vec<(u64, Split)>> {
+    let mut splits = Vec::new();
+    visit_after(journal, group, applied, |entry| splits.extend(split_in(entry, &mut members)))?;
+    Ok(splits)
+}
+
+/// Passes each entry after the index `applied` to `visit`. Blocks.
+fn visit_after(
+    journal: &Journal,
+    group: GroupId,
+    applied: u64,
+    mut visit: impl FnMut(&Entry),
+) -> holdfast_journal::Result<()> {
     let end = journal.log_state(group).last.map_or(0, |last| last.index + 1);
-    let (mut next, mut splits) = (applied + 1, Vec::new());
+    let mut next = applied + 1;
     while next < end {
         let entries = journal.read(group, next..end, SEARCH_BYTES_MAX)?;
-        splits.extend(entries.iter().filter_map(|entry| split_in(entry, &mut members)));
+        entries.iter().for_each(&mut visit);
         next = entries.last().map_or(end, |entry| entry.position.index + 1);
     }
-    Ok(splits)
+    Ok(())
+}
+
+/// Returns the cuts that `entry` marks.
+fn cuts_in(entry: &Entry) -> impl Iterator<Item = u64> {
+    let payload = Some(entry.payload.clone()).filter(|payload| !codec::is_membership(payload));
+    let envelope = payload.and_then(|payload| Envelope::decode(payload).ok());
+    let commands = envelope.into_iter().flat_map(|envelope| envelope.commands);
+    commands.flat_map(|command| command.items).filter_map(|item| match item.operation? {
+        Operation::Mark(mark) => Some(mark.cut),
+        _ => None,
+    })
 }
 
 /// Returns the `Split` in `entry` if it was planned on the membership at the index `members`, which

@@ -286,6 +286,7 @@ impl From<&ClusterMap> for v1::MapResponse {
             node_id: 0,
             has_users: map.has_users,
             partial: map.is_partial,
+            recoveries: map.recoveries,
         }
     }
 }
@@ -298,6 +299,7 @@ impl TryFrom<v1::MapResponse> for ClusterMap {
             .ok_or_else(|| bad("map", "cluster id must be 16 bytes"))?;
         let mut map = Self::new(cluster, Revision(message.revision));
         (map.has_users, map.is_partial) = (message.has_users, message.partial);
+        map.recoveries = message.recoveries;
         for node in message.nodes {
             let node = NodeDescriptor::try_from(node)?;
             map.nodes.insert(node.id, node);

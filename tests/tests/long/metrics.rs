@@ -26,9 +26,9 @@ const CONSTANT: [&str; 8] = [
     "process_threads",
 ];
 /// Metrics that change only if a fault meets a change of members halfway, if a replica has other
-/// data than it should, if connections are encrypted, if a clock is wrong, if a sector is bad, or
-/// if the disk holds up the audit log. Tests of their own cover them.
-const RARE: [&str; 8] = [
+/// data than it should, if connections are encrypted, if a clock is wrong, if a sector is bad, if
+/// a recovery stops, or if the disk holds up the audit log. Tests of their own cover them.
+const RARE: [&str; 10] = [
     "holdfast_audit_lost_records",
     "holdfast_certificate_left_seconds",
     "holdfast_certificate_reload_failures",
@@ -36,6 +36,8 @@ const RARE: [&str; 8] = [
     "holdfast_divergent_ranges",
     "holdfast_joint_membership_seconds",
     "holdfast_refused_handshakes",
+    "holdfast_suspended_ranges",
+    "holdfast_unfinished",
     "holdfast_unreadable_replicas",
 ];
 /// Longest time for the metrics of one phase to change.
@@ -264,7 +266,7 @@ async fn reach_limits(cluster: &Cluster) -> Result<()> {
     anyhow::bail!("nothing is refused")
 }
 
-/// Records a backup that is so old that the next one is late.
+/// Records a backup that is so old that the next one is late, and every other problem.
 async fn record_old_backup(cluster: &Cluster) -> Result<()> {
     let channel = cluster.rpc(1).await?.channel();
     let claim = v1::ClaimScheduleRequest {
@@ -274,10 +276,20 @@ async fn record_old_backup(cluster: &Cluster) -> Result<()> {
         success: Some(v1::BackupSuccess { cut_wall_ms: 1, ..Default::default() }),
         ..Default::default()
     };
-    v1::backup_schedules_client::BackupSchedulesClient::new(channel).claim(claim).await?;
+    let update = v1::UpdateScheduleRequest {
+        name: claim.name.clone(),
+        failure: Some("no space is left".to_owned()),
+        damage: Some("an object is missing".to_owned()),
+        verified_cut_wall_ms: Some(1),
+        ..Default::default()
+    };
+    let mut schedules = v1::backup_schedules_client::BackupSchedulesClient::new(channel);
+    schedules.claim(claim).await?;
+    schedules.update(update).await?;
     let status = eventually(PATIENCE, async || {
         let status = cluster.cli().run("cluster status")?.expect_code(0)?;
         ensure!(status.stderr.contains("warning: backup schedule \"old\" is late"), "{status:?}");
+        ensure!(status.stderr.contains("is failing: no space is left"), "{status:?}");
         cluster.cli().run("-o json cluster status")?.expect_code(0)
     });
     let status: serde_json::Value = serde_json::from_slice(&status.await?.stdout)?;

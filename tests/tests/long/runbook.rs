@@ -20,7 +20,7 @@ const KEYS: usize = 40;
 const DELETED: &str = "Keys were deleted by mistake";
 const BAD_DATA: &str = "A program wrote bad data";
 const MAJORITY: &str = "A majority is permanently lost";
-const NO_REPLICA: &str = "If a range has no replica left";
+const NO_SYSTEM: &str = "If no replica of the system range remains";
 const EVERYTHING: &str = "Everything is lost";
 
 /// Returns the commands of the page, each with the heading above it.
@@ -125,7 +125,7 @@ async fn lose_two(cluster: &mut Cluster) -> Result<()> {
 #[test]
 fn every_section_with_commands_is_tested() -> Result<()> {
     let headings: BTreeSet<String> = commands()?.into_iter().map(|(heading, _)| heading).collect();
-    let tested = [DELETED, BAD_DATA, MAJORITY, NO_REPLICA, EVERYTHING].map(str::to_owned);
+    let tested = [DELETED, BAD_DATA, MAJORITY, NO_SYSTEM, EVERYTHING].map(str::to_owned);
     ensure!(headings == tested.into(), "{headings:?}");
     Ok(())
 }
@@ -183,8 +183,9 @@ fn runbook_brings_the_data_back_after_one_disaster_after_another() {
 
 #[test]
 fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
+    let name = format!("runbook-users-{}", std::process::id());
+    let store = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
-        let store = cluster.folder().join("store");
         let anybody = Operator::new(cluster.cli_at(1), &store);
         anybody.run("keyspace create shop --ranges 8 --replication-factor 1", 0)?;
         let shop = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
@@ -207,15 +208,28 @@ fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
         let session = anybody.cli.with_token(&anybody.cli.login("root", "secret")?);
         session.run("cluster recover --lost 2,3 --dry-run")?.expect_code(0)?;
 
-        let refused = root.follow_some(MAJORITY, &[3, 1, 2])?.pop().context("three")?;
+        let refused = root.run("cluster recover --lost 2,3 --yes", 2)?;
         ensure!(refused.stderr.contains("ALL DATA") && refused.stderr.contains("--from"));
-        root.follow(NO_REPLICA, &[0])?;
-        let values = root.run("--keyspace shop scan orders/", 0)?.text();
-        let [saved, latest] = ["saved", "latest"].map(|value| values.matches(value).count());
-        ensure!(saved > 0 && latest > 0 && saved + latest == KEYS, "{values}");
+        // The recovery revokes this token, but finishes nevertheless.
+        Operator::new(session.clone(), &store).follow_some(MAJORITY, &[3, 1, 0])?;
+        has_both_sources(&root)?;
         ensure!(root.run("cluster recover --lost 2,3", 0)?.text().contains("nothing to do"));
         session.run("cluster nodes")?.expect_code(2)?;
         root.run("cluster wait", 0)?;
-        Ok(())
+        Ok(fs::write(store.join("key"), key)?)
     });
+    scenario(Options::single(), async |cluster| {
+        let key = fs::read_to_string(store.join("key"))?;
+        Operator::new(cluster.cli(), &store).follow(NO_SYSTEM, &[0])?;
+        has_both_sources(&Operator::new(cluster.cli().with_token(key.trim()), &store))?;
+        Ok(fs::remove_dir_all(&store)?)
+    });
+}
+
+/// Requires that some keys are from the backup, and all others from the survivors.
+fn has_both_sources(operator: &Operator) -> Result<()> {
+    let values = operator.run("--keyspace shop scan orders/", 0)?.text();
+    let [saved, latest] = ["saved", "latest"].map(|value| values.matches(value).count());
+    ensure!(saved > 0 && latest > 0 && saved + latest == KEYS, "{values}");
+    Ok(())
 }

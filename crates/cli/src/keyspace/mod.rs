@@ -4,11 +4,13 @@ mod lowering;
 mod replace;
 mod size;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_admin::health::health;
 use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges, SplitChanges};
+use holdfast_health::{Kind, awaits_restore, unfinished_keyspaces};
 use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{
     Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId, RangeDescriptor,
@@ -176,17 +178,36 @@ fn cells(keyspace: &KeyspaceDescriptor) -> [String; 8] {
 const CELLS: [&str; 8] =
     ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits", "splits"];
 
-/// Lists all keyspaces. The column of their state appears only if one is suspended.
+/// Lists all keyspaces. The column of their state appears only if one is not serving.
 async fn list(cli: &Cli) -> Result<Exit> {
-    let map = map_to_show(cli).await?;
-    let has_state = map.keyspaces.values().any(|keyspace| keyspace.suspended);
+    let (map, health) = tokio::join!(map_to_show(cli), health(&cli.endpoints, STATUS_LIMIT));
+    let map = map?;
+    let suspended = health.assessment.ranges.iter().filter(|(_, one)| one.suspension.is_some());
+    let blocked: BTreeSet<_> =
+        suspended.filter_map(|(id, _)| Some(health.map.ranges.get(id)?.keyspace)).collect();
+    let state = |keyspace: &KeyspaceDescriptor| match keyspace.suspended {
+        true if awaits_restore(keyspace) => "restoring",
+        true => "suspended",
+        false if blocked.contains(&keyspace.id) => "unavailable",
+        false => "serving",
+    };
+    let has_state = map.keyspaces.values().any(|keyspace| state(keyspace) != "serving");
     let heads: Vec<_> = CELLS.into_iter().chain(has_state.then_some("state")).collect();
     let mut table = Table::of(&heads);
+    let mut documents = Vec::new();
     for keyspace in map.keyspaces.values() {
-        let state = if keyspace.suspended { "suspended" } else { "serving" };
+        let state = state(keyspace);
         table.row(cells(keyspace).into_iter().chain(has_state.then(|| state.into())).collect());
+        let mut document = keyspace_json(keyspace);
+        document["state"] = state.into();
+        documents.push(document);
     }
-    print(cli, &table, || map.keyspaces.values().map(keyspace_json).collect())
+    let exit = print(cli, &table, || documents.into_iter().collect())?;
+    if cli.output != args::Output::Json {
+        let notes = [health.findings(|kind| kind == Kind::Suspended), unfinished_keyspaces(&map)];
+        notes.concat().iter().for_each(|note| output::note(note));
+    }
+    Ok(exit)
 }
 
 /// Shows a keyspace with its size.

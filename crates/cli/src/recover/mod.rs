@@ -2,18 +2,17 @@
 
 mod report;
 
-use std::collections::BTreeMap;
-
 use anyhow::Result;
 use clap::{Args, ValueHint};
 use holdfast_backup::catalog::Catalog;
+use holdfast_backup::recover::{self, Preference, lacks_data};
 use holdfast_backup::restore::{RangeSource, fill_range};
 use holdfast_client::{
-    Client, Error, NodeId, RangeId, RangeRecovery, RecoveryAction, RecoveryOutcome, RecoveryPlan,
+    Client, Error, NodeId, RangeRecovery, RecoveryAction, RecoveryOutcome, RecoveryPlan,
     Unrecoverable,
 };
 use holdfast_stores::Access;
-use holdfast_wire::v1::FillRequest;
+use holdfast_wire::v1::{BackupComparison, FillRequest};
 
 use self::report::{Report, lost_nodes};
 use crate::args::settings::Unquoted;
@@ -34,13 +33,21 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
     #[arg(value_parser = Unquoted(str::parse::<u64>))]
     lost: Vec<u64>,
-    /// Restore the ranges of which no replica remains from the last backup in this store.
+    /// The backup store. Ranges and keyspaces are restored from it if no replica remains, or if
+    /// the backup is newer than the remaining replicas.
     #[arg(long, value_name = "STORE", value_hint = ValueHint::DirPath)]
     from: Option<String>,
     /// Continue without the data of ranges of which no replica remains. With --from, this applies
     /// only to those that have no backup.
     #[arg(long)]
     empty: bool,
+    /// Continue even if the store may have newer data that cannot be restored.
+    #[arg(long, requires = "from")]
+    allow_partial: bool,
+    /// Keep the remaining replicas even if the backup is newer, and do not restore keyspaces that
+    /// only the store has.
+    #[arg(long, requires = "allow_partial")]
+    keep_survivors: bool,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -93,7 +100,12 @@ impl Recovery<'_> {
             let id = self.client.backups().map().await?.cluster_id;
             let id: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
             let cluster = archive.choose_cluster(Some(&id)).await.map_err(failure)?;
-            self.catalog = Some(Catalog::load(&archive, &cluster).await.map_err(failure)?);
+            let catalog = Catalog::load(&archive, &cluster).await.map_err(failure)?;
+            self.catalog = Some(if self.arguments.allow_partial {
+                catalog.allowing_partial()
+            } else {
+                catalog
+            });
         }
         for asked in 0..PLANS_MAX {
             let report = self.report(plan).await?;
@@ -108,17 +120,14 @@ impl Recovery<'_> {
                     ));
                 }
             }
-            match self.client.recovery().recover(&report.plan, self.unrecoverable()).await? {
+            match self.client.recovery().recover(&report.plan.cluster, self.unrecoverable()).await?
+            {
                 RecoveryOutcome::Done { plan, warnings } => {
-                    let report = Report { plan, ..report };
-                    self.fill(&report).await?;
-                    return self.finish(&report, &warnings);
+                    return self.finish(report, plan, warnings).await;
                 }
                 RecoveryOutcome::Worse(worse) => plan = worse,
             }
-            if self.cli.output != Output::Json {
-                output::note("The recovery has stopped, because it would lose more than planned.");
-            }
+            self.note("The recovery has stopped, because it would lose more than planned.");
         }
         Err(unfinished(
             "the plan keeps changing; check the remaining nodes, and repeat the command",
@@ -135,47 +144,61 @@ impl Recovery<'_> {
                 member.id
             )));
         }
-        let report = Report { plan: plan.clone(), sources: BTreeMap::new(), backup_ms: None };
+        let report = Report { plan: plan.clone().into(), has_store: false, backup_ms: None };
         let sentence = "nothing to do: the nodes are removed, and every range has a majority";
-        say(self.cli, sentence, &report.result_json(&[]))
+        say(self.cli, sentence, &report.result_json())
     }
 
-    /// Looks up the backups that matter for `plan`.
+    /// Compares `plan` with the store, if there is one.
     async fn report(&self, plan: RecoveryPlan) -> Result<Report> {
-        let mut sources = BTreeMap::new();
-        if let Some(catalog) = &self.catalog {
-            for range in plan.ranges.iter().filter(|range| lacks_data(range)) {
-                let found = RangeSource::find(catalog, range.keyspace_id.0, range.span).await;
-                sources.extend(found.map_err(failure)?.map(|source| (range.range, source)));
+        let Some(catalog) = &self.catalog else {
+            let schedules = self.client.backups().status(NodeId(0)).await?.backups.into_iter();
+            let backup_ms = schedules.filter_map(|one| Some(one.last?.cut_wall_ms)).max();
+            return Ok(Report { plan: plan.into(), has_store: false, backup_ms });
+        };
+        let preference = match self.arguments.keep_survivors {
+            true => Preference::Survivors,
+            false => Preference::Newest,
+        };
+        self.note("comparing the remaining replicas with the store");
+        let planned = recover::plan(self.client, catalog, &plan.lost, preference).await;
+        let plan = planned.map_err(|error| match error.is_damage() {
+            true => {
+                failure(error).context("nothing was changed; --allow-partial skips damaged backups")
             }
-        }
-        let schedules = self.client.backups().status(NodeId(0)).await?.backups;
-        let backup_ms = schedules.into_iter().filter_map(|one| Some(one.last?.cut_wall_ms)).max();
-        Ok(Report { plan, sources, backup_ms })
+            false => failure(error),
+        })?;
+        let backup_ms = catalog.newest_first().first().map(|newest| newest.summary.wall_ms());
+        Ok(Report { plan, has_store: true, backup_ms })
     }
 
     /// Prints the plan, and returns whether to carry it out.
     fn confirm(&self, report: &Report) -> Result<bool> {
-        let RecoverArgs { confirmation, empty, from, .. } = self.arguments;
+        let confirmation = self.arguments.confirmation;
         let plan = report.to_confirm();
-        let is_open =
-            |one: &&RangeRecovery| lacks_data(one) && !report.sources.contains_key(&one.range);
-        let open = report.plan.ranges.iter().find(is_open);
-        if let Some(open) = open.filter(|_| !empty && !confirmation.dry_run) {
-            if self.cli.output != Output::Json {
-                output::note(plan.text.trim_end());
-            }
-            let remedy = match from {
-                Some(_) => "the store has no backup of it; add --empty",
-                None => "add --from STORE to restore it from the last backup, or --empty",
-            };
-            return Err(refused(format!(
-                "the data of range {} (keyspace {:?}) is lost; {remedy} to continue without it",
-                open.range.0, open.keyspace
-            )));
+        if let Some(objection) = self.objection(report).filter(|_| !confirmation.dry_run) {
+            self.note(plan.text.trim_end());
+            return Err(refused(objection));
         }
-        let phrase = format!("lose {}", lost_nodes(&report.plan));
+        let phrase = format!("lose {}", lost_nodes(&report.plan.cluster));
         confirmation.ask_for(&phrase, self.cli.output, &plan)
+    }
+
+    /// Returns a loss that the options do not accept, with the remedy.
+    fn objection(&self, report: &Report) -> Option<String> {
+        let RecoverArgs { allow_partial, empty, from, .. } = self.arguments;
+        if !allow_partial && !report.plan.gaps.is_empty() {
+            return Some(format!(
+                "the recovery would be partial: {}; add --allow-partial to continue nevertheless",
+                report.plan.gaps.join("; ")
+            ));
+        }
+        let loss = report.total_losses().next().filter(|_| !empty)?;
+        let remedy = match from {
+            Some(_) => "the store has no backup of it; add --empty",
+            None => "add --from STORE to restore it from the last backup, or --empty",
+        };
+        Some(format!("{loss}; {remedy} to continue without it"))
     }
 
     fn unrecoverable(&self) -> Unrecoverable {
@@ -186,56 +209,76 @@ impl Recovery<'_> {
         }
     }
 
-    /// Fills the ranges that were created suspended, or puts them into service as they are.
-    async fn fill(&self, report: &Report) -> Result<()> {
-        let is_waiting = |range: &RangeRecovery| range.action == RecoveryAction::Fill;
-        let may_wait = |range| is_waiting(range) || (self.catalog.is_some() && lacks_data(range));
-        if !report.plan.ranges.iter().any(may_wait) {
-            return Ok(());
-        }
-        let filled = async {
-            let recovery = self.client.recovery();
-            let plan = recovery.plan(&report.plan.lost).await?;
-            for range in plan.ranges.iter().filter(|range| is_waiting(range)) {
-                self.fill_one(range.range, report.sources.contains_key(&range.range)).await?;
-            }
-            // This only makes the cluster forget that the ranges were waiting. It must not give up
-            // anything that has failed since the confirmation.
-            if plan.ranges.iter().all(is_waiting) {
-                recovery.recover(&plan, Unrecoverable::Refuse).await?;
-            }
-            anyhow::Ok(())
-        };
+    /// Restores the data that the recovered cluster waits for, and prints the result.
+    async fn finish(
+        &self,
+        mut report: Report,
+        done: RecoveryPlan,
+        warnings: Vec<String>,
+    ) -> Result<Exit> {
+        let confirmed = std::mem::replace(&mut report.plan.cluster, done);
+        report.plan.warnings.extend(warnings);
         let remedy =
             "the cluster is recovered, but not all ranges are restored; repeat the command";
-        filled.await.map_err(|error| error.context(remedy))
+        self.fill(&mut report.plan).await.map_err(|error| error.context(remedy))?;
+        report.plan.warnings.iter().for_each(|warning| self.note(&format!("warning: {warning}")));
+        let relies_on_store = |range: &RangeRecovery| {
+            matches!(range.backup, BackupComparison::Newer | BackupComparison::OnlyCopy)
+        };
+        if confirmed.ranges.iter().any(relies_on_store) && !report.plan.cluster.compares_backups() {
+            return Err(unfinished(
+                "a node of an older version has carried out the recovery, and has ignored the \
+                 newer backups; restore them with `holdfast restore`",
+            ));
+        }
+        say(self.cli, &report.result_text(), &report.result_json())
     }
 
-    async fn fill_one(&self, RangeId(range_id): RangeId, has_backup: bool) -> Result<()> {
-        match self.catalog.as_ref().filter(|_| has_backup) {
-            Some(catalog) => {
-                if self.cli.output != Output::Json {
-                    output::note(&format!("restoring range {range_id}"));
-                }
-                fill_range(self.client, catalog, range_id, 0, &()).await.map_err(failure)?;
-            }
-            None if self.arguments.empty => {
-                self.client.backups().resume(FillRequest { range_id }).await?;
-            }
-            None => return Err(refused(format!("range {range_id} was not part of the plan"))),
+    /// Fills the ranges that were created suspended, or puts them into service as they are.
+    async fn fill(&self, plan: &mut recover::Plan) -> Result<()> {
+        let is_waiting = |range: &RangeRecovery| range.action == RecoveryAction::Fill;
+        let may_wait = |range| is_waiting(range) || (self.catalog.is_some() && lacks_data(range));
+        let recovery = self.client.recovery();
+        let rest = match plan.cluster.ranges.iter().any(may_wait) {
+            true => Some(recovery.plan(&plan.cluster.lost).await?),
+            false => None,
+        };
+        for range in rest.iter().flat_map(|rest| &rest.ranges).filter(|range| is_waiting(range)) {
+            plan.sources.extend(self.fill_one(range).await?.map(|source| (range.range, source)));
+        }
+        if let Some(catalog) = &self.catalog {
+            let notes = recover::restore_names(self.client, catalog).await;
+            plan.warnings.extend(notes.map_err(failure)?);
+        }
+        // This only makes the cluster forget that the ranges were waiting. It must not give up
+        // anything that has failed since the confirmation.
+        if let Some(rest) = rest.filter(|rest| rest.ranges.iter().all(is_waiting)) {
+            recovery.recover(&rest, Unrecoverable::Refuse).await?;
         }
         Ok(())
     }
 
-    fn finish(&self, report: &Report, warnings: &[String]) -> Result<Exit> {
-        if self.cli.output != Output::Json {
-            warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    /// Puts one range into service, and returns the backup that it was filled from.
+    async fn fill_one(&self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
+        let range_id = range.range.0;
+        if let Some(catalog) = &self.catalog {
+            let found = RangeSource::find(catalog, range.keyspace_id.0, range.span).await;
+            if let Some(found) = found.map_err(failure)? {
+                self.note(&format!("restoring range {range_id}"));
+                let filled = fill_range(self.client, catalog, range_id, 0, &()).await;
+                return Ok(Some(filled.map_err(failure)?.map_or(found, |(source, _)| source)));
+            }
         }
-        say(self.cli, &report.result_text(), &report.result_json(warnings))
+        if !self.arguments.empty {
+            return Err(refused(format!("range {range_id} was not part of the plan")));
+        }
+        self.client.backups().resume(FillRequest { range_id }).await?;
+        Ok(None)
     }
-}
 
-/// Whether no replica with the data of the range remains.
-fn lacks_data(range: &RangeRecovery) -> bool {
-    matches!(range.action, RecoveryAction::Recreate | RecoveryAction::Fill)
+    fn note(&self, text: &str) {
+        if self.cli.output != Output::Json {
+            output::note(text);
+        }
+    }
 }

@@ -1,23 +1,22 @@
 //! The plan and the result of a recovery, for people and for programs.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use holdfast_backup::format::format_time;
-use holdfast_backup::restore::RangeSource;
+use holdfast_backup::recover::{self, lacks_data};
 use holdfast_client::{RangeId, RangeRecovery, RecoveryAction, RecoveryPlan};
 use holdfast_health::count;
+use holdfast_wire::v1::BackupComparison;
 use serde_json::{Value, json};
 
-use super::lacks_data;
 use crate::confirm::Plan;
 use crate::output::Table;
 
 /// A plan, with what is known about backups.
 pub(super) struct Report {
-    pub(super) plan: RecoveryPlan,
-    /// The backups from which ranges without a survivor are restored.
-    pub(super) sources: BTreeMap<RangeId, RangeSource>,
-    /// The time of the last backup that the cluster has recorded.
+    pub(super) plan: recover::Plan,
+    pub(super) has_store: bool,
+    /// The time of the last backup in the store or, without one, that the cluster has recorded.
     pub(super) backup_ms: Option<u64>,
 }
 
@@ -30,32 +29,33 @@ impl Report {
     /// Returns the plan that the operator confirms.
     pub(super) fn to_confirm(&self) -> Plan {
         let mut table = Table::new(["range", "keyspace", "from", "kept until", "lost"]);
-        for range in &self.plan.ranges {
-            let source = match (range.survivor, self.sources.get(&range.range)) {
-                (Some(survivor), _) => format!("node {}", survivor.node.0),
-                (None, Some(_)) => "backup".into(),
+        for range in &self.plan.cluster.ranges {
+            let source = match (range.survivor, self.plan.sources.get(&range.range)) {
+                (_, Some(_)) => "backup".into(),
+                (Some(survivor), None) => format!("node {}", survivor.node.0),
                 (None, None) => "-".into(),
             };
             let kept_until = self.kept_until_ms(range).map_or("-".into(), format_time);
             let (id, keyspace) = (range.range.0.to_string(), range.keyspace.clone());
             table.row(vec![id, keyspace, source, kept_until, self.loss(range)]);
         }
-        let table = if self.plan.ranges.is_empty() { String::new() } else { table.render() };
+        let table =
+            if self.plan.cluster.ranges.is_empty() { String::new() } else { table.render() };
         let text = format!("{}\n{table}{}", self.introduction(), self.consequences());
         Plan { text, document: self.json() }
     }
 
     /// Returns "Node 2 has" or "Nodes 2, 3 have", with the verb in its right form.
     fn subject(&self, [singular, plural]: [&str; 2]) -> String {
-        let nodes = lost_nodes(&self.plan).replace(',', ", ");
-        match self.plan.lost.len() {
+        let nodes = lost_nodes(&self.plan.cluster).replace(',', ", ");
+        match self.plan.cluster.lost.len() {
             1 => format!("Node {nodes} {singular}"),
             _ => format!("Nodes {nodes} {plural}"),
         }
     }
 
     fn introduction(&self) -> String {
-        let plan = &self.plan;
+        let plan = &self.plan.cluster;
         let is_continued = plan.ranges.iter().any(|range| range.action == RecoveryAction::Fill);
         let situation = if plan.is_unfinished || is_continued {
             "An earlier recovery was interrupted, and is continued.".to_owned()
@@ -74,7 +74,7 @@ impl Report {
     fn kept_until_ms(&self, range: &RangeRecovery) -> Option<u64> {
         match range.action {
             RecoveryAction::Force => range.survivor?.kept_until_ms,
-            _ => self.sources.get(&range.range).map(|source| source.wall_ms),
+            _ => self.plan.sources.get(&range.range).map(|source| source.wall_ms),
         }
     }
 
@@ -86,7 +86,7 @@ impl Report {
         match range.action {
             RecoveryAction::Finish => "nothing more: it is already rebuilt".into(),
             _ if range.is_lossless => "nothing".into(),
-            _ if self.sources.contains_key(&range.range) => "writes after the backup".into(),
+            _ if self.plan.sources.contains_key(&range.range) => "writes after the backup".into(),
             _ if lacks_data(range) => "ALL DATA: no replica remains".into(),
             _ if range.lost_revisions == 0 => later.into(),
             _ => format!(
@@ -96,27 +96,76 @@ impl Report {
         }
     }
 
-    /// Whether the last backup may have writes that the survivor of `range` lacks.
+    /// Whether the last backup has or may have writes that the survivor of `range` lacks.
     fn is_backup_newer(&self, range: &RangeRecovery) -> bool {
         let may_lose = range.action == RecoveryAction::Force && !range.is_lossless;
         // An unknown time may be earlier too.
-        may_lose && self.kept_until_ms(range) < self.backup_ms
+        let is_later = may_lose && self.kept_until_ms(range) < self.backup_ms;
+        self.plan.is_newer.get(&range.range).copied().unwrap_or(is_later)
+    }
+
+    /// Describes the ranges that have neither a survivor nor a backup.
+    pub(super) fn total_losses(&self) -> impl Iterator<Item = String> {
+        let ranges = self.plan.cluster.ranges.iter().filter(|range| lacks_data(range));
+        ranges.filter(|range| !self.plan.sources.contains_key(&range.range)).map(|range| {
+            format!("the data of range {} (keyspace {:?}) is lost", range.range.0, range.keyspace)
+        })
+    }
+
+    /// Returns the keyspaces that the remaining nodes have forgotten, and the store has.
+    fn restored_keyspaces(&self) -> BTreeSet<&str> {
+        let ranges = self.plan.cluster.ranges.iter();
+        let restored = ranges.filter(|range| range.backup == BackupComparison::OnlyCopy);
+        restored.map(|range| range.keyspace.as_str()).collect()
+    }
+
+    /// Returns the sentences on the comparison with the store.
+    fn comparison(&self) -> Vec<String> {
+        let time = self.backup_ms.map(format_time);
+        if !self.has_store {
+            let known = time.map(|time| format!(" The remaining nodes know of one of {time}."));
+            return vec![format!(
+                "It is unknown whether a backup is newer than the survivors.{} Add --from STORE to \
+                 compare them.",
+                known.unwrap_or_default()
+            )];
+        }
+        let ranges = self.plan.cluster.ranges.iter();
+        let survivors = ranges.filter(|one| one.survivor.is_some() && one.range != RangeId(0));
+        let replaced = survivors.clone().filter(|one| lacks_data(one)).count();
+        let unknown = survivors.filter(|one| !self.plan.is_newer.contains_key(&one.range)).count();
+        let restored = Vec::from_iter(self.restored_keyspaces()).join(", ");
+        let sentences = [
+            Some(time.map_or("The store has no regular backup.".into(), |time| {
+                format!("The last backup is of {time}.")
+            })),
+            (replaced > 0).then(|| {
+                format!(
+                    "The store is newer than the survivors of {}, and replaces them.",
+                    count(replaced, "range")
+                )
+            }),
+            (unknown > 0).then(|| {
+                format!(
+                    "For {}, it is unknown whether the store is newer.",
+                    count(unknown, "range")
+                )
+            }),
+            (!restored.is_empty()).then(|| {
+                format!("Only the store has these keyspaces, which are restored: {restored}.")
+            }),
+        ];
+        let gaps = self.plan.gaps.iter().map(|gap| format!("MISSING: {gap}."));
+        let warnings = self.plan.warnings.iter().map(|warning| format!("Warning: {warning}."));
+        sentences.into_iter().flatten().chain(gaps).chain(warnings).collect()
+    }
+
+    fn missing(&self) -> Vec<String> {
+        self.plan.gaps.iter().cloned().chain(self.total_losses()).collect()
     }
 
     fn consequences(&self) -> String {
-        let ranges = self.plan.ranges.iter();
-        let newer = ranges.filter(|range| self.is_backup_newer(range)).count();
-        let backup = match (self.backup_ms.map(format_time), newer) {
-            (None, _) => "The remaining nodes know of no backup.".to_owned(),
-            (Some(time), 0) => {
-                format!("The last backup, of {time}, is not newer than any survivor.")
-            }
-            (Some(time), newer) => format!(
-                "The last backup, of {time}, may have writes that the survivors of {} lack. \
-                 Restore it under another name afterwards to compare.",
-                count(newer, "range")
-            ),
-        };
+        let backup = self.comparison().join("\n");
         format!(
             "{backup}\nRanges may be kept until different times. Watches must start over, and \
              locks that were granted later are lost.\n{} be refused permanently, and must stay \
@@ -127,20 +176,24 @@ impl Report {
 
     /// Returns the sentences that end a recovery.
     pub(super) fn result_text(&self) -> String {
-        let has_forced_system_range = self.plan.ranges.iter().any(|one| one.range == RangeId(0));
+        let has_forced_system_range =
+            self.plan.cluster.ranges.iter().any(|one| one.range == RangeId(0));
         let logins = if has_forced_system_range { " Users must log in again." } else { "" };
+        let missing = self.missing().into_iter().map(|gap| format!("\nMISSING: {gap}."));
+        let missing = missing.collect::<Vec<_>>().concat();
         format!(
-            "Recovered {}. {} removed.{logins}\nEach recovered range has one replica until the \
-             cluster has added more. Replace the lost nodes, and run `holdfast cluster wait`.",
-            count(self.plan.ranges.len(), "range"),
+            "Recovered {}. {} removed.{logins}{missing}\nEach recovered range has one replica \
+             until the cluster has added more. Replace the lost nodes, and run `holdfast cluster \
+             wait`.",
+            count(self.plan.cluster.ranges.len(), "range"),
             self.subject(["is", "are"])
         )
     }
 
     /// Returns the document that ends a recovery.
-    pub(super) fn result_json(&self, warnings: &[String]) -> Value {
+    pub(super) fn result_json(&self) -> Value {
         let mut document = self.json();
-        document["warnings"] = json!(warnings);
+        document["warnings"] = json!(self.plan.warnings);
         document
     }
 
@@ -152,29 +205,37 @@ impl Report {
                 RecoveryAction::Fill => "fill",
                 _ => "force",
             };
-            let source = self.sources.get(&range.range);
+            let source = self.plan.sources.get(&range.range);
             let revision = range.survivor.map(|survivor| survivor.revision.0);
+            let comparison = match self.plan.is_newer.get(&range.range) {
+                Some(true) => "newer",
+                Some(false) => "not_newer",
+                None => "unknown",
+            };
             json!({
                 "range": range.range.0, "keyspace": range.keyspace, "action": action,
                 "survivor": range.survivor.map(|survivor| survivor.node.0),
                 "backup": source.map(|source| &source.backup),
                 "kept_until_ms": self.kept_until_ms(range),
-                "kept_revision": revision.or(source.map(|source| source.revision)),
+                "kept_revision": source.map(|source| source.revision).or(revision),
                 "lossless": range.is_lossless, "lost_revisions": range.lost_revisions,
-                "backup_is_newer": self.is_backup_newer(range),
+                "backup_is_newer": self.is_backup_newer(range), "backup_comparison": comparison,
             })
         };
         json!({
-            "lost": self.plan.lost.iter().map(|node| node.0).collect::<Vec<_>>(),
-            "unfinished": self.plan.is_unfinished, "range_count": self.plan.range_count,
+            "lost": self.plan.cluster.lost.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "unfinished": self.plan.cluster.is_unfinished,
+            "range_count": self.plan.cluster.range_count,
             "last_backup_ms": self.backup_ms,
-            "ranges": self.plan.ranges.iter().map(range).collect::<Vec<_>>(),
+            "restored_keyspaces": self.restored_keyspaces(), "missing": self.missing(),
+            "ranges": self.plan.cluster.ranges.iter().map(range).collect::<Vec<_>>(),
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use holdfast_backup::restore::RangeSource;
     use holdfast_wire::v1;
 
     use super::*;
@@ -202,9 +263,16 @@ mod tests {
         let (lost_node_ids, silent_ms, range_count) = (vec![2, 3], 840_000, 10);
         let plan =
             v1::RecoveryPlan { lost_node_ids, silent_ms, range_count, ranges, ..<_>::default() };
-        let source = RangeSource { backup: "b".into(), wall_ms: 2_000, revision: 9 };
+        let source = RangeSource {
+            backup: "b".into(),
+            wall_ms: 2_000,
+            revision: 9,
+            revision_min: 9,
+            gaps: Vec::new(),
+        };
         let sources = [(RangeId(7), source)].into();
-        let plan = Report { plan: plan.into(), sources, backup_ms: Some(2_000) }.to_confirm();
+        let plan = recover::Plan { sources, ..RecoveryPlan::from(plan).into() };
+        let plan = Report { plan, has_store: false, backup_ms: Some(2_000) }.to_confirm();
         let lines: Vec<_> = plan.text.lines().map(|line| line.split_whitespace()).collect();
         let lines: Vec<_> =
             lines.into_iter().map(|line| line.collect::<Vec<_>>().join(" ")).collect();
@@ -218,7 +286,7 @@ mod tests {
             "7 shop backup 1970-01-01T00:00:02.000Z writes after the backup",
         ];
         assert_eq!(lines[..6], expected);
-        assert!(lines[6].contains("may have writes that the survivors of 1 range lack"));
+        assert!(lines[6].contains("It is unknown whether a backup is newer"));
         assert_eq!(plan.document["ranges"][0]["backup_is_newer"], true);
         assert_eq!(plan.document["ranges"][3]["kept_revision"], 9);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::api::ApiError;
-use holdfast_kv::command::MARK_KEEP_MS_MAX;
+use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, Pool, sleep};
@@ -16,11 +16,13 @@ use tokio::sync::{Mutex, Semaphore};
 use super::pace::{Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros, step_timeout};
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
+use crate::backups::marks_kept_ms;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
 use crate::system_range::layout::Records;
 use crate::system_range::{SystemRange, past};
+use crate::versions::{SCHEDULE_CONDITIONS, Versions};
 
 /// Maximum number of cuts in progress, including those that wait for their turn.
 const CUTS_WAITING_MAX: usize = 64;
@@ -34,6 +36,7 @@ pub(super) struct Coordinator {
     transport: Arc<dyn OtherNodes>,
     registry: Arc<dyn LocalReplicas>,
     pool: Pool,
+    versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     steps: Arc<Steps>,
@@ -94,6 +97,7 @@ impl Coordinator {
             transport: deps.transport.clone(),
             registry: deps.registry.clone(),
             pool: deps.pool.clone(),
+            versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
             steps: steps.clone(),
@@ -151,12 +155,14 @@ impl Coordinator {
         let names = &job.request.keyspaces;
         let current = system.replica.read(&ReadRequest::new(ReadLevel::Lease, job.step())).await;
         let current = current.map_err(|_| system_unavailable())?.point.revision;
-        let planned = Scope::of(&*self.records_at(system, current, job).await?, names)?;
-        let marks = self.mark(&planned, job, &mut carried.hold).await?;
+        let records = self.records_at(system, current, job).await?;
+        let planned = Scope::of(&records, names)?;
+        let keep_ms = self.keep_ms(job.request, &records);
+        let marks = self.mark(&planned, keep_ms, job, &mut carried.hold).await?;
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
-        let scope =
-            Scope::of(&*self.records_at(system, Revision(point.revision), job).await?, names)?;
+        let records = self.records_at(system, Revision(point.revision), job).await?;
+        let scope = Scope::of(&records, names)?;
         let spans = scope.spans(&marks.ranges)?;
         let mut keyspaces = scope.keyspaces;
         for keyspace in &mut keyspaces {
@@ -174,13 +180,26 @@ impl Coordinator {
             keyspaces,
             spans,
             paused_us: job.paused_us,
+            recoveries: records.recoveries(),
         })
+    }
+
+    /// Returns the time for which the marks of a cut are kept.
+    fn keep_ms(&self, request: &v1::CutRequest, records: &Records) -> u64 {
+        match (request.keep_ms, records.backups.get(&request.holder)) {
+            (0, Some(schedule)) if self.versions.common() >= SCHEDULE_CONDITIONS => {
+                marks_kept_ms(&schedule.value)
+            }
+            (0, _) => MARK_KEEP_MS,
+            (keep_ms, _) => keep_ms,
+        }
     }
 
     /// Closes the gates of all ranges of `scope`, and then has each range marked.
     async fn mark(
         &self,
         scope: &Scope,
+        keep_ms: u64,
         job: &mut Job<'_>,
         hold: &mut Hold,
     ) -> Result<Marks, ApiError> {
@@ -199,7 +218,7 @@ impl Coordinator {
             range_ids: Vec::new(),
             hold_us: micros(held),
             holder: request.holder.clone(),
-            keep_ms: if request.keep_ms == 0 { MARK_KEEP_MS_MAX } else { request.keep_ms },
+            keep_ms,
             retain_cut_id: request.retain_cut_id,
         };
         let closed = self.steps.close(&assignment, &close, job.step()).await;

@@ -4,6 +4,7 @@ mod certificates;
 mod halves;
 mod ranges;
 mod settling;
+mod unfinished;
 mod vacancies;
 
 use std::sync::Arc;
@@ -144,6 +145,7 @@ impl Health {
             keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
             availability: self.availability(&view, hosted).into(),
             missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
+            suspension: self.suspension(hosted).unwrap_or_default(),
             ..hosted.status(&connected)
         });
         let stopped = self.registry.not_running().into_iter();
@@ -289,6 +291,7 @@ impl Health {
         if self.registry.space().do_flushes_fail {
             warnings.push("flushes to the disk have failed recently: see the node's log".into());
         }
+        warnings.extend(self.unfinished_fill());
         warnings
     }
 

@@ -23,7 +23,7 @@ use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::Condition;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeId, revision_floor};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord, ReplicaDescriptor};
@@ -32,7 +32,7 @@ use prost::Message;
 
 use super::creation::ReplicaCreator;
 use super::first_leader::Leaderless;
-use super::ranges::Commands;
+use super::ranges::{Commands, kind_of};
 use super::replacement::ReplacementProblems;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
@@ -237,6 +237,14 @@ impl KeyspaceReconciler {
             let store = self.system_range.store()?;
             let commands = Commands { store: &store, records, order: record.revision };
             commands.suspend(&record.value).await?;
+        } else if let Some(lineage) = &records.lineage {
+            // The lost history may have had a keyspace of this name. The floor is that of a fixed
+            // time, so that a late repetition of the command changes nothing.
+            let began = Duration::from_millis(lineage.value.began_at_ms);
+            let floor = revision_floor(kind_of(&record.value), began, 0);
+            let store = self.system_range.store()?;
+            let commands = Commands { store: &store, records, order: record.revision };
+            commands.advance(&record.value, floor, false).await?;
         }
         self.update(record, |next| next.creating = false).await
     }

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use holdfast_env::Entropy;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{KeyspaceKind, NodeId, RangeId, ReplicaId, revision_floor};
 use holdfast_placement::recovery::{RecoveryStep, Situation, Survivor, recovery_step};
 use holdfast_runtime::{Deadline, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::force_result::Outcome;
@@ -33,11 +33,11 @@ use holdfast_wire::system::v1::RemovedReplica;
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::Participant;
 use super::inventory::Inventory;
 use super::mend::{self, Mending, OPERATIONS_MAX};
 use super::plan::{check_survivors, is_worse, plan, reported};
-use super::surveys::{Surveys, listed};
+use super::surveys::{SYSTEM_RANGE, Surveys, listed};
+use super::{Participant, backups};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::shared::first_placement::descriptors;
@@ -47,6 +47,7 @@ use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{ACCESS_TIMEOUT, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
+use crate::versions::STALE_LEASES;
 
 /// The time for which no node must have heard from a lost one, unless `dead_after` is shorter.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
@@ -125,7 +126,9 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<v1::RecoveryPlan, ApiError> {
         let planned = async {
-            let round = self.survey(&request.lost_node_ids, self.system_range.load(), true).await?;
+            let backups = request.backups.as_ref();
+            let records = self.system_range.load();
+            let round = self.survey(&request.lost_node_ids, backups, records, true).await?;
             Ok(plan(&round.records, &round.surveys, &round.inventory))
         };
         let planned = deadline.limit(planned).await;
@@ -178,11 +181,13 @@ impl Coordinator {
     async fn survey(
         &self,
         lost: &[u64],
+        backups: Option<&v1::RecoveryBackups>,
         records: Arc<Records>,
         is_first: bool,
     ) -> Result<Round, String> {
         let own = self.own.id();
         let mut surveys = Surveys::new(lost.iter().copied().map(NodeId).collect());
+        surveys.backups = backups.cloned().unwrap_or_default();
         let mut failed = BTreeMap::new();
         // Each survey may name further nodes. Every node is asked once, so this ends.
         let mut next = BTreeMap::from([(own, String::new())]);
@@ -282,24 +287,22 @@ impl Run<'_> {
             let records = self.read_system_range().await;
             self.activity = "surveying the remaining nodes".into();
             let lost = &self.confirmed.lost_node_ids;
-            let round = coordinator.survey(lost, records, self.attempt.is_none()).await?;
+            let saved = self.confirmed.backups.as_ref();
+            let round = coordinator.survey(lost, saved, records, self.attempt.is_none()).await?;
             let now = plan(&round.records, &round.surveys, &round.inventory);
             if is_worse(&now, &self.confirmed) {
-                return Ok(v1::RecoverResponse {
-                    worse: true,
-                    plan: Some(now),
-                    warnings: Vec::new(),
-                });
+                return Ok(v1::RecoverResponse { worse: true, plan: Some(now), ..<_>::default() });
             }
+            backups::check(&now, self.without_survivor)?;
             check_survivors(&now, self.without_survivor)?;
             self.note(&now);
             stall_point("recovery takes a step").await;
-            if self.take_step(&round).await? {
+            if self.take_step(&round, &now).await? {
                 let ranges = self.take_done(&round.inventory);
                 let silent_ms = self.confirmed.silent_ms;
                 let plan = Some(v1::RecoveryPlan { ranges, silent_ms, unfinished: false, ..now });
                 let warnings = std::mem::take(&mut self.warnings).into_iter().collect();
-                return Ok(v1::RecoverResponse { worse: false, plan, warnings });
+                return Ok(v1::RecoverResponse { plan, warnings, ..<_>::default() });
             }
         }
     }
@@ -310,8 +313,8 @@ impl Run<'_> {
         for range in &now.ranges {
             let known = self.done.get(&range.range_id).map(v1::RangeRecovery::action);
             let replaces = match range.action() {
-                Force | Recreate => true,
-                Fill => known != Some(Recreate),
+                Force => true,
+                Recreate | Fill => known != Some(Recreate),
                 _ => known.is_none(),
             };
             if replaces {
@@ -352,11 +355,11 @@ impl Run<'_> {
     }
 
     /// Takes the next step. Returns whether it was the last one.
-    async fn take_step(&mut self, round: &Round) -> Result<bool, String> {
+    async fn take_step(&mut self, round: &Round, plan: &v1::RecoveryPlan) -> Result<bool, String> {
         let step = recovery_step(&Situation {
             attempt: self.attempt,
             nodes: &round.surveys.node_fences(),
-            ranges: &round.inventory.remains,
+            ranges: &backups::without_outdated(&round.inventory, plan),
             has_read_system_range: self.reads_system_range,
         });
         let unsettled = round.inventory.unsettled(&round.surveys, &self.forced);
@@ -422,7 +425,10 @@ impl Run<'_> {
                 replica_id: replica.0,
                 last: Some(EntryId { term: last.term, leader: last.leader, index: last.index }),
                 term: beginnings.term(*range),
-                floor: beginnings.floor(*range),
+                floor: beginnings.floor(*range, true),
+                outdates_leases: round.surveys.cluster_version() >= STALE_LEASES
+                    && *range != SYSTEM_RANGE
+                    && self.done.get(&range.0).is_none_or(|done| !done.lossless),
                 epoch,
                 start,
                 end,
@@ -493,7 +499,8 @@ impl Run<'_> {
             by_node.entry(*node).or_default().push(EmptyRange {
                 descriptor: descriptors(&cluster, keyspaces, &[range], *node).pop(),
                 term: beginnings.term(id),
-                floor: beginnings.floor(id),
+                floor: beginnings.floor(id, is_filled),
+                outdates_leases: surveys.cluster_version() >= STALE_LEASES,
                 suspended: is_filled || listed.keyspace.suspended,
             });
         }
@@ -565,7 +572,8 @@ impl Run<'_> {
 struct Beginnings {
     terms: BTreeMap<RangeId, u64>,
     revisions: BTreeMap<RangeId, u64>,
-    wall_us: u64,
+    kinds: BTreeMap<RangeId, KeyspaceKind>,
+    wall: Duration,
 }
 
 impl Beginnings {
@@ -576,7 +584,6 @@ impl Beginnings {
             let term = terms.entry(*id).or_default();
             *term = published.max(*term);
         }
-        let wall_us = surveys.wall_ms().saturating_mul(1_000);
         let mut revisions = surveys.seen_revisions();
         // The keys of a range may have had their revisions in any range that they belonged to.
         for listed in inventory.kept.values().filter(|listed| listed.has_split) {
@@ -584,15 +591,21 @@ impl Beginnings {
             let highest = all.filter_map(|id| revisions.get(id)).max().copied().unwrap_or(0);
             revisions.extend(listed.ranges.keys().map(|id| (*id, highest)));
         }
-        Self { terms, revisions, wall_us }
+        let ranges = inventory.ranges();
+        let kinds = ranges.map(|(of, range, _)| (RangeId(range.id), of.keyspace.kind().into()));
+        let wall = Duration::from_millis(surveys.wall_ms());
+        Self { terms, revisions, kinds: kinds.collect(), wall }
     }
 
     fn term(&self, range: RangeId) -> u64 {
         self.terms.get(&range).copied().unwrap_or(0).saturating_add(TERM_MARGIN)
     }
 
-    /// Returns the wall time in microseconds, which no range outruns, or more if a clock was wrong.
-    fn floor(&self, range: RangeId) -> u64 {
-        self.wall_us.max(self.revisions.get(&range).map_or(0, |seen| seen.saturating_add(1)))
+    /// Returns a revision that the lost replicas have not reached. If nothing shows how far they
+    /// had come, it is that of a native keyspace, which is the higher one.
+    fn floor(&self, range: RangeId, has_data: bool) -> u64 {
+        let seen = self.revisions.get(&range).copied().unwrap_or(0);
+        let kind = self.kinds.get(&range).copied().filter(|_| has_data || seen > 0);
+        revision_floor(kind.unwrap_or(KeyspaceKind::Native), self.wall, seen)
     }
 }

@@ -1,9 +1,10 @@
 //! The keyspaces and ranges that the cluster should have after a recovery.
 //!
 //! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So
-//! three sources are combined, in this order: its records, the newest map from before it was
-//! forced, and the descriptors of the remaining replicas. Keyspaces are matched by ID, since names
-//! can change. The ranges of a keyspace that has split follow from all sources (`splits.rs`).
+//! four sources are combined, in this order: its records, the newest map from before it was
+//! forced, the descriptors of the remaining replicas, and the caller's backups. Keyspaces are
+//! matched by ID, since names can change. The ranges of a keyspace that has split follow from all
+//! sources (`splits.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use holdfast_placement::recovery::{Fate, RangeRemains, Survivor};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 
+use super::mend::MARGIN;
 use super::splits::{Evidence, applied_by, span_of};
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::keyspaces::is_out_of_service;
@@ -33,6 +35,8 @@ pub(super) enum Source {
     Map,
     /// Only replicas, which do not know its quota, limits and replication factor.
     Replicas,
+    /// A backup, and perhaps replicas.
+    Backup,
 }
 
 /// A keyspace with all its ranges.
@@ -80,6 +84,7 @@ impl Inventory {
             list.insert(listed.keyspace.id, listed);
         }
         inventory.add_forgotten(records, surveys);
+        inventory.add_backed_up(records, surveys);
         let mut remains = surveys.remains();
         let mut evidence = Evidence::of(records, surveys, &remains);
         inventory.abandoned.values_mut().for_each(|listed| evidence.add_leftovers(listed));
@@ -120,6 +125,29 @@ impl Inventory {
             };
             if let Some(range) = descriptor.range.as_ref().filter(is_new) {
                 self.add(described(descriptor, range));
+            }
+        }
+    }
+
+    /// Adds the keyspaces that only a backup describes. Their ranges get consecutive IDs as in any
+    /// new keyspace, so the first one that is created fixes the IDs of the others.
+    fn add_backed_up(&mut self, records: &Records, surveys: &Surveys) {
+        let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
+        // The IDs after the first margin are for the halves of splits that no node has heard of.
+        let mut next_id = surveys.highest_ids().range_id + 2 * MARGIN;
+        for keyspace in surveys.later_keyspaces().filter(|one| Some(one.id) >= counter) {
+            match self.kept.get_mut(&keyspace.id) {
+                Some(listed) if listed.source == Source::Replicas => {
+                    let ranges = listed.keyspace.ranges;
+                    listed.keyspace = v1::Keyspace { ranges, ..keyspace.clone() };
+                    listed.source = Source::Backup;
+                }
+                Some(_) => {}
+                None => {
+                    let ranges = equal_ranges(keyspace.id, next_id, keyspace.ranges, 1);
+                    next_id += u64::from(keyspace.ranges);
+                    self.add(Listed::new(keyspace.clone(), ranges, Source::Backup));
+                }
             }
         }
     }
@@ -227,7 +255,8 @@ impl Listed {
     /// Whether the keyspace is not needed: it was never in use, or it was dropped since.
     fn is_dispensable(&self, surveys: &Surveys) -> bool {
         let Some(map) = surveys.best_map() else { return false };
-        if map.keyspaces.iter().any(|keyspace| keyspace.id == self.keyspace.id) {
+        let mut in_use = map.keyspaces.iter().chain(surveys.later_keyspaces());
+        if in_use.any(|keyspace| keyspace.id == self.keyspace.id) {
             return false;
         }
         match self.source {
@@ -268,11 +297,7 @@ fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
     let first = own.id.checked_sub(own.start.checked_div(width).unwrap_or(0));
     let first = first.filter(|_| own.epoch <= 1);
     let first = first.filter(|_| count.is_power_of_two() && count <= RANGES_PER_KEYSPACE_MAX);
-    let range = |(id, span): (u64, Span)| {
-        let (keyspace_id, start, end) = (own.keyspace_id, span.start, span.end);
-        (RangeId(id), v1::Range { id, keyspace_id, start, end, epoch: own.epoch, ..<_>::default() })
-    };
-    let ranges = first.into_iter().flat_map(|first| (first..).zip(Span::split_ring(count)));
+    let ranges = first.map(|first| equal_ranges(own.keyspace_id, first, count, own.epoch));
     // Manual compaction is the default only for this kind.
     let is_manual = descriptor.history == Some(holdfast_model::History::Manual.into());
     let is_etcd = count == 1 && (is_manual || descriptor.keyspace == ETCD_KEYSPACE);
@@ -287,5 +312,18 @@ fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
         kind: kind.into(),
         ..defaults
     };
-    Listed::new(keyspace, ranges.map(range).collect(), Source::Replicas)
+    Listed::new(keyspace, ranges.unwrap_or_default(), Source::Replicas)
+}
+
+/// Returns `count` ranges that divide the ring equally, with the IDs from `first` on.
+fn equal_ranges(
+    keyspace_id: u64,
+    first: u64,
+    count: u32,
+    epoch: u64,
+) -> BTreeMap<RangeId, v1::Range> {
+    let range = |(id, Span { start, end }): (u64, Span)| {
+        (RangeId(id), v1::Range { id, keyspace_id, start, end, epoch, ..<_>::default() })
+    };
+    (first..).zip(Span::split_ring(count)).map(range).collect()
 }

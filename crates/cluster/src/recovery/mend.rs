@@ -18,7 +18,7 @@ use holdfast_placement::recovery::{Fate, RangeRemains, Survivor, mended_records,
 use holdfast_placement::{NodeState, RangeRecords, ReplicaRecord};
 use holdfast_wire::peer::v1::NodeSurvey;
 use holdfast_wire::system::v1::{
-    Cluster, ClusterVersion, KeyspaceRecord, NodeRecord, RangeRecord, node_record,
+    Cluster, ClusterVersion, KeyspaceRecord, Lineage, NodeRecord, RangeRecord, node_record,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -31,7 +31,7 @@ use crate::system_range::convert;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::versions::RECOVERY;
+use crate::versions::{LINEAGE, RECOVERY};
 
 /// Operations of a transaction, besides the two for the cluster's own record.
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
@@ -75,6 +75,7 @@ impl<'a> Mending<'a> {
             span_writes: Vec::new(),
             warnings: Vec::new(),
         };
+        mending.lineage();
         mending.nodes();
         let remains = surveys.remains();
         inventory.abandoned.values().for_each(|listed| mending.abandon(listed, &remains));
@@ -122,6 +123,25 @@ impl<'a> Mending<'a> {
 
     fn delete(&mut self, key: Bytes) {
         self.writes.push(Write { key, value: None, unchanged: None });
+    }
+
+    /// Counts this recovery, unless range 0 has counted the loss of these nodes already.
+    fn lineage(&mut self) {
+        let (records, surveys) = (self.records, self.surveys);
+        let version = surveys.cluster_version().max(records.cluster_version());
+        let known = records.lineage.as_ref().map(|known| known.value.clone()).unwrap_or_default();
+        let mut lost: BTreeSet<u64> = known.lost_node_ids.iter().copied().collect();
+        lost.extend(surveys.lost.iter().map(|node| node.0));
+        if version < LINEAGE || lost.len() == known.lost_node_ids.len() {
+            return;
+        }
+        let next = Lineage {
+            recoveries: known.recoveries.max(surveys.recoveries()).saturating_add(1),
+            lost_node_ids: lost.into_iter().collect(),
+            began_at_ms: known.began_at_ms.max(surveys.wall_ms()),
+        };
+        let unchanged = Some(revision_of(records.lineage.as_ref()));
+        self.put(Bytes::from_static(layout::LINEAGE), unchanged, &next);
     }
 
     /// Removes the lost nodes, and adds the remaining ones that range 0 has forgotten.
@@ -320,7 +340,9 @@ impl<'a> Mending<'a> {
             // The abandoned keyspace has to go first.
             return;
         }
-        if name != *old_name {
+        // The caller swaps the names as its backups have them, once it has filled the ranges.
+        let mut saved = self.surveys.backups.keyspaces.iter().flat_map(|one| &one.keyspace);
+        if name != *old_name && !saved.any(|one| (one.id, &one.name) == (keyspace.id, old_name)) {
             self.warnings.push(format!(
                 "two keyspaces had the name {old_name:?}; the newer one is now {name:?}; `holdfast \
                  keyspace replace {old_name} --with {name}` swaps them"

@@ -3,6 +3,7 @@
 //! The node that an operator asks coordinates it, and every remaining node takes part. Neither
 //! needs range 0 or a leader.
 
+mod backups;
 mod coordinator;
 mod inventory;
 mod mend;

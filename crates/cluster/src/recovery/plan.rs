@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::recovery::{EntryId, Fate, Survivor};
-use holdfast_wire::v1::{self, RecoveryAction};
+use holdfast_wire::v1::{self, BackupComparison, RecoveryAction};
 
+use super::backups;
 use super::inventory::Inventory;
 use super::surveys::Surveys;
 use crate::keyspaces::is_out_of_service;
@@ -22,10 +23,14 @@ pub(super) fn plan(
     let mut ranges = Vec::new();
     for (listed, range, remains) in inventory.ranges() {
         let id = RangeId(range.id);
+        let backup = backups::compare(surveys, listed, range, remains);
         let (action, survivor, lossless) = match remains.fate() {
             Fate::NoSurvivor => (RecoveryAction::Recreate, None, false),
             // It may have to be forced as well, but its survivor does not have the data.
             _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
+            Fate::Force { survivor, .. } if backup == BackupComparison::Newer => {
+                (RecoveryAction::Recreate, Some(survivor), false)
+            }
             Fate::Force { survivor, is_lossless } => {
                 let is_in_doubt = listed.rejoined.contains(&id) || listed.doubtful.contains(&id);
                 (RecoveryAction::Force, Some(survivor), is_lossless && !is_in_doubt)
@@ -49,6 +54,7 @@ pub(super) fn plan(
                 .and_then(unapplied)
                 .unwrap_or(0),
             survivor,
+            backup: backup.into(),
         });
     }
     ranges.sort_by_key(|range| range.range_id);
@@ -59,6 +65,7 @@ pub(super) fn plan(
         silent_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
         range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
         ranges,
+        backups: Some(surveys.backups.clone()),
         // The marker of a range that has been filled must go before it is suspended again.
         unfinished: surveys.is_unfinished()
             || records.unfilled.iter().any(|id| !unfilled.contains(id)),
@@ -109,8 +116,13 @@ pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> 
                 && !confirmed.ranges.iter().any(|old| includes(old, range))
         }
     };
+    // A span has the revision of the range that it was requested for, which a part may not reach.
+    let is_newly_outdated = |range: &v1::RangeRecovery| {
+        range.backup() == BackupComparison::Newer
+            && fates.get(&range.range_id) != Some(&Fate::NoSurvivor)
+    };
     now.lost_node_ids.iter().any(|node| !confirmed.lost_node_ids.contains(node))
-        || now.ranges.iter().any(loses_more)
+        || now.ranges.iter().any(|range| loses_more(range) || is_newly_outdated(range))
 }
 
 /// Returns `range` for the final report. A child that was seeded by the forcing of its parent lacks

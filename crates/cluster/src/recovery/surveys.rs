@@ -25,6 +25,8 @@ pub(super) struct Surveys {
     /// The nodes that the operator has named, and those of an unfinished recovery.
     pub(super) lost: BTreeSet<NodeId>,
     pub(super) nodes: BTreeMap<NodeId, NodeSurvey>,
+    /// The backups from which the caller can fill ranges.
+    pub(super) backups: v1::RecoveryBackups,
     /// The notes of all stored fences, merged.
     notes: RecoveryNotes,
 }
@@ -166,9 +168,14 @@ impl Surveys {
         self.lost.iter().copied().find(|node| node.0 > highest)
     }
 
+    /// Returns the highest cluster version that any node is at.
+    pub(super) fn cluster_version(&self) -> u32 {
+        self.nodes.values().map(|node| node.cluster_version).max().unwrap_or(0)
+    }
+
     /// One node at the version proves that the upgrade was finalized. The fence raises the others.
     fn check_versions(&self) -> Result<(), String> {
-        let version = self.nodes.values().map(|node| node.cluster_version).max().unwrap_or(0);
+        let version = self.cluster_version();
         if version < RECOVERY {
             return Err(format!(
                 "a recovery requires cluster version {RECOVERY}, but the cluster is at version \
@@ -272,6 +279,19 @@ impl Surveys {
         let mut clocks: Vec<u64> = self.nodes.values().map(|node| node.wall_ms).collect();
         clocks.sort_unstable();
         clocks.get(clocks.len() / 2).copied().unwrap_or(0)
+    }
+
+    /// Returns the highest number of recoveries in any map or backup.
+    pub(super) fn recoveries(&self) -> u64 {
+        let maps = self.nodes.values().filter_map(|node| node.map.as_ref()).chain(&self.notes.map);
+        maps.map(|map| map.recoveries).fold(self.backups.recoveries, u64::max)
+    }
+
+    /// Returns the keyspaces whose backup is newer than what the nodes know of range 0.
+    pub(super) fn later_keyspaces(&self) -> impl Iterator<Item = &v1::Keyspace> {
+        let known = self.best_map().map_or(0, |map| map.revision);
+        let later = self.backups.keyspaces.iter().filter(move |one| one.system_revision > known);
+        later.filter_map(|one| one.keyspace.as_ref())
     }
 
     /// Returns the survey of a replica.

@@ -81,7 +81,7 @@ impl OwnNode {
         let lost = lost.collect::<Vec<_>>().join(",");
         Some(format!(
             "a recovery is in progress; if it was interrupted, continue it with `holdfast cluster \
-             recover --lost {lost}`"
+             recover --lost {lost}` and its other options"
         ))
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!  sys/cluster            Cluster: id, next ids, replication factor
 //!  sys/version            ClusterVersion: what every node may write; absent = 1
+//!  sys/lineage            Lineage: the number of recoveries; absent = no recovery or restore
 //!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
@@ -36,7 +37,7 @@ use holdfast_placement::NodeState;
 use holdfast_replica::GroupId;
 use holdfast_wire::system::v1::{
     AuthRecord, BackupRunnerRecord, BackupScheduleRecord, Cluster, ClusterVersion,
-    DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord,
+    DivergenceRecord, KeyspaceRecord, Lineage, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord,
     SplitRecord, replica_record,
 };
 use holdfast_wire::v1;
@@ -52,6 +53,8 @@ pub(super) const PREFIX: &[u8] = b"sys/";
 pub(crate) const CLUSTER: &[u8] = b"sys/cluster";
 /// The record that says which version the cluster is at.
 pub(crate) const VERSION: &[u8] = b"sys/version";
+/// The record of the recoveries and restores that the cluster has had.
+pub(crate) const LINEAGE: &[u8] = b"sys/lineage";
 /// The record with the users and roles of the cluster, or their head.
 pub(crate) const AUTH: &[u8] = b"sys/auth";
 /// The record of the last replica that was replaced because it differed from the others. Only who
@@ -135,6 +138,7 @@ pub(crate) struct Records {
     pub(crate) revision: u64,
     pub(crate) cluster: Option<Versioned<Cluster>>,
     pub(crate) version: Option<Versioned<ClusterVersion>>,
+    pub(crate) lineage: Option<Versioned<Lineage>>,
     pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
     pub(crate) user_records: UserRecords,
     pub(crate) backups: BTreeMap<String, Versioned<BackupScheduleRecord>>,
@@ -160,6 +164,7 @@ pub(crate) struct Unreadable(String);
 enum Name<'a> {
     Cluster,
     Version,
+    Lineage,
     Auth,
     User(&'a str),
     Role(&'a str),
@@ -185,6 +190,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if key.as_bytes() == VERSION {
         return Some(Name::Version);
+    }
+    if key.as_bytes() == LINEAGE {
+        return Some(Name::Lineage);
     }
     if key.as_bytes() == AUTH {
         return Some(Name::Auth);
@@ -257,6 +265,9 @@ impl Records {
             Name::Version => {
                 self.version = Some(Versioned { value: decode(key, value)?, revision });
             }
+            Name::Lineage => {
+                self.lineage = Some(Versioned { value: decode(key, value)?, revision });
+            }
             Name::Auth => {
                 self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
             }
@@ -305,6 +316,7 @@ impl Records {
         match name {
             Name::Cluster => self.cluster = None,
             Name::Version => self.version = None,
+            Name::Lineage => self.lineage = None,
             Name::Auth => self.auth = None,
             Name::User(name) => self.user_records.set_user(name, None),
             Name::Role(name) => self.user_records.set_role(name, None),
@@ -332,6 +344,7 @@ impl Records {
         let cluster = ClusterId::from_bytes(&cluster.unwrap_or_default()).unwrap_or_default();
         let mut map = ClusterMap::new(cluster, Revision(self.revision));
         map.has_users = self.auth.as_ref().is_some_and(|auth| auth.value.enabled);
+        map.recoveries = self.recoveries();
         for record in self.nodes.values().map(|record| &record.value) {
             if convert::node_state(record) == NodeState::Removed {
                 continue;
@@ -384,6 +397,11 @@ impl Records {
             replica,
         };
         removed.map(group).collect()
+    }
+
+    /// The number of recoveries from a lost majority.
+    pub(crate) fn recoveries(&self) -> u64 {
+        self.lineage.as_ref().map_or(0, |record| record.value.recoveries)
     }
 
     /// The version that the cluster is at.

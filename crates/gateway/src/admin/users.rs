@@ -12,7 +12,7 @@ use holdfast_wire::v1::{self, LoginResponse};
 use super::AdminService;
 use crate::api::{ApiError, Call, Password, Reply};
 use crate::audit::{Class, Steps};
-use crate::auth::{Access, Keys, NODE_USER, Verb};
+use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
 use crate::limits::at_most;
 use crate::roles::{
     Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, exported, id_in, listed,
@@ -36,6 +36,20 @@ impl AdminService {
         Ok(LoginResponse { token, expires_in_ms })
     }
 
+    /// Returns a new token for an administrator whose recovery has replaced the key of its own.
+    pub(crate) fn replace_token(&self, call: &Call) -> Option<LoginResponse> {
+        let who = &call.identity;
+        let rules = self.authorizer.roles.rules();
+        let rules = rules.as_deref().filter(|rules| !rules.is_proven(who))?;
+        // A user that range 0 has forgotten has no roles.
+        if !matches!(who.proof(), Proof::Token(_)) || rules.roles_of(who.name()).is_empty() {
+            return None;
+        }
+        let token = rules.token_for(who.name(), self.clock.wall(), &*self.entropy)?;
+        let expires_in_ms = u64::try_from(LOGIN_TTL.as_millis()).unwrap_or(u64::MAX);
+        Some(LoginResponse { token, expires_in_ms })
+    }
+
     /// Serves [`crate::api::Gateway::token_of_node`].
     pub(crate) fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
         self.authorizer.administer(call)?;
@@ -46,7 +60,7 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::whoami`].
-    pub(crate) fn whoami(&self, call: &Call) -> v1::WhoamiResponse {
+    pub(crate) fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
         let is_somebody = self.authorizer.permit(who, Access::Observe).is_ok();
@@ -61,6 +75,25 @@ impl AdminService {
             proof: if user.is_empty() { "" } else { who.proof().kind() }.to_owned(),
             roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
             administers: self.authorizer.administer(call).is_ok(),
+            permission: (!keyspace.is_empty()).then(|| self.permission(call, keyspace)),
+        }
+    }
+
+    /// Returns what the rules of the cluster allow the caller to do with all keys of `keyspace`.
+    fn permission(&self, call: &Call, keyspace: &str) -> v1::Permission {
+        let all = Keys::Interval { start: &Bytes::new(), end: &Bytes::new() };
+        let may = |verb, keys| {
+            self.authorizer.permit(&call.identity, Access::In { keyspace, verb, keys }).is_ok()
+        };
+        v1::Permission {
+            keyspace: keyspace.to_owned(),
+            prefix: Bytes::new(),
+            read: may(Verb::Read, all),
+            write: may(Verb::Write, all),
+            watch: may(Verb::Watch, all),
+            lock: may(Verb::Lock, all),
+            admin: may(Verb::Admin, Keys::None),
+            backup: may(Verb::Backup, Keys::None),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The rules for the fields of administrative requests.
 
-use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, limits};
+use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, Span, limits};
 use holdfast_wire::v1;
 
 use crate::api::ApiError;
@@ -11,6 +11,8 @@ use crate::validation::keyspace_name;
 const FOUNDING_NODES_MAX: usize = 64;
 /// Maximum number of nodes that one recovery declares lost.
 pub(crate) const LOST_NODES_MAX: usize = 256;
+/// Maximum number of ranges that one recovery creates for keyspaces that only a backup has.
+const BACKED_UP_RANGES_MAX: usize = 65_536;
 /// Maximum number of replicas of a range.
 const REPLICATION_FACTOR_MAX: u32 = 9;
 /// Highest revision above which a keyspace can continue. Revisions must stay below 2^53, so that
@@ -91,16 +93,45 @@ pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), Api
 
 /// Checks a request for the plan of a recovery.
 pub(crate) fn plan_recovery(request: &v1::PlanRecoveryRequest) -> Result<(), ApiError> {
-    lost_nodes(&request.lost_node_ids)
+    lost_nodes(&request.lost_node_ids)?;
+    request.backups.iter().try_for_each(backups)
 }
 
 /// Checks that a request for a recovery has a plan.
 pub(crate) fn recover(request: &v1::RecoverRequest) -> Result<(), ApiError> {
     let missing = || ApiError::Invalid("plan must be set to the response of GetPlan".into());
-    lost_nodes(&request.plan.as_ref().ok_or_else(missing)?.lost_node_ids)?;
+    let plan = request.plan.as_ref().ok_or_else(missing)?;
+    lost_nodes(&plan.lost_node_ids)?;
+    plan.backups.iter().try_for_each(backups)?;
     let given = request.without_survivor;
     let unknown = |_| ApiError::Invalid(format!("without_survivor has the unknown value {given}"));
     v1::WithoutSurvivor::try_from(given).map(drop).map_err(unknown)
+}
+
+fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
+    if backups.spans.iter().any(|span| Span::new(span.start, span.end).is_none()) {
+        return Err(ApiError::Invalid("a backed-up span must start before its end".into()));
+    }
+    let total = backups.keyspaces.iter().flat_map(|saved| &saved.keyspace);
+    let total = total.map(|keyspace| keyspace.ranges as usize).sum();
+    at_most("number of ranges in backed-up keyspaces", BACKED_UP_RANGES_MAX, total)?;
+    for saved in &backups.keyspaces {
+        let keyspace = saved.keyspace.clone().unwrap_or_default();
+        own_keyspace(&keyspace.name)?;
+        if !(1..=ABOVE_MAX).contains(&keyspace.id) || keyspace.ranges == 0 || keyspace.suspended {
+            return Err(ApiError::Invalid(format!(
+                "backed-up keyspace {:?} must have an ID from 1 to {ABOVE_MAX} and at least one \
+                 range, and must not be suspended",
+                keyspace.name
+            )));
+        }
+        ranges(keyspace.ranges)?;
+        history_of(keyspace.history.unwrap_or_default())?;
+        kind_of(keyspace.kind, keyspace.ranges)?;
+        let replicas = keyspace.replication_factor.max(keyspace.replication_factor_requested);
+        at_most("replication factor", REPLICATION_FACTOR_MAX as usize, replicas as usize)?;
+    }
+    Ok(())
 }
 
 fn lost_nodes(ids: &[u64]) -> Result<(), ApiError> {

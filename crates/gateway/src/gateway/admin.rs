@@ -57,14 +57,29 @@ changes! {
         |request| Scope::Node(request.node_id), |_| Ok(());
     plan_recovery(PlanRecoveryRequest) -> RecoveryPlan:
         |request| Scope::LostNodes(&request.lost_node_ids), validation::plan_recovery;
-    recover(RecoverRequest) -> RecoverResponse:
-        |request| Scope::LostNodes(request.plan.as_ref().map_or(&[], |plan| &plan.lost_node_ids)),
-        validation::recover;
     maintain_node(MaintainNodeRequest) -> MaintainNodeResponse:
         |request| Scope::Node(request.node_id), |_| Ok(());
 }
 
 impl Gateway {
+    /// Checks and records a request, and hands it to [`crate::api::ClusterAdmin::recover`]. If that
+    /// revokes the caller's token, the response has another one, with which it can fill ranges.
+    pub fn recover<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::RecoverRequest,
+    ) -> Reply<'a, v1::RecoverResponse> {
+        fn scope(request: &v1::RecoverRequest) -> Scope<'_> {
+            Scope::LostNodes(request.plan.as_ref().map_or(&[], |plan| &plan.lost_node_ids))
+        }
+        let run = |request| self.shared.parts.admin.recover(call, request);
+        let recovered = self.change(call, "recover", request, scope, validation::recover, run);
+        Box::pin(async move {
+            let response = recovered.await?;
+            Ok(v1::RecoverResponse { login: self.services.admin.replace_token(call), ..response })
+        })
+    }
+
     /// Records a change in the audit log, checks it, and has `run` carry it out.
     fn change<'a, R: Send + Sync + 'a, T: Send + 'a>(
         &'a self,
@@ -218,9 +233,10 @@ impl Gateway {
         self.services.admin.token_of_node(call)
     }
 
-    /// Returns the caller's identity as this node sees it.
-    pub fn whoami(&self, call: &Call) -> v1::WhoamiResponse {
-        self.services.admin.whoami(call)
+    /// Returns the caller's identity as this node sees it, and its permission for `keyspace`
+    /// unless that is empty.
+    pub fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
+        self.services.admin.whoami(call, keyspace)
     }
 
     /// Returns all users and roles, without their secrets.

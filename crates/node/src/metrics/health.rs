@@ -25,6 +25,11 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encod
         (labels, can_commit(range.availability).into())
     });
     page.gauges("range_available", "1 if the range has a leader that can commit", ranges)?;
+    let help = "Ranges led by this node that are suspended although their keyspace is in service";
+    page.gauge("suspended_ranges", help, health.suspended() as u64)?;
+    let operations = health.unfinished_operations().into_iter();
+    let operations = operations.map(|(name, is_open)| ([("operation", name)], is_open.into()));
+    page.gauges("unfinished", "1 while a recovery or a restore is not finished", operations)?;
     let help = "Ranges led by this node with fewer reachable voters than they should have";
     page.gauge("underreplicated_ranges", help, health.underreplicated() as u64)
 }

@@ -7,7 +7,7 @@ use holdfast_journal::GroupId;
 use holdfast_replica::{Hosted, MembershipInfo, highest_term};
 use holdfast_wire::peer::v1::replica_survey::State;
 use holdfast_wire::peer::v1::{
-    EntryId, ReplicaSurvey, SurveyedConfig, SurveyedMembership, VoterSet,
+    EntryId, ReplicaSurvey, SurveyedConfig, SurveyedCuts, SurveyedMembership, VoterSet,
 };
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -17,7 +17,7 @@ use super::{OPENING_MAX, Registry};
 
 impl Registry {
     /// Describes every replica that has a log here, or had one that was lost. Cost: reads the last
-    /// entry of each log.
+    /// entry of each log, and the unapplied ones.
     pub(super) async fn survey(&self) -> Vec<ReplicaSurvey> {
         let logged = self.journal().groups().into_iter();
         let groups: BTreeSet<GroupId> = logged.chain(self.not_running().into_keys()).collect();
@@ -32,6 +32,11 @@ impl Registry {
             Some(hosted) => hosted.replica.last_command_at_ms().await.unwrap_or(0),
             None => 0,
         };
+        // Before the revision is read, so that a mark that is applied meanwhile is not missed.
+        let unapplied_cuts = match &hosted {
+            Some(hosted) => hosted.replica.unapplied_cuts().await.map(|ids| SurveyedCuts { ids }),
+            None => None,
+        };
         let last = journal.log_state(group).last;
         let logged = ReplicaSurvey {
             range_id: group.range.0,
@@ -40,6 +45,7 @@ impl Registry {
             last: last.map(|at| EntryId { term: at.term, leader: at.leader, index: at.index }),
             term: highest_term(journal, group),
             last_entry_at_ms,
+            unapplied_cuts,
             ..ReplicaSurvey::default()
         };
         let failure = hosted.as_ref().and_then(|hosted| hosted.replica.failure());

@@ -1,5 +1,6 @@
 //! Plans and mending for clusters whose range 0 disagrees with the remaining replicas.
 
+mod backups;
 mod splits;
 
 use std::time::Duration;
@@ -28,13 +29,14 @@ use crate::system_range::transaction::tests::apply;
 struct Scene {
     records: Records,
     node: NodeSurvey,
+    backups: v1::RecoveryBackups,
 }
 
 impl Scene {
     fn new() -> Self {
         let node =
             NodeSurvey { node_id: 1, cluster_version: 5, newest_version: 5, ..<_>::default() };
-        let mut scene = Self { records: Records::default(), node };
+        let mut scene = Self { records: Records::default(), node, backups: <_>::default() };
         let cluster = Cluster { next_keyspace_id: 1, next_node_id: 4, ..Cluster::default() };
         scene.set(layout::CLUSTER, &cluster);
         for id in 1..=3 {
@@ -94,6 +96,7 @@ impl Scene {
     fn surveys(&self) -> Surveys {
         let mut surveys = Surveys::new([NodeId(2), NodeId(3)].into());
         surveys.add(self.node.clone());
+        surveys.backups = self.backups.clone();
         surveys
     }
 

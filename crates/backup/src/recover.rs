@@ -1,0 +1,331 @@
+//! The part of a store in a recovery after a lost majority: which ranges and keyspaces it restores.
+//!
+//! The cluster compares its survivors with the backups that it is offered, and deletes the older
+//! ones. Invariants:
+//! * A backup is offered only after it was read back.
+//! * Newer data that a plan does not restore is listed in [`Plan::gaps`].
+
+use std::collections::BTreeMap;
+
+use holdfast_client::{Client, RangeRecovery, RecoveryAction, RecoveryPlan};
+use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_model::{NodeId, RangeId, Span};
+use holdfast_wire::v1::{
+    BackedUpKeyspace, BackedUpSpan, BackupComparison, Keyspace, MapResponse, RecoveryBackups,
+    ReplaceKeyspaceRequest,
+};
+
+use crate::catalog::{Backup, Catalog};
+use crate::format::KeyspaceSummary;
+use crate::restore::RangeSource;
+use crate::{Error, Result, Snapshot};
+
+/// The plan of a recovery, with what the store contributes.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The plan that the cluster carries out.
+    pub cluster: RecoveryPlan,
+    /// The backups from which ranges are filled.
+    pub sources: BTreeMap<RangeId, RangeSource>,
+    /// Whether the store is newer than a survivor, for the ranges of which that is known.
+    pub is_newer: BTreeMap<RangeId, bool>,
+    /// The data in the store that is or may be newer, and is not restored.
+    pub gaps: Vec<String>,
+    /// The changes of names, settings and users that the store shows to be lost.
+    pub warnings: Vec<String>,
+}
+
+/// The uses of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preference {
+    /// It fills every range of which it has newer data, and restores forgotten keyspaces.
+    Newest,
+    /// It fills only the ranges that have no survivor.
+    Survivors,
+}
+
+/// The state of [`plan`].
+struct Planner<'a> {
+    catalog: &'a Catalog,
+    preference: Preference,
+    offer: RecoveryBackups,
+    /// The results of reading back, by keyspace and span.
+    read: BTreeMap<(u64, Span), Result<Option<RangeSource>>>,
+    gaps: Vec<String>,
+}
+
+impl From<RecoveryPlan> for Plan {
+    /// Returns the plan without a store.
+    fn from(cluster: RecoveryPlan) -> Self {
+        Self {
+            cluster,
+            sources: BTreeMap::new(),
+            is_newer: BTreeMap::new(),
+            gaps: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+}
+
+/// Plans the recovery from the loss of some nodes. It changes nothing in the cluster. Cost: reads
+/// all data that the plan restores.
+///
+/// # Errors
+/// The cluster refuses a recovery, or the backup of a range without a survivor cannot be read.
+pub async fn plan(
+    client: &Client,
+    catalog: &Catalog,
+    lost: &[NodeId],
+    preference: Preference,
+) -> Result<Plan> {
+    let recovery = client.recovery();
+    let map = client.backups().map().await?;
+    let offer = RecoveryBackups { recoveries: catalog.recoveries(), ..<_>::default() };
+    let mut planner =
+        Planner { catalog, preference, offer, read: BTreeMap::new(), gaps: Vec::new() };
+    planner.describe_keyspaces(&map).await;
+    let needs = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
+    for range in &needs.ranges {
+        planner.offer(range).await;
+    }
+    let mut cluster = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
+    if planner.withdraw_unusable(&cluster) {
+        cluster = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
+    }
+    let mut plan = Plan::from(cluster.clone());
+    for range in cluster.ranges.iter().filter(|range| range.range != RangeId(0)) {
+        planner.judge(range, &mut plan).await?;
+    }
+    planner.judge_system_range(&map, &mut plan);
+    Ok(Plan { gaps: planner.gaps, ..plan })
+}
+
+/// Returns whether a range is created without data, or still waits for it.
+pub fn lacks_data(range: &RangeRecovery) -> bool {
+    matches!(range.action, RecoveryAction::Recreate | RecoveryAction::Fill)
+}
+
+/// Gives each recovered keyspace its name back if an older one had taken it, because the cluster
+/// had missed a drop or a replacement. Returns a sentence for each.
+///
+/// # Errors
+/// A request to the cluster failed; call again.
+pub async fn restore_names(client: &Client, catalog: &Catalog) -> Result<Vec<String>> {
+    let backups = client.backups();
+    let map = backups.current_map().await?;
+    let mut notes = Vec::new();
+    for (_, KeyspaceSummary { id, name, .. }) in newest_keyspaces(catalog) {
+        let with = format!("{name:.0$}-{id}", NAME_BYTES_MAX / 2);
+        let newer = map.keyspaces.iter().find(|one| (one.id, &one.name) == (*id, &with));
+        let older = map.keyspaces.iter().find(|one| one.name == *name && one.id < *id);
+        let Some((newer, older)) = newer.filter(|one| !one.suspended).zip(older) else { continue };
+        if newer.kind() != older.kind() {
+            notes.push(format!(
+                "keyspace {name:?} is restored as {with:?}, because an older one of another kind \
+                 has its name; drop that, and run `holdfast keyspace replace {name} --with {with}`"
+            ));
+            continue;
+        }
+        notes.push(format!(
+            "an older keyspace had the name {name:?}; it is suspended as {with:?} until you drop it"
+        ));
+        let request =
+            ReplaceKeyspaceRequest { name: name.clone(), with, with_id: *id, ..<_>::default() };
+        backups.replace_keyspace(request).await?;
+    }
+    Ok(notes)
+}
+
+impl Planner<'_> {
+    /// Offers the settings of all keyspaces. The cluster decides which ones it has forgotten.
+    async fn describe_keyspaces(&mut self, map: &MapResponse) {
+        for (backup, saved) in newest_keyspaces(self.catalog) {
+            match Snapshot::open(self.catalog, backup.moment(), saved.id).await {
+                Ok(snapshot) if snapshot.settings().suspended => {}
+                Ok(snapshot) => self.offer.keyspaces.push(BackedUpKeyspace {
+                    keyspace: Some(Keyspace {
+                        ranges: snapshot.undivided_ranges(),
+                        ..snapshot.settings().clone()
+                    }),
+                    system_revision: backup.summary.system_revision,
+                }),
+                Err(error) if is_forgotten(map, backup, saved) => {
+                    self.give_up(saved.id, &saved.name, &error.to_string());
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Offers the backup of `range` if it may be needed and is sound.
+    async fn offer(&mut self, range: &RangeRecovery) {
+        let keyspace_id = range.keyspace_id.0;
+        if range.backup == BackupComparison::OnlyCopy {
+            let problem = match self.preference {
+                Preference::Survivors => "only the store has it".to_owned(),
+                Preference::Newest => match self.read_back(range).await {
+                    Ok(Some(_)) => return,
+                    Ok(None) => "it has no sound backup".to_owned(),
+                    Err(error) => error.to_string(),
+                },
+            };
+            return self.give_up(keyspace_id, &range.keyspace, &problem);
+        }
+        let may_replace =
+            range.action == RecoveryAction::Force && self.preference == Preference::Newest;
+        let Some(kept) = range.survivor.filter(|_| may_replace) else { return };
+        let is_better = |source: &RangeSource| source.is_newer_than(kept.revision.0);
+        let found = RangeSource::find(self.catalog, keyspace_id, range.span).await;
+        if !found.as_ref().is_ok_and(|found| found.as_ref().is_some_and(is_better)) {
+            return;
+        }
+        if let Some(source) = self.read_back(range).await.ok().flatten().filter(is_better) {
+            let cut_id = self.catalog.backup(&source.backup).map_or(0, |one| one.summary.cut_id);
+            let Span { start, end } = range.span;
+            let revision = source.revision;
+            self.offer.spans.push(BackedUpSpan { keyspace_id, start, end, revision, cut_id });
+        }
+    }
+
+    /// Withdraws the backups that the cluster cannot use. Returns whether there were any.
+    fn withdraw_unusable(&mut self, plan: &RecoveryPlan) -> bool {
+        let offered = self.offer.spans.len();
+        for range in plan.ranges.iter().filter(|one| one.backup == BackupComparison::Unusable) {
+            let place = (range.keyspace_id.0, range.span.start);
+            self.offer.spans.retain(|span| (span.keyspace_id, span.start) != place);
+        }
+        self.offer.spans.len() < offered
+    }
+
+    /// Notes the source of `range`, or whether its survivor lacks data that the store has.
+    async fn judge(&mut self, range: &RangeRecovery, plan: &mut Plan) -> Result<()> {
+        if lacks_data(range) {
+            if let Some(source) = self.read_back(range).await? {
+                source.gaps.iter().for_each(|gap| self.gap(gap.clone()));
+                plan.sources.insert(range.range, source);
+                plan.is_newer.extend(range.survivor.map(|_| (range.range, true)));
+            }
+            return Ok(());
+        }
+        // A survivor that is forced already no longer shows its previous revision.
+        let Some(kept) = range.survivor.filter(|_| range.action == RecoveryAction::Force) else {
+            return Ok(());
+        };
+        let name = &range.keyspace;
+        let is_newer = match self.newest(range).await {
+            _ if range.is_lossless => false,
+            Err(error) => {
+                self.gap(format!("keyspace {name:?} may have a newer backup, but {error}"));
+                return Ok(());
+            }
+            Ok(None) => false,
+            Ok(Some(source)) => {
+                source.gaps.iter().for_each(|gap| self.gap(gap.clone()));
+                // With salvages, it can be newer in only a part of the span.
+                let has_more = source.revision > kept.revision.0;
+                if !source.gaps.is_empty() && !has_more {
+                    return Ok(());
+                }
+                has_more && range.backup != BackupComparison::NotNewer
+            }
+        };
+        if is_newer {
+            self.gap(format!(
+                "keyspace {name:?} keeps survivors that are older than its backup; restore that \
+                 afterwards with `holdfast restore STORE --keyspace {name} --as NAME`"
+            ));
+        }
+        plan.is_newer.insert(range.range, is_newer);
+        Ok(())
+    }
+
+    /// Notes what the store knows of range 0, and its survivor does not.
+    fn judge_system_range(&mut self, map: &MapResponse, plan: &mut Plan) {
+        let system = plan.cluster.ranges.iter().find(|range| range.range == RangeId(0));
+        let system = system.filter(|one| one.action == RecoveryAction::Force && !one.is_lossless);
+        let Some(kept) = system.and_then(|range| range.survivor) else { return };
+        let mut later = newest_keyspaces(self.catalog);
+        later.retain(|(backup, _)| backup.summary.system_revision > kept.revision.0);
+        plan.is_newer.insert(RangeId(0), !later.is_empty());
+        if !later.is_empty() {
+            let text = "the system range (range 0) is older than the last backup, and cannot be \
+                        restored from it; check the users and the settings of the keyspaces";
+            plan.warnings.push(text.into());
+        }
+        for (backup, saved) in later {
+            if !plan.cluster.compares_backups() && is_forgotten(map, backup, saved) {
+                self.give_up(saved.id, &saved.name, "the node runs an older version");
+            }
+            let known = map.keyspaces.iter().find(|one| one.id == saved.id);
+            let known = known.filter(|_| backup.summary.system_revision > map.revision);
+            if let Some(Keyspace { name: old, .. }) = known.filter(|one| one.name != saved.name) {
+                let name = &saved.name;
+                self.gap(format!(
+                    "keyspace {name:?} gets its earlier name {old:?} back; repeat the `holdfast \
+                     keyspace replace` or `holdfast restore` that renamed it"
+                ));
+            }
+        }
+    }
+
+    /// Returns the newest data of the span of `range`, without reading it if that is avoidable.
+    async fn newest(&self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
+        let id = range.keyspace_id.0;
+        let found = match self.read.get(&(id, range.span)) {
+            Some(read) => read.clone()?,
+            None => RangeSource::find(self.catalog, id, range.span).await?,
+        };
+        let is_expected = || {
+            !self.catalog.unreadable().is_empty()
+                || newest_keyspaces(self.catalog).iter().any(|(_, saved)| saved.id == id)
+        };
+        match found {
+            None if is_expected() => Err(Error::Invalid("none can be read".into())),
+            found => Ok(found),
+        }
+    }
+
+    async fn read_back(&mut self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
+        let id = range.keyspace_id.0;
+        if let Some(read) = self.read.get(&(id, range.span)) {
+            return read.clone();
+        }
+        let read = RangeSource::read_back(self.catalog, id, range.span).await;
+        self.read.insert((id, range.span), read.clone());
+        read
+    }
+
+    fn give_up(&mut self, id: u64, name: &str, problem: &str) {
+        self.offer.keyspaces.retain(|one| one.keyspace.as_ref().is_some_and(|one| one.id != id));
+        self.gap(format!("keyspace {name:?} is not restored: {problem}"));
+    }
+
+    fn gap(&mut self, gap: String) {
+        if !self.gaps.contains(&gap) {
+            self.gaps.push(gap);
+        }
+    }
+}
+
+/// Returns the keyspaces that the store does not show to be dropped, each with its newest backup.
+fn newest_keyspaces(catalog: &Catalog) -> Vec<(&Backup, &KeyspaceSummary)> {
+    let mut found: Vec<(&Backup, &KeyspaceSummary)> = Vec::new();
+    let backups = catalog.newest_first().into_iter();
+    for backup in backups.filter(|backup| backup.summary.scope.prefix.is_empty()) {
+        for saved in &backup.summary.keyspaces {
+            if found.iter().all(|(_, newer)| newer.id != saved.id && newer.name != saved.name) {
+                found.push((backup, saved));
+            }
+        }
+        if backup.summary.scope.keyspaces.is_empty() {
+            break;
+        }
+    }
+    found
+}
+
+/// Returns whether a keyspace of `backup` was created after `map` was made.
+fn is_forgotten(map: &MapResponse, backup: &Backup, saved: &KeyspaceSummary) -> bool {
+    backup.summary.system_revision > map.revision
+        && map.keyspaces.iter().all(|known| known.id != saved.id)
+}

@@ -1,0 +1,67 @@
+//! Work that an operator's command has begun, and that only another command finishes.
+
+use holdfast_health::awaits_restore;
+use holdfast_model::{KeyspaceKind, RangeId};
+use holdfast_replica::Hosted;
+
+use super::Health;
+
+impl Health {
+    /// Returns for each kind of operation whether this node knows of one that is not finished.
+    pub fn unfinished_operations(&self) -> [(&'static str, bool); 2] {
+        [
+            ("recovery", self.own.unfinished_recovery().is_some() || self.awaits_fill()),
+            ("restore", self.map.peek().keyspaces.values().any(awaits_restore)),
+        ]
+    }
+
+    /// Returns the number of ranges led here that are suspended in a keyspace that is in service.
+    pub fn suspended(&self) -> usize {
+        self.count(|hosted| hosted.leads() && self.suspension(hosted).is_some())
+    }
+
+    /// Returns why a range is suspended although its keyspace is in service, with the remedy.
+    pub(super) fn suspension(&self, hosted: &Hosted) -> Option<String> {
+        if !hosted.replica.reader().is_suspended() {
+            return None;
+        }
+        let map = self.map.load();
+        let keyspace = map.keyspace_of_range(hosted.group.range).filter(|one| !one.suspended)?;
+        let records = self.system_range.load();
+        let record = &records.keyspaces.get(&keyspace.name)?.value;
+        Some(if records.unfilled.contains(&hosted.group.range) {
+            self.fill_remedy()
+        } else if record.replacement.is_some() || record.successor_id != 0 {
+            "a replacement of the keyspace is in progress".into()
+        } else if keyspace.kind == KeyspaceKind::Etcd {
+            let name = &keyspace.name;
+            format!("to serve clients again, run `holdfast --keyspace {name} etcd resume`")
+        } else {
+            "repeat `holdfast keyspace replace`, or run `holdfast restore --replace`".into()
+        })
+    }
+
+    /// Describes a recovery that has not restored all data, on the node that leads range 0.
+    pub(super) fn unfinished_fill(&self) -> Option<String> {
+        let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads());
+        (leads && self.awaits_fill()).then(|| self.fill_remedy())
+    }
+
+    fn awaits_fill(&self) -> bool {
+        let map = self.map.load();
+        let is_needed = |id: &RangeId| map.keyspace_of_range(*id).is_some_and(|one| !one.suspended);
+        self.system_range.peek().unfilled.iter().any(is_needed)
+    }
+
+    fn fill_remedy(&self) -> String {
+        let records = self.system_range.load();
+        let lineage = records.lineage.iter();
+        let lost = lineage.flat_map(|known| &known.value.lost_node_ids).map(u64::to_string);
+        let lost = lost.collect::<Vec<_>>().join(",");
+        format!(
+            "a recovery is restoring data from a backup; if it was interrupted, continue it with \
+             `holdfast cluster recover --lost {} --from STORE`",
+            if lost.is_empty() { "NODES" } else { &lost }
+        )
+    }
+}

@@ -1,0 +1,93 @@
+//! The comparison of survivors with the backups that the caller of a recovery can restore.
+//!
+//! A survivor's revision covers only the entries that it has applied. The rest of its log may
+//! have acknowledged writes, or the uncommitted ones of a deposed leader. Every cut leaves a mark
+//! in the log of each range, which tells these cases apart: a log with the mark has every write of
+//! the backup, and a log without it has no acknowledged write that the backup lacks.
+
+use std::collections::BTreeMap;
+
+use holdfast_env::defect;
+use holdfast_model::{RangeId, Span};
+use holdfast_placement::recovery::{Condition, Fate, RangeRemains};
+use holdfast_wire::v1::{self, BackupComparison, RecoveryAction};
+
+use super::inventory::{Inventory, Listed, Source};
+use super::splits::span_of;
+use super::surveys::{SYSTEM_RANGE, Surveys};
+
+/// Compares what remains of `range` with its backup.
+pub(super) fn compare(
+    surveys: &Surveys,
+    listed: &Listed,
+    range: &v1::Range,
+    remains: &RangeRemains,
+) -> BackupComparison {
+    let (survivor, is_lossless) = match remains.fate() {
+        Fate::NoSurvivor if listed.source == Source::Backup => return BackupComparison::OnlyCopy,
+        Fate::Force { survivor, is_lossless } if range.id != SYSTEM_RANGE.0 => {
+            (survivor, is_lossless)
+        }
+        _ => return BackupComparison::Unspecified,
+    };
+    let saved = surveys.backups.spans.iter().find(|saved| {
+        saved.keyspace_id == range.keyspace_id
+            && Span { start: saved.start, end: saved.end }.covers(span_of(range))
+    });
+    let Some((saved, replica)) = saved.zip(surveys.replica(survivor.node, survivor.replica)) else {
+        return BackupComparison::Unspecified;
+    };
+    let has_cut = match &replica.unapplied_cuts {
+        _ if replica.revision >= saved.revision || defect!(RECOVERY_IGNORES_BACKUP) => Some(true),
+        _ if replica.applied_index >= survivor.last.index => Some(false),
+        // A salvage leaves no mark.
+        _ if saved.cut_id == 0 => Some(is_lossless),
+        cuts => cuts.as_ref().map(|cuts| cuts.ids.contains(&saved.cut_id)),
+    };
+    match has_cut {
+        Some(true) => BackupComparison::NotNewer,
+        // The ranges of a suspended keyspace are not filled.
+        Some(false) if !listed.keyspace.suspended => BackupComparison::Newer,
+        _ => BackupComparison::Unusable,
+    }
+}
+
+/// Returns the remains of all ranges, in which no replica is usable if `plan` prefers the backup.
+pub(super) fn without_outdated(
+    inventory: &Inventory,
+    plan: &v1::RecoveryPlan,
+) -> BTreeMap<RangeId, RangeRemains> {
+    let mut remains = inventory.remains.clone();
+    let outdated = plan.ranges.iter().filter(|range| {
+        (range.action(), range.backup()) == (RecoveryAction::Recreate, BackupComparison::Newer)
+    });
+    for range in outdated {
+        let replicas = &mut remains.entry(RangeId(range.range_id)).or_default().replicas;
+        replicas.iter_mut().for_each(|replica| replica.condition = Condition::Retired);
+    }
+    remains
+}
+
+/// Checks that no survivor of `plan` is kept although its backup may be newer, and that none is
+/// deleted unless the caller will fill its range.
+///
+/// # Errors
+/// The refusal, with the remedy.
+pub(super) fn check(plan: &v1::RecoveryPlan, choice: v1::WithoutSurvivor) -> Result<(), String> {
+    for range in &plan.ranges {
+        let problem = match range.backup() {
+            BackupComparison::Unusable => "may be newer than its survivor, but cannot replace it",
+            BackupComparison::Newer | BackupComparison::OnlyCopy
+                if choice != v1::WithoutSurvivor::Suspended =>
+            {
+                "can be used only if the range is created suspended"
+            }
+            _ => continue,
+        };
+        return Err(format!(
+            "the backup of range {} (keyspace {:?}) {problem}; request a new plan",
+            range.range_id, range.keyspace
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Recoveries with a store that is newer than the survivors, and ones that stop halfway.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_client::{Client, NodeId, Unrecoverable};
+use holdfast_tests::{Cli, Cluster, Finished, Options, eventually, http_get, scenario, split_into};
+use holdfast_wire::v1::CreateKeyspaceRequest;
+use serde_json::{Value, json};
+
+/// Longest wait on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The shortest time after which nodes can be declared lost.
+const QUICK: &str = "cluster.dead_after_ms=10000";
+const KEYS: usize = 24;
+const RECOVER: &str = "cluster recover --lost 2,3";
+
+fn run(cli: &Cli, line: &str, code: i32) -> Result<Finished> {
+    cli.run(line)?.expect_code(code).with_context(|| format!("holdfast {line}"))
+}
+
+fn document(cli: &Cli, line: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&run(cli, &format!("-o json {line}"), 0)?.stdout)?)
+}
+
+async fn fill(client: &Client, keyspace: &str, value: &'static str) -> Result<()> {
+    for key in 0..KEYS {
+        client.keyspace(keyspace).put(format!("k{key}"), value).await?;
+    }
+    Ok(())
+}
+
+async fn expect(client: &Client, keyspace: &str, value: &str) -> Result<()> {
+    let entries = client.keyspace(keyspace).scan("k").collect().await?;
+    let found = entries.iter().filter(|entry| entry.value == value).count();
+    ensure!(found == KEYS, "{keyspace} has {found} of {KEYS} keys with the value {value:?}");
+    Ok(())
+}
+
+/// Returns the plan without a store, once the lost nodes have been unreachable for long enough.
+async fn first_plan(cli: &Cli) -> Result<Finished> {
+    eventually(PATIENCE, async || {
+        holdfast_runtime::sleep(Duration::from_millis(500)).await;
+        run(cli, &format!("{RECOVER} --dry-run"), 0)
+    })
+    .await
+}
+
+/// Splits the keyspace of `client`, and leaves node 1 stopped with its data from before that. A
+/// split waits for all replicas, so the node has to take part.
+async fn miss_a_split(cluster: &mut Cluster, client: &Client) -> Result<()> {
+    let (data, copy) = (cluster.node(1).data(), cluster.folder().join("copy"));
+    cluster.node_mut(1).stop().await?;
+    ensure!(
+        Command::new("cp").args(["-a", "--sparse=always"]).args([&data, &copy]).status()?.success()
+    );
+    cluster.node_mut(1).start()?;
+    split_into(client, 2, PATIENCE).await?;
+    cluster.node_mut(1).stop().await?;
+    fs::remove_dir_all(&data)?;
+    Ok(fs::rename(copy, data)?)
+}
+
+/// Inverts the data of all backups below `directory`. A second call repairs them.
+fn invert_objects(directory: &Path) -> Result<()> {
+    let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    for path in paths.collect::<Result<Vec<PathBuf>>>()? {
+        if path.is_dir() {
+            invert_objects(&path)?;
+        } else if directory.join("MANIFEST").exists() && !path.ends_with("MANIFEST") {
+            fs::write(&path, fs::read(&path)?.iter().map(|byte| !byte).collect::<Vec<u8>>())?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let store = cluster.folder().join("store");
+        let recover = format!("{RECOVER} --from {}", store.display());
+        let others = cluster.cli_at(2);
+        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        for name in ["shop", "quiet", "reborn"] {
+            run(&others, &format!("keyspace create {name} --ranges 1 --splits manual"), 0)?;
+            fill(&client, name, "old").await?;
+        }
+        eventually(PATIENCE, async || run(&others, "check", 0)).await?;
+        miss_a_split(cluster, &client.keyspace("shop")).await?;
+        run(&others, "keyspace drop reborn --yes", 0)?;
+        run(&others, "keyspace create reborn --ranges 1", 0)?;
+        run(&others, "keyspace create young --ranges 2 --history 3h", 0)?;
+        for name in ["shop", "reborn", "young"] {
+            fill(&client, name, "new").await?;
+        }
+        run(&others, &format!("backup create {}", store.display()), 0)?;
+        run(&others, "keyspace create unsaved --ranges 1", 0)?;
+        let guard = client.keyspace("unsaved").lock("deploy").acquire().await?;
+        let token = guard.fencing_token();
+        guard.release().await?;
+        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        cluster.node_mut(1).start()?;
+
+        let cli = cluster.cli_at(1);
+        let blind = first_plan(&cli).await?.text();
+        invert_objects(&store)?;
+        let refused = run(&cli, &format!("{recover} --yes"), 2)?;
+        ensure!(refused.stderr.contains("--allow-partial"), "{refused:?}");
+        let partial = document(&cli, &format!("{recover} --allow-partial --dry-run"))?;
+        invert_objects(&store)?;
+        let line = format!("{recover} --allow-partial --keep-survivors --dry-run");
+        for plan in [partial, document(&cli, &line)?] {
+            let missing = plan["missing"].to_string();
+            ensure!(missing.contains("shop") && missing.contains("young"), "{plan}");
+            ensure!(plan["unfinished"] == false && !plan.to_string().contains("recreate"));
+        }
+        ensure!(blind.contains("is unknown") && blind.contains("--from"), "{blind}");
+
+        run(&cli, &format!("backup create {} --salvage", store.display()), 0)?;
+        let done = document(&cli, &format!("{recover} --yes"))?;
+        ensure!(done["restored_keyspaces"] == json!(["reborn", "young"]), "{done}");
+        ensure!(done["missing"] == json!([]), "{done}");
+        let client = Client::connect([cluster.node(1).client.clone()]).await?;
+        let client = client.with_deadline(PATIENCE)?;
+        for name in ["shop", "reborn", "young"] {
+            expect(&client, name, "new").await?;
+        }
+        expect(&client, "quiet", "old").await?;
+        ensure!(document(&cli, "keyspace show young")?["history"] == "3h");
+        ensure!(run(&cli, &recover, 0)?.text().contains("nothing to do"));
+        ensure!(client.backups().current_map().await?.recoveries == 1);
+        run(&cli, "keyspace create unsaved --ranges 1", 0)?;
+        let guard = client.keyspace("unsaved").lock("deploy").acquire().await?;
+        ensure!(guard.fencing_token() > token, "the fencing token {token} repeats");
+        Ok(())
+    });
+}
+
+#[test]
+fn interrupted_recovery_is_unhealthy_until_it_is_repeated() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let store = cluster.folder().join("store").display().to_string();
+        let cli = cluster.cli_at(1);
+        let client = Client::connect([cluster.node(1).client.clone()]).await?;
+        let client = client.with_deadline(PATIENCE)?;
+        run(&cli, "keyspace create shop --ranges 8 --replication-factor 1", 0)?;
+        fill(&client, "shop", "saved").await?;
+        run(&cli, &format!("backup create {store}"), 0)?;
+        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        first_plan(&cli).await?;
+        // The command does this before it fills any range.
+        let plan = client.recovery().plan(&[NodeId(2), NodeId(3)]).await?;
+        client.recovery().recover(&plan, Unrecoverable::Suspended).await?;
+
+        for (line, code) in
+            [("cluster wait --timeout 1s", 3), ("cluster status", 3), ("keyspace list", 0)]
+        {
+            eventually(PATIENCE, async || {
+                let told = run(&cli, line, code)?.stderr;
+                ensure!(told.contains(&format!("{RECOVER} --from STORE")), "{line}: {told}");
+                Ok(())
+            })
+            .await?;
+        }
+        ensure!(run(&cli, "keyspace list", 0)?.text().contains("unavailable"));
+        let metrics = http_get(&cluster.node(1).http, "/metrics")?.body;
+        ensure!(metrics.contains("holdfast_unfinished{operation=\"recovery\"} 1"));
+        ensure!(!metrics.contains("holdfast_suspended_ranges 0"));
+
+        // An operator may start over with the runbook. Its salvage must not hide the backup.
+        cli.run(&format!("backup create {store} --salvage"))?;
+        run(&cli, &format!("{RECOVER} --yes"), 2)?;
+        run(&cli, &format!("{RECOVER} --from {store} --yes"), 0)?;
+        expect(&client, "shop", "saved").await?;
+        ensure!(!run(&cli, "cluster wait", 0)?.stderr.contains("recover"));
+        ensure!(client.backups().current_map().await?.recoveries == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn unfinished_restore_is_reported_and_a_finished_one_raises_new_keyspaces() {
+    scenario(Options::single(), async |cluster| {
+        let store = cluster.folder().join("store").display().to_string();
+        let cli = cluster.cli();
+        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        let before = client.put("k", "v").await?.revision;
+        run(&cli, &format!("backup create {store}"), 0)?;
+        run(&cli, &format!("restore {store} --keyspace default --as copy --yes"), 0)?;
+        run(&cli, "keyspace create later --ranges 1", 0)?;
+        let after = client.keyspace("later").put("k", "v").await?.revision;
+        ensure!(after > before, "revision {after} repeats");
+
+        let keyspaces = client.backups().current_map().await?.keyspaces;
+        let copy = keyspaces.into_iter().find(|one| one.name == "copy").context("the copy")?;
+        let name = copy.original_name;
+        let request = CreateKeyspaceRequest { name, ranges: 1, suspended: true, ..<_>::default() };
+        client.backups().create_keyspace(request).await?;
+        for line in ["cluster wait", "cluster status", "keyspace list"] {
+            let told = run(&cli, line, 0)?.stderr;
+            ensure!(told.contains("restore of keyspace \"copy\" is not finished"), "{told}");
+        }
+        let metrics = http_get(&cluster.node(1).http, "/metrics")?.body;
+        ensure!(metrics.contains("holdfast_unfinished{operation=\"restore\"} 1"));
+        Ok(())
+    });
+}
