@@ -112,12 +112,16 @@ fn schedule_json(schedule: &BackupSchedule) -> serde_json::Value {
             "bytes": last.bytes, "full": last.full,
         })
     });
+    let condition = schedule.condition.clone().unwrap_or_default();
     let is_expected = schedule.interval_ms > 0;
     json!({
         "schedule": schedule.name, "last": last, "late": schedule.late,
         "interval_ms": is_expected.then_some(schedule.interval_ms),
         "due_wall_ms": is_expected.then_some(schedule.due_wall_ms),
         "runner": Some(&schedule.runner).filter(|runner| !runner.is_empty()),
+        "failure": Some(&condition.failure).filter(|text| !text.is_empty()),
+        "damage": Some(&condition.damage).filter(|text| !text.is_empty()),
+        "verified_age_ms": schedule.verified_age_ms,
     })
 }
 

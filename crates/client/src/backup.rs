@@ -102,6 +102,18 @@ impl Backups {
         self.change(&method::SCHEDULE_CLAIM, &request).await
     }
 
+    /// Reports the condition of a schedule, or asks its runner for a backup. Before cluster version
+    /// 6, it has no effect, and the response has no schedule.
+    pub async fn update_schedule(
+        &self,
+        request: v1::UpdateScheduleRequest,
+    ) -> Result<v1::UpdateScheduleResponse, Error> {
+        match self.change(&method::SCHEDULE_UPDATE, &request).await {
+            Err(Error::Unimplemented(_)) => Ok(v1::UpdateScheduleResponse::default()),
+            response => response,
+        }
+    }
+
     /// Lists the backup schedules.
     pub async fn list_schedules(&self) -> Result<v1::ListSchedulesResponse, Error> {
         self.inspect(&method::SCHEDULE_LIST, &v1::ListSchedulesRequest {}).await

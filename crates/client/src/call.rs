@@ -218,6 +218,7 @@ headerless!(
     ReplaceKeyspaceResponse,
     ClaimScheduleResponse,
     ListSchedulesResponse,
+    UpdateScheduleResponse,
     ForgetScheduleResponse,
     ExportUsersResponse,
     ImportUsersResponse,

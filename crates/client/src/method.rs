@@ -59,6 +59,8 @@ methods! {
     BACKUP_RESUME = "/holdfast.v1.Backup/Resume": FillRequest -> FillResponse;
     SCHEDULE_CLAIM = "/holdfast.v1.BackupSchedules/Claim":
         ClaimScheduleRequest -> ClaimScheduleResponse;
+    SCHEDULE_UPDATE = "/holdfast.v1.BackupSchedules/Update":
+        UpdateScheduleRequest -> UpdateScheduleResponse;
     SCHEDULE_LIST = "/holdfast.v1.BackupSchedules/List":
         ListSchedulesRequest -> ListSchedulesResponse;
     SCHEDULE_FORGET = "/holdfast.v1.BackupSchedules/Forget":

@@ -138,6 +138,18 @@ impl ClusterAdmin for Admin {
         Box::pin(async move { self.0.backups.claim(&request, user, call.deadline).await })
     }
 
+    fn update_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::UpdateScheduleRequest,
+    ) -> Reply<'a, v1::UpdateScheduleResponse> {
+        let user = (!call.identity.is_system()).then(|| call.identity.name());
+        Box::pin(async move {
+            let schedule = self.0.backups.update(&request, user, call.deadline).await?;
+            Ok(v1::UpdateScheduleResponse { schedule })
+        })
+    }
+
     fn list_schedules<'a>(
         &'a self,
         call: &'a Call,

@@ -15,6 +15,13 @@ impl v1::backup_schedules_server::BackupSchedules for Service {
         self.administer(request, Gateway::claim_schedule).await
     }
 
+    async fn update(
+        &self,
+        request: Request<v1::UpdateScheduleRequest>,
+    ) -> Result<Response<v1::UpdateScheduleResponse>, Status> {
+        self.administer(request, Gateway::update_schedule).await
+    }
+
     async fn list(
         &self,
         request: Request<v1::ListSchedulesRequest>,

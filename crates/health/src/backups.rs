@@ -32,5 +32,20 @@ pub fn describe_backups(schedule: &BackupSchedule) -> String {
         (runner, true) => format!("; {runner} is still running it: check its progress"),
         (runner, false) => format!("; {runner} is running it"),
     };
-    format!("backup schedule {:?}{late}: {last}{expected}{runner}", schedule.name)
+    let verified = match (schedule.verified_age_ms, &schedule.condition) {
+        (Some(age_ms), _) => format!("; the newest verified backup is {} old", duration(age_ms)),
+        (None, Some(_)) => "; no verification is recorded".to_owned(),
+        (None, None) => String::new(),
+    };
+    format!("backup schedule {:?}{late}: {last}{expected}{verified}{runner}", schedule.name)
+}
+
+/// Returns a sentence for each problem of a schedule.
+pub(crate) fn warnings(schedule: &BackupSchedule) -> Vec<String> {
+    let condition = schedule.condition.clone().unwrap_or_default();
+    let reports = [("is failing", condition.failure), ("has damaged backups", condition.damage)];
+    let reports = reports.into_iter().filter(|(_, text)| !text.is_empty());
+    let name = &schedule.name;
+    let reports = reports.map(|(state, text)| format!("backup schedule {name:?} {state}: {text}"));
+    schedule.late.then(|| describe_backups(schedule)).into_iter().chain(reports).collect()
 }

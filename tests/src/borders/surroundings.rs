@@ -146,6 +146,7 @@ impl Surroundings {
             | ("holdfast.v1.SavedLease", "id" | "ttl_ms") => Some(Value::U64(60_000)),
             ("holdfast.v1.ClaimScheduleRequest", "runner_id") => bytes(OWNER),
             ("holdfast.v1.ClaimScheduleRequest" | "holdfast.v1.ForgetScheduleRequest", "name")
+            | ("holdfast.v1.UpdateScheduleRequest", "name")
             | ("holdfast.v1.ReleaseMarksRequest", "holder") => text("schedule"),
             ("authpb.Permission", "key") => bytes(b"k"),
             ("etcdserverpb.AuthRoleGrantPermissionRequest", "name") => text(&self.role),

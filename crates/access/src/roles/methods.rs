@@ -115,6 +115,7 @@ pub const METHODS: &[(&str, Needs, &str)] = &[
     ("holdfast.v1.BackupSchedules/Claim", BACKUP, "some keyspace"),
     ("holdfast.v1.BackupSchedules/Forget", Cluster, ""),
     ("holdfast.v1.BackupSchedules/List", User, ""),
+    ("holdfast.v1.BackupSchedules/Update", BACKUP, "some keyspace"),
     ("holdfast.v1.Cluster/AlterKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/Check", ADMIN, "the keyspace of the range, as long as it lasts"),
     ("holdfast.v1.Cluster/CountKeys", ANY, "some, as long as it lasts"),

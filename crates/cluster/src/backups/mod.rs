@@ -9,14 +9,16 @@
 //! * Every write compares both records of its schedule.
 
 mod marks;
+mod retirement;
 mod schedule;
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::Clock;
 use holdfast_gateway::api::{ApiError, Lease, LeaseGrant};
-use holdfast_kv::command::{Put, TxnOperation, TxnStep};
+use holdfast_kv::command::{Compare, Put, TxnOperation, TxnStep};
 use holdfast_model::limits::TTL_MIN;
 use holdfast_model::{LeaseId, SYSTEM_KEYSPACE};
 use holdfast_runtime::{Deadline, sleep};
@@ -24,22 +26,24 @@ use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use self::schedule::{describe, millis, owned, updated};
+use self::schedule::{describe, millis, owned, reported, updated};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::system_range::layout::{Records, Versioned, backup_key, backup_runner_key};
 use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
+use crate::versions::{SCHEDULE_CONDITIONS, Versions};
 
-pub(crate) use schedule::describe_all;
+pub(crate) use schedule::{describe_all, marks_kept_ms};
 
-/// Maximum number of schedules of a cluster.
-const SCHEDULES_MAX: usize = 32;
+/// Time limit for releasing the marks of retired schedules. Those that remain expire.
+const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Serves the requests about backup schedules.
 pub struct BackupSchedules {
     clock: Arc<dyn Clock>,
+    versions: Versions,
     system_range: Arc<SystemRange>,
     /// The node's own gateway. Weak for the same reason as in [`SystemRange`].
     leases: OnceLock<Weak<dyn Lease>>,
@@ -55,6 +59,7 @@ impl BackupSchedules {
     pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
         Self {
             clock: deps.clock.clone(),
+            versions: deps.versions.clone(),
             system_range: shared.system_range.clone(),
             leases: OnceLock::new(),
         }
@@ -93,6 +98,32 @@ impl BackupSchedules {
         for _ in 0..ATTEMPTS_MAX {
             if let Some(response) = self.try_claim(request, user, deadline).await? {
                 return Ok(response);
+            }
+            sleep(POLL).await;
+        }
+        Err(ApiError::NotReady(BUSY.into()))
+    }
+
+    /// Changes the condition of a schedule, and returns the schedule. Returns `None` if there is no
+    /// such schedule, or if not all nodes would preserve a condition yet.
+    pub(crate) async fn update(
+        &self,
+        request: &v1::UpdateScheduleRequest,
+        user: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<Option<v1::BackupSchedule>, ApiError> {
+        if self.versions.common() < SCHEDULE_CONDITIONS {
+            return Ok(None);
+        }
+        let name = &request.name;
+        for _ in 0..ATTEMPTS_MAX {
+            let stored = self.read(name, deadline).await?;
+            let Some(old) = &stored.schedule else { return Ok(None) };
+            let new = reported(&owned(name, Some(&old.value), user)?, request.clone());
+            let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
+            if new == old.value || self.write(name, &stored, steps, deadline).await? {
+                let runner = stored.runner.as_ref().map(|runner| &runner.value);
+                return Ok(Some(describe(name, &new, runner, self.clock.wall())));
             }
             sleep(POLL).await;
         }
@@ -152,7 +183,13 @@ impl BackupSchedules {
         if runner.as_ref() != old_runner {
             steps.push(runner_step(name, runner.as_ref()));
         }
-        let is_written = steps.is_empty() || self.write(name, &stored, steps, deadline).await?;
+        let written = match stored.schedule {
+            _ if steps.is_empty() => Ok(true),
+            Some(_) => self.write(name, &stored, steps, deadline).await,
+            None => self.create(name, &stored, &new, steps, deadline).await,
+        };
+        // A short lease can expire before its key is written.
+        let is_written = !matches!(written, Err(ApiError::LeaseNotFound)) && written?;
         let lease_of = |runner: Option<&BackupRunnerRecord>| runner.map(|runner| runner.lease_id);
         let (old_lease, new_lease) = (lease_of(old_runner), lease_of(runner.as_ref()));
         let unused = if is_written { old_lease } else { new_lease };
@@ -224,35 +261,52 @@ impl BackupSchedules {
         steps: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let compares = vec![
-            at_revision(backup_key(name), revision_of(stored.schedule.as_ref())),
-            at_revision(backup_runner_key(name), revision_of(stored.runner.as_ref())),
-        ];
-        let written = match stored.schedule {
-            Some(_) => self.system_range.store()?.transact(compares, steps, deadline).await,
-            None => {
-                // As a decision, so that concurrent creations cannot exceed the limit.
-                let records = self.current_records(deadline).await?;
-                if records.backups.len() >= SCHEDULES_MAX && !records.backups.contains_key(name) {
-                    return Err(ApiError::FailedPrecondition(format!(
-                        "cannot create backup schedule {name:?}: the cluster has reached the limit \
-                         of {SCHEDULES_MAX} schedules; use an existing name, or forget a schedule"
-                    )));
-                }
-                let transaction = Transaction { compares, steps, ..Transaction::new(&records) };
-                self.system_range.commit(&records, transaction, deadline).await
-            }
-        };
-        match written {
-            // A short lease can expire before its key is written.
-            Err(ApiError::LeaseNotFound) => Ok(false),
-            written => written,
+        self.system_range.store()?.transact(stored.compares(name), steps, deadline).await
+    }
+
+    /// Writes a schedule that does not exist yet, and forgets those that it retires.
+    async fn create(
+        &self,
+        name: &str,
+        stored: &Stored,
+        new: &BackupScheduleRecord,
+        steps: Vec<TxnStep>,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        // As a decision, so that concurrent creations cannot exceed the limit.
+        let records = self.current_records(deadline).await?;
+        let retired = retirement::retired(&records, name, new, millis(self.clock.wall()))?;
+        let compares = stored.compares(name);
+        let mut transaction = Transaction { compares, steps, ..Transaction::new(&records) };
+        for other in &retired {
+            transaction.delete(backup_key(other), revision_of(records.backups.get(*other)));
+            transaction.require(backup_runner_key(other), 0);
         }
+        if !self.system_range.commit(&records, transaction, deadline).await? {
+            return Ok(false);
+        }
+        let deadline = deadline.min(Deadline::after(RELEASE_LIMIT));
+        for other in retired {
+            tracing::info!(schedule = other, successor = name, "forgot an idle backup schedule");
+            let release = v1::ReleaseMarksRequest { holder: other.into(), ..<_>::default() };
+            let _ = self.release_marks(&release, deadline).await;
+        }
+        Ok(true)
     }
 
     fn leases(&self) -> Result<Arc<dyn Lease>, ApiError> {
         let leases = self.leases.get().and_then(Weak::upgrade);
         leases.ok_or_else(|| ApiError::NotReady("the node is starting or has stopped".into()))
+    }
+}
+
+impl Stored {
+    /// Returns the conditions that both records are unchanged.
+    fn compares(&self, name: &str) -> Vec<Compare> {
+        vec![
+            at_revision(backup_key(name), revision_of(self.schedule.as_ref())),
+            at_revision(backup_runner_key(name), revision_of(self.runner.as_ref())),
+        ]
     }
 }
 

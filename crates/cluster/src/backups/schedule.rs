@@ -1,8 +1,9 @@
-//! The record of a schedule: how a claim changes it, and when its next backup is due or late.
+//! The record of a schedule: how requests change it, and when its next backup is due or late.
 
 use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::{MARK_KEEP_MS, MARK_KEEP_MS_MAX};
 use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 
@@ -53,6 +54,34 @@ pub(super) fn updated(
     new
 }
 
+/// Returns the record after a report, or a request for a backup.
+pub(super) fn reported(
+    old: &BackupScheduleRecord,
+    request: v1::UpdateScheduleRequest,
+) -> BackupScheduleRecord {
+    let was = old.condition.clone().unwrap_or_default();
+    let requested = was.requested + u64::from(request.request || request.request_full);
+    let raised = |old: u64, new: u64| old.max(new.min(was.requested));
+    let condition = v1::ScheduleCondition {
+        store: request.store.unwrap_or(was.store),
+        failure: request.failure.unwrap_or(was.failure),
+        damage: request.damage.unwrap_or(was.damage),
+        verified_cut_wall_ms: request.verified_cut_wall_ms.unwrap_or(was.verified_cut_wall_ms),
+        requested,
+        requested_full: if request.request_full { requested } else { was.requested_full },
+        accepted: raised(was.accepted, request.accepted),
+        served: raised(was.served, request.served),
+        failed: raised(was.failed, request.failed),
+    };
+    BackupScheduleRecord { condition: Some(condition), ..old.clone() }
+}
+
+/// Returns the time for which a schedule keeps its marks. A backup that is late must still find
+/// them, also that of a daily job which has not declared its interval.
+pub(crate) fn marks_kept_ms(record: &BackupScheduleRecord) -> u64 {
+    (record.interval_ms.max(MARK_KEEP_MS) / 2).saturating_mul(3).min(MARK_KEEP_MS_MAX)
+}
+
 /// Describes all schedules at wall time `now`, by name.
 pub(crate) fn describe_all(records: &Records, now: Duration) -> Vec<v1::BackupSchedule> {
     let runner = |name| records.backup_runners.get(name).map(|runner| &runner.value);
@@ -79,6 +108,7 @@ pub(super) fn describe(
         "" => "an unnamed process",
         description => description,
     });
+    let verified_ms = record.condition.as_ref().map_or(0, |found| found.verified_cut_wall_ms);
     v1::BackupSchedule {
         name: name.to_owned(),
         interval_ms: record.interval_ms,
@@ -87,6 +117,8 @@ pub(super) fn describe(
         late: due_wall_ms != 0 && now_ms > due_wall_ms.saturating_add(grace_ms),
         runner: runner.unwrap_or_default().to_owned(),
         age_ms: last_ms.map_or(0, |last_ms| now_ms.saturating_sub(last_ms)),
+        condition: record.condition.clone(),
+        verified_age_ms: (verified_ms != 0).then(|| now_ms.saturating_sub(verified_ms)),
     }
 }
 

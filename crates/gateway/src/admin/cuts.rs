@@ -1,6 +1,6 @@
 //! Checks the requests about consistent cuts, their marks, and backup schedules.
 
-use holdfast_kv::command::MARK_KEEP_MS_MAX;
+use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_wire::v1;
 
 use super::AdminService;
@@ -15,6 +15,8 @@ const KEYSPACES_MAX: usize = 1_024;
 const NAME_BYTES_MAX: usize = 64;
 /// Longest description of a runner, and longest name of a backup, bytes.
 const TEXT_BYTES_MAX: usize = 255;
+/// Longest text in the condition of a schedule, bytes.
+const REPORT_BYTES_MAX: usize = 1_024;
 /// Length of the ID of a runner, bytes.
 const RUNNER_ID_BYTES: usize = 16;
 /// Longest time for which a runner holds its claim: ten minutes.
@@ -34,7 +36,7 @@ impl AdminService {
         if !request.holder.is_empty() {
             schedule_name(&request.holder)?;
         }
-        at_most_ms("keep_ms", MARK_KEEP_MS_MAX, request.keep_ms)?;
+        at_most_ms("keep_ms", MARK_KEEP_MS, request.keep_ms)?;
         self.topology.require_backups("a consistent cut")?;
         self.cluster.cut(call, request).await
     }
@@ -62,13 +64,34 @@ impl AdminService {
         let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
         claim(&request, now_ms)?;
         self.topology.require_backups("a backup schedule")?;
-        // Any other user is limited to its own schedules.
+        self.cluster.claim_schedule(&self.as_owner(call), request).await
+    }
+
+    /// Serves [`crate::api::Gateway::update_schedule`].
+    pub(crate) async fn update_schedule(
+        &self,
+        call: &Call,
+        request: v1::UpdateScheduleRequest,
+    ) -> Result<v1::UpdateScheduleResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
+        schedule_name(&request.name)?;
+        let v1::UpdateScheduleRequest { store, failure, damage, .. } = &request;
+        for (what, text) in [("store", store), ("failure", failure), ("damage", damage)] {
+            line(what, REPORT_BYTES_MAX, text.as_deref().unwrap_or_default())?;
+        }
+        self.cluster.update_schedule(&self.as_owner(call), request).await
+    }
+
+    /// Returns `call` as one of the system if its user may back up all keyspaces. Any other user is
+    /// limited to its own schedules.
+    fn as_owner(&self, call: &Call) -> Call {
         let all = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
         let identity = match self.authorizer.permit(&call.identity, all) {
             Ok(_) => Identity::system(),
             Err(_) => call.identity.clone(),
         };
-        self.cluster.claim_schedule(&Call { identity, ..call.clone() }, request).await
+        Call { identity, ..call.clone() }
     }
 
     /// Serves [`crate::api::Gateway::list_schedules`].
@@ -116,10 +139,10 @@ fn claim(request: &v1::ClaimScheduleRequest, now_ms: u64) -> Result<(), ApiError
         let text = format!("runner_id must be {RUNNER_ID_BYTES} bytes long, got {id_bytes}");
         return Err(ApiError::Invalid(text));
     }
-    line("runner description", &request.runner)?;
+    line("runner description", TEXT_BYTES_MAX, &request.runner)?;
     at_most_ms("hold_ms", HOLD_MS_MAX, request.hold_ms)?;
     let Some(success) = &request.success else { return Ok(()) };
-    line("backup name", &success.backup)?;
+    line("backup name", TEXT_BYTES_MAX, &success.backup)?;
     if !(1..=now_ms.saturating_add(CUT_AHEAD_MS_MAX)).contains(&success.cut_wall_ms) {
         return Err(ApiError::Invalid(format!(
             "cut_wall_ms must be the time of a past cut, got {}; the time is now {now_ms}",
@@ -142,8 +165,8 @@ fn schedule_name(name: &str) -> Result<(), ApiError> {
 }
 
 /// Checks a text that other users will see in their terminals.
-fn line(what: &str, text: &str) -> Result<(), ApiError> {
-    at_most(&format!("{what} in bytes"), TEXT_BYTES_MAX, text.len())?;
+fn line(what: &str, bytes_max: usize, text: &str) -> Result<(), ApiError> {
+    at_most(&format!("{what} in bytes"), bytes_max, text.len())?;
     if text.chars().any(char::is_control) {
         let text = format!("{what} must not contain control characters, got {text:?}");
         return Err(ApiError::Invalid(text));

@@ -55,6 +55,13 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::ClaimScheduleRequest,
     ) -> Reply<'a, v1::ClaimScheduleResponse>;
 
+    /// Records the condition of a backup schedule, or a request to its runner.
+    fn update_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::UpdateScheduleRequest,
+    ) -> Reply<'a, v1::UpdateScheduleResponse>;
+
     /// Lists the backup schedules, linearizably.
     fn list_schedules<'a>(
         &'a self,

@@ -46,6 +46,16 @@ impl Gateway {
         self.services.admin.claim_schedule(call, request).recorded(noted, done)
     }
 
+    /// Records the condition of a backup schedule, or a request to its runner.
+    pub fn update_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::UpdateScheduleRequest,
+    ) -> Reply<'a, v1::UpdateScheduleResponse> {
+        let noted = self.shared.auditor.note_cluster(call, "update_schedule", &request.name);
+        self.services.admin.update_schedule(call, request).recorded(noted, done)
+    }
+
     /// Lists the backup schedules.
     pub fn list_schedules<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListSchedulesResponse> {
         Box::pin(self.services.admin.list_schedules(call))

@@ -144,6 +144,7 @@ impl ClusterAdmin for SystemRange {
         release_marks: ReleaseMarksRequest -> ReleaseMarksResponse,
         claim_schedule: ClaimScheduleRequest -> ClaimScheduleResponse,
         list_schedules: ListSchedulesRequest -> ListSchedulesResponse,
+        update_schedule: UpdateScheduleRequest -> UpdateScheduleResponse,
         forget_schedule: ForgetScheduleRequest -> ForgetScheduleResponse,
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
         create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,

@@ -1,0 +1,58 @@
+//! Chooses the schedules that are forgotten when another one is created.
+//!
+//! A job that backs up into a new directory each time leaves a schedule behind each time.
+
+use holdfast_gateway::api::ApiError;
+use holdfast_wire::system::v1::BackupScheduleRecord;
+
+use super::schedule::marks_kept_ms;
+use crate::system_range::layout::Records;
+
+/// Maximum number of schedules of a cluster.
+const SCHEDULES_MAX: usize = 32;
+/// Maximum number of schedules that one transaction forgets.
+const RETIRED_MAX: usize = 8;
+
+/// Returns the schedules to forget for `new`: those that expect no backup and whose marks have
+/// expired, or else, at the limit, the one that is missed least.
+///
+/// # Errors
+/// The limit is reached, and no schedule can be displaced.
+pub(super) fn retired<'a>(
+    records: &'a Records,
+    name: &str,
+    new: &BackupScheduleRecord,
+    now_ms: u64,
+) -> Result<Vec<&'a str>, ApiError> {
+    let all = records.backups.iter().map(|(other, record)| (other.as_str(), &record.value));
+    let others = all.filter(|(other, _)| *other != name);
+    let idle = others.clone().filter(|(other, _)| !records.backup_runners.contains_key(*other));
+    let expired = idle.clone().filter(|(_, old)| {
+        old.interval_ms == 0
+            && !is_damaged(old)
+            && now_ms.saturating_sub(used_ms(old)) > marks_kept_ms(old)
+    });
+    let expired: Vec<&str> = expired.map(|(other, _)| other).take(RETIRED_MAX).collect();
+    if others.count() - expired.len() < SCHEDULES_MAX {
+        return Ok(expired);
+    }
+    // A schedule with another interval is no earlier run of the same job, and must remain late.
+    let displaced = idle
+        .filter(|(_, old)| new.owner.is_empty() || old.owner == new.owner)
+        .filter(|(_, old)| old.interval_ms == 0 || old.interval_ms == new.interval_ms)
+        .min_by_key(|(_, old)| (old.interval_ms != 0, is_damaged(old), used_ms(old)));
+    displaced.map(|(other, _)| vec![other]).ok_or_else(|| {
+        ApiError::FailedPrecondition(format!(
+            "cannot create backup schedule {name:?}: the cluster has reached the limit of \
+             {SCHEDULES_MAX} schedules; use an existing name, or forget a schedule"
+        ))
+    })
+}
+
+fn used_ms(record: &BackupScheduleRecord) -> u64 {
+    record.last.as_ref().map_or(record.expected_since_ms, |last| last.cut_wall_ms)
+}
+
+fn is_damaged(record: &BackupScheduleRecord) -> bool {
+    record.condition.as_ref().is_some_and(|condition| !condition.damage.is_empty())
+}
