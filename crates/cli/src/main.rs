@@ -137,6 +137,8 @@ fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     if has_endpoints(&cli.command) {
         args::settings::check(cli, matches)?;
         profile::complete(cli, args::is_given(matches, "endpoints"))?;
+    } else if matches!(&cli.command, Command::Backup(command) if command.informs_cluster()) {
+        backup::inform::configure(cli, args::is_given(matches, "endpoints"));
     }
     if matches!(cli.command, Command::Etcd(_)) && !cli.names_keyspace {
         cli.keyspace = holdfast_model::ETCD_KEYSPACE.into();

@@ -258,6 +258,17 @@ impl Source for Timed {
         Source::release_marks(&self.backups, request)
     }
 
+    fn update_schedule(
+        &self,
+        request: v1::UpdateScheduleRequest,
+    ) -> Requested<'_, v1::UpdateScheduleResponse> {
+        Source::update_schedule(&self.backups, request)
+    }
+
+    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse> {
+        Source::list_schedules(&self.backups)
+    }
+
     fn claim_schedule(
         &self,
         request: v1::ClaimScheduleRequest,

@@ -26,6 +26,8 @@ spec:
       {{- with $backup.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}
+      # On SIGTERM, the schedule creates a last backup.
+      terminationGracePeriodSeconds: 60
       containers:
         - name: backup
           {{- include "holdfast.containerSettings" . | nindent 10 }}

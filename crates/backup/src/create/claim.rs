@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_client::Error as ClientError;
-use holdfast_runtime::{Deadline, sleep, timeout};
-use holdfast_wire::v1::{BackupSchedule, BackupSuccess, ClaimScheduleRequest};
+use holdfast_runtime::{sleep, timeout};
+use holdfast_wire::v1::{
+    BackupSchedule, BackupSuccess, ClaimScheduleRequest, ClaimScheduleResponse,
+};
 use tokio::sync::watch;
 
-use super::{Event, Job};
+use super::{Job, condition};
 use crate::{Error, Result};
 
 /// The time for which a claim is valid, and thus the time that a standby needs to take over.
-const HOLD: Duration = Duration::from_secs(15);
+pub const HOLD: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
 /// The time between the attempts of a process that waits for the claim.
 pub const POLL_EVERY: Duration = Duration::from_secs(2);
@@ -30,12 +32,20 @@ pub struct Claim<'a> {
     interval: Option<Duration>,
     /// The reason why the work under the claim must stop, once there is one.
     halted: watch::Sender<Option<Error>>,
+    /// The last request for a backup that was seen before it had an outcome, or else 0.
+    pub request: watch::Sender<u64>,
 }
 
 impl<'a> Claim<'a> {
     pub fn new(job: &'a Job, interval: Option<Duration>) -> Self {
         let runner_id = Bytes::copy_from_slice(&job.entropy.u128().to_le_bytes());
-        Self { job, runner_id, interval, halted: watch::Sender::new(None) }
+        Self {
+            job,
+            runner_id,
+            interval,
+            halted: watch::Sender::new(None),
+            request: watch::Sender::new(0),
+        }
     }
 
     /// Acquires or renews the claim, and returns the schedule. Fails with [`Error::Busy`].
@@ -43,21 +53,10 @@ impl<'a> Claim<'a> {
         self.send(HOLD, None).await
     }
 
-    /// Acquires the claim. It waits long enough for that of a killed process to expire.
-    pub async fn acquire_soon(&self) -> Result<()> {
-        let deadline = Deadline::after(HOLD + POLL_EVERY);
-        let mut is_reported = false;
-        loop {
-            match self.renew().await {
-                Err(Error::Busy { runner, .. }) if !deadline.has_passed() => {
-                    if !std::mem::replace(&mut is_reported, true) {
-                        self.job.observer.event(Event::Standby { runner });
-                    }
-                }
-                other => return other.map(drop),
-            }
-            sleep(POLL_EVERY).await;
-        }
+    /// Acquires the claim, or returns the schedule that another process runs.
+    pub async fn try_acquire(&self) -> Result<Option<BackupSchedule>> {
+        let response = self.exchange(HOLD, None).await?;
+        Ok((!response.granted).then(|| response.schedule.unwrap_or_default()))
     }
 
     /// Records the last success of the schedule.
@@ -113,6 +112,22 @@ impl<'a> Claim<'a> {
     }
 
     async fn send(&self, hold: Duration, success: Option<BackupSuccess>) -> Result<BackupSchedule> {
+        let response = self.exchange(hold, success).await?;
+        let schedule = response.schedule.unwrap_or_default();
+        if !response.granted {
+            return Err(self.job.busy(&schedule));
+        }
+        let now = condition::of(&schedule);
+        let is_open = now.requested > now.served.max(now.failed);
+        self.request.send_replace(if is_open { now.requested } else { 0 });
+        Ok(schedule)
+    }
+
+    async fn exchange(
+        &self,
+        hold: Duration,
+        success: Option<BackupSuccess>,
+    ) -> Result<ClaimScheduleResponse> {
         let request = ClaimScheduleRequest {
             name: self.job.schedule.clone(),
             runner_id: self.runner_id.clone(),
@@ -123,16 +138,10 @@ impl<'a> Claim<'a> {
         };
         let response = self.job.source.claim_schedule(request).await;
         // A claim whose outcome is unknown expires, and leaves nothing for a user to find out.
-        let response = response.map_err(|error| match error {
-            ClientError::Unknown(text) => ClientError::Unavailable(text),
-            error => error,
-        })?;
-        let schedule = response.schedule.unwrap_or_default();
-        if !response.granted {
-            let runner = schedule.runner.escape_debug().to_string();
-            return Err(Error::Busy { schedule: self.job.schedule.clone(), runner });
-        }
-        Ok(schedule)
+        response.map_err(|error| match error {
+            ClientError::Unknown(text) => ClientError::Unavailable(text).into(),
+            error => error.into(),
+        })
     }
 }
 

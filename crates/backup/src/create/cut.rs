@@ -24,6 +24,9 @@ pub struct Cut {
     pub id: u64,
     pub wall_ms: u64,
     pub system_revision: u64,
+    pub recoveries: u64,
+    /// The number of times that the cluster was set back, which only its store can tell.
+    pub setbacks: u64,
     /// By name.
     pub keyspaces: Vec<CutKeyspace>,
 }
@@ -61,8 +64,16 @@ impl Cut {
             keyspaces.push(CutKeyspace { settings, points });
         }
         keyspaces.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
-        let CutResponse { id, wall_ms, system_revision, .. } = response;
-        Ok(Self { cluster: found, id, wall_ms, system_revision, keyspaces })
+        let CutResponse { id, wall_ms, system_revision, recoveries, .. } = response;
+        Ok(Self {
+            cluster: found,
+            id,
+            wall_ms,
+            system_revision,
+            recoveries,
+            setbacks: 0,
+            keyspaces,
+        })
     }
 
     /// Returns the points of the keyspace that has the ID and the name of `settings`.

@@ -20,6 +20,13 @@ impl Observer for () {}
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
+    /// The schedule of the store has this name.
+    Named(String),
+    /// Another process runs the schedule, and was asked for the backup.
+    Asked {
+        /// The description of that process.
+        runner: String,
+    },
     /// Another process runs the schedule, and this one waits.
     Standby {
         /// The description of that process.

@@ -8,10 +8,14 @@
 //! 4. Record the success, and then release the marks of the parent.
 
 mod claim;
+mod condition;
 mod copy;
 mod cut;
 mod event;
+mod parent;
+mod place;
 mod plan;
+mod request;
 mod salvage;
 mod schedule;
 mod source;
@@ -23,14 +27,16 @@ use std::time::Duration;
 
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::SYSTEM_KEYSPACE;
-use holdfast_wire::v1::MapResponse;
+use holdfast_wire::v1::{BackupSchedule, MapResponse};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use condition::{expect_backups, report_store};
 pub use event::{Created, Event, Observer, Progress};
 pub use schedule::Timetable;
 pub use source::{Requested, Source};
 
 use self::claim::Claim;
+use self::place::Place;
 use crate::format::{OBJECT_BYTES, Scope, cluster_name};
 use crate::{Archive, Error, Result};
 
@@ -49,7 +55,7 @@ pub struct Job {
     pub archive: Archive,
     /// The keys to back up.
     pub scope: Scope,
-    /// The name of the schedule. The default depends only on the store's location and the scope.
+    /// The name of the schedule. The default stands for the schedule whose ID the store has.
     pub schedule: String,
     /// The description of this process for operators, up to 255 bytes.
     pub runner: String,
@@ -63,6 +69,8 @@ pub struct Job {
     pub page_bytes: u32,
     /// The size of the objects that are written, up to [`OBJECT_BYTES`].
     pub object_bytes: usize,
+    /// The time that a schedule has for a last backup when it is stopped. 0 creates none.
+    pub last_backup_limit: Duration,
 }
 
 /// The options of a single backup.
@@ -70,6 +78,10 @@ pub struct Job {
 pub struct Options {
     /// Whether to begin a new chain even if an increment is possible.
     pub full: bool,
+    /// The age of a chain at which a new one begins.
+    pub full_every: Option<Duration>,
+    /// Whether the store may be empty although the last backup was written to it.
+    pub new_store: bool,
     /// The time after which the cluster expects the next backup. `None` leaves it unchanged.
     pub interval: Option<Duration>,
 }
@@ -91,6 +103,7 @@ impl Job {
             observer: Arc::new(()),
             page_bytes: PAGE_BYTES,
             object_bytes: OBJECT_BYTES,
+            last_backup_limit: Duration::ZERO,
             source,
             archive,
             scope,
@@ -100,7 +113,8 @@ impl Job {
     }
 
     /// Creates one backup, which is an increment if it can be. When `stop` completes, the backup is
-    /// abandoned and its objects are deleted, unless it is almost done.
+    /// abandoned and its objects are deleted, unless it is almost done. If another process runs the
+    /// schedule, it is asked for the backup, which `stop` does not cancel.
     ///
     /// # Errors
     /// After [`Error::Unknown`] the backup may exist. After any other error it does not. Earlier
@@ -111,16 +125,61 @@ impl Job {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Created> {
         let mut stop = std::pin::pin!(stop);
+        let (job, place) = claim::until(&mut stop, self.locate(None)).await?;
+        let created = job.create_at(&place, options, &mut stop).await;
+        if !matches!(created, Err(Error::Busy { .. })) {
+            return created;
+        }
+        // A copy of a store is recognized only once the original has received another backup.
+        let (own, place) = self.locate(None).await?;
+        if own.schedule == job.schedule {
+            created
+        } else {
+            own.create_at(&place, options, stop).await
+        }
+    }
+
+    async fn create_at(
+        &self,
+        place: &Place,
+        options: Options,
+        mut stop: impl Future<Output = ()> + Send + Unpin,
+    ) -> Result<Created> {
         let claim = Claim::new(self, options.interval);
-        let claimed = async {
-            let cluster = self.cluster().await?;
-            claim.acquire_soon().await?;
-            Ok(cluster)
+        let asked = claim::until(&mut stop, self.acquire_or_ask(&claim, place, options.full));
+        if let Some(created) = asked.await? {
+            return Ok(created);
+        }
+        let work = async {
+            let schedule = claim.guard(claim.renew()).await?;
+            self.warn_of_siblings(place, &schedule).await;
+            let options =
+                Options { full: options.full || request::wants_full(&schedule), ..options };
+            let done = self.back_up(&claim, place, &schedule, options, None).await;
+            let created = done.map(|done| done.created);
+            self.conclude(place, &schedule, &created).await;
+            created
         };
-        let cluster = claim::until(&mut stop, claimed).await?;
-        let done = claim.hold(stop, self.back_up(&claim, &cluster, options.full, None)).await;
+        let created = claim.hold(stop, Box::pin(work)).await;
         claim.release().await;
-        done.map(|done| done.created)
+        created
+    }
+
+    /// Warns if a job seems to leave a schedule that expects backups in each directory.
+    async fn warn_of_siblings(&self, place: &Place, own: &BackupSchedule) {
+        if own.last.is_some() || own.interval_ms == 0 || self.schedule != place.address {
+            return;
+        }
+        let all = self.source.list_schedules().await.unwrap_or_default().schedules;
+        let idle =
+            all.iter().filter(|one| one.runner.is_empty() && one.interval_ms == own.interval_ms);
+        if let Some(other) = idle.min_by_key(|one| one.age_ms) {
+            self.warn(format!(
+                "the cluster still expects backups of schedule {} too; if this job uses another \
+                 location each time, give it a --name",
+                other.name
+            ));
+        }
     }
 
     /// Checks the job against the cluster, before a schedule is created, and returns its ID.

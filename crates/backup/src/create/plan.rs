@@ -2,11 +2,12 @@
 //! recorded cuts it can restore.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::cut::{Cut, CutKeyspace, is_at_or_after, overlaps};
 use crate::format::{
     CutSummary, INCREMENTS_MAX, KeyId, KeyspaceBackup, Manifest, Scope, SpanBackup, SpanPoint,
-    pack_cuts,
+    Summary, backup_time_ms, pack_cuts,
 };
 
 /// Returns the reason why the backup at `cut` cannot follow `parent`, if there is one.
@@ -22,11 +23,21 @@ pub fn obstacle(
         (summary.scope != *scope, "the keyspaces or the prefix have changed"),
         (summary.is_salvage, "the last backup is a salvage"),
         (summary.depth >= INCREMENTS_MAX, "the chain has reached its maximum length"),
+        (cut.recoveries != summary.recoveries, "the cluster was recovered"),
+        (cut.setbacks != summary.setbacks, "the cluster was set back"),
         (cut.system_revision < summary.system_revision, "the cluster was set back"),
         (cut.wall_ms <= summary.wall_ms(), "the wall clock was set back"),
     ]
     .into_iter()
     .find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+/// Returns whether the chain of `parent` has lasted `full_every` at `cut`. Jobs never start exactly
+/// on time, and one that is a little early must not extend the chain by a whole interval.
+pub fn is_old(parent: &Summary, cut: &Cut, full_every: Duration) -> bool {
+    let since = |time_ms: u64| Duration::from_millis(cut.wall_ms.saturating_sub(time_ms));
+    let tolerance = (since(parent.wall_ms()) / 2).min(full_every / 20);
+    since(backup_time_ms(&parent.chain).unwrap_or_default()) + tolerance >= full_every
 }
 
 /// Returns the empty runs of a base.

@@ -3,15 +3,19 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
 use holdfast_runtime::{Deadline, sleep};
-use holdfast_wire::v1::{BackupSchedule, CutRequest};
+use holdfast_wire::v1::{BackupSchedule, CutRequest, UpdateScheduleRequest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::claim::{Claim, POLL_EVERY, until};
 use super::cut::{Cut, Recorded};
-use super::{Event, Job};
+use super::place::Place;
+use super::{Created, Event, Job, Options, condition, request};
 use crate::format::{INCREMENTS_MAX, backup_time_ms};
+use crate::store::StoreError;
 use crate::{Error, Result};
 
 /// The bounds of the pause after a failure. It doubles with each further one.
@@ -19,9 +23,14 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The number of backups that fail in a row before a standby gets its turn.
 const FAILURES_MAX: u32 = 8;
+/// The time between a standby's checks that its store is that of the runner, and no copy of it.
+const LOCATE_EVERY: Duration = Duration::from_secs(30);
 /// The shortest time between backups, and between cuts.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(366 * 86_400);
+
+/// A signal that can be awaited again after it has come.
+type Signal<'a> = Shared<BoxFuture<'a, ()>>;
 
 /// The times of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +55,7 @@ pub(super) struct Runner<'a> {
     pub new_chain: Notify,
     /// The last success of the schedule. Locked because the upkeep reads it.
     pub last: Mutex<Option<LastSuccess>>,
+    place: &'a Place,
     claim: Claim<'a>,
     recorded: Recorded,
 }
@@ -85,106 +95,177 @@ impl Job {
     /// It outlasts outages of the cluster and the store, and reports them to the observer.
     ///
     /// # Errors
-    /// The job or the timetable is invalid, or the cluster rejects the first request.
+    /// The job or the timetable is invalid, or the cluster rejects the first request. The store has
+    /// been emptied, or has backups from after a recovery that has excluded these nodes.
     pub async fn run(
         &self,
         timetable: Timetable,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<()> {
         timetable.check()?;
-        let runner = Runner {
-            job: self,
+        let stop = stop.boxed().shared();
+        loop {
+            let ended = match until(stop.clone(), self.locate_patiently(timetable.every)).await {
+                Ok((job, place)) => Runner::new(&job, &place, timetable).run(self, &stop).await,
+                Err(error) => error,
+            };
+            match ended {
+                Error::Interrupted => return Ok(()),
+                Error::Busy { .. } => {}
+                error => return Err(error),
+            }
+        }
+    }
+
+    async fn locate_patiently(&self, interval: Duration) -> Result<(Self, Place)> {
+        let mut failures = 0;
+        loop {
+            match self.locate(Some(interval)).await {
+                Err(Error::Cluster(error)) if error.is_callers() => return Err(error.into()),
+                Err(error) if !is_final(&error) => {
+                    sleep(self.failed("claim the schedule", error, &mut failures)).await;
+                }
+                located => return located,
+            }
+        }
+    }
+
+    /// Counts and reports a failure, and returns the pause before the next attempt.
+    pub(super) fn failed(
+        &self,
+        action: &'static str,
+        error: Error,
+        failures: &mut u32,
+    ) -> Duration {
+        let retry_after = PAUSE_MIN.saturating_mul(2u32.saturating_pow(*failures)).min(PAUSE_MAX);
+        *failures = failures.saturating_add(1);
+        self.observer.event(Event::Failed { action, error, retry_after });
+        retry_after
+    }
+}
+
+impl<'a> Runner<'a> {
+    fn new(job: &'a Job, place: &'a Place, timetable: Timetable) -> Self {
+        Self {
+            job,
+            place,
             timetable,
             needs_full: AtomicBool::new(false),
             new_chain: Notify::new(),
             last: Mutex::default(),
-            claim: Claim::new(self, Some(timetable.every)),
+            claim: Claim::new(job, Some(timetable.every)),
             recorded: Recorded::default(),
-        };
-        // Unlike the future itself, this can be awaited again after it has completed.
-        let stop = futures_util::FutureExt::shared(stop);
+        }
+    }
+
+    /// Takes turns with other runners, and returns the reason why it has stopped. That is
+    /// [`Error::Busy`] if the store of the `given` job turns out to have another schedule.
+    async fn run(&self, given: &Job, stop: &Signal<'_>) -> Error {
         let mut is_first = true;
         loop {
-            let (cluster, schedule) = match until(stop.clone(), runner.acquire(is_first)).await {
-                Err(Error::Interrupted) => return Ok(()),
-                acquired => acquired?,
+            let schedule = match until(stop.clone(), self.acquire(given, is_first)).await {
+                Ok(schedule) => schedule,
+                Err(error) => return error,
             };
             is_first = false;
-            self.observer.event(Event::Running);
-            let ended = runner.claim.hold(stop.clone(), runner.lead(&cluster, &schedule)).await;
-            runner.claim.release().await;
-            match ended {
-                Error::Interrupted => return Ok(()),
-                error @ Error::Invalid(_) => return Err(error),
-                _ => {}
+            self.job.observer.event(Event::Running);
+            let halt = async {
+                stop.clone().await;
+                sleep(self.job.last_backup_limit).await;
+            };
+            let ended = self.claim.hold(halt, Box::pin(self.lead(&schedule, stop))).await;
+            self.claim.release().await;
+            if is_final(&ended) {
+                return ended;
             }
         }
     }
-}
 
-impl Runner<'_> {
-    /// Waits for the claim, and returns the ID of the cluster and the schedule.
-    async fn acquire(&self, mut is_first: bool) -> Result<(String, BackupSchedule)> {
+    /// Waits for the claim, and returns the schedule.
+    async fn acquire(&self, given: &Job, mut is_first: bool) -> Result<BackupSchedule> {
         if !is_first {
             sleep(2 * POLL_EVERY).await;
         }
         let mut failures = 0;
         let mut other = None;
+        let mut next_check = Deadline::after(LOCATE_EVERY);
         loop {
-            let attempt = async { Ok((self.job.cluster().await?, self.claim.renew().await?)) };
-            match attempt.await {
-                Ok(acquired) => return Ok(acquired),
-                Err(Error::Busy { runner, .. }) => {
+            match self.claim.renew().await {
+                Ok(schedule) => return Ok(schedule),
+                Err(Error::Busy { schedule, runner }) => {
+                    if next_check.has_passed() {
+                        next_check = Deadline::after(LOCATE_EVERY);
+                        if given.locate(None).await.is_ok_and(|(job, _)| job.schedule != schedule) {
+                            return Err(Error::Busy { schedule, runner });
+                        }
+                    }
                     (is_first, failures) = (false, 0);
                     if other.replace(runner.clone()).as_ref() != Some(&runner) {
                         self.job.observer.event(Event::Standby { runner });
                     }
                     sleep(POLL_EVERY).await;
                 }
-                Err(error @ Error::Invalid(_)) => return Err(error),
                 Err(Error::Cluster(error)) if is_first && error.is_callers() => {
                     return Err(error.into());
                 }
-                Err(error) => sleep(self.failed("claim the schedule", error, &mut failures)).await,
+                Err(error) => {
+                    sleep(self.job.failed("claim the schedule", error, &mut failures)).await
+                }
             }
         }
     }
 
     /// Does the work of the schedule, and returns the reason why it has stopped.
-    async fn lead(&self, cluster: &str, schedule: &BackupSchedule) -> Error {
+    async fn lead(&self, schedule: &BackupSchedule, stop: &Signal<'_>) -> Error {
         if let Some(last) = &schedule.last {
             self.note_success(&last.backup, last.cut_wall_ms.saturating_add(schedule.age_ms));
         }
         // Only a backup has anything to clean up, so the other loops are just dropped.
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
-            ended = self.create_backups(cluster, schedule) => ended,
-            never = self.record_cuts(cluster) => never,
-            never = self.maintain(cluster) => never,
+            ended = self.create_backups(schedule, stop) => ended,
+            never = self.accept_requests() => never,
+            never = self.record_cuts(&self.place.cluster) => never,
+            never = self.maintain(&self.place.cluster) => never,
+        };
+        if ended == Error::Interrupted && !self.job.last_backup_limit.is_zero() {
+            self.create_last_backup().await;
         }
+        ended
     }
 
-    async fn create_backups(&self, cluster: &str, schedule: &BackupSchedule) -> Error {
+    async fn create_backups(&self, schedule: &BackupSchedule, stop: &Signal<'_>) -> Error {
         let every = self.timetable.every;
-        let age = schedule.last.as_ref().map_or(every, |_| Duration::from_millis(schedule.age_ms));
+        // A problem must not wait for the next backup to be reported, or to be reported as solved.
+        let can_wait = schedule.last.is_some()
+            && condition::of(schedule).failure.is_empty()
+            && self.claim.guard(self.job.list(self.place, schedule)).await.is_ok();
+        let age = if can_wait { Duration::from_millis(schedule.age_ms) } else { every };
         let mut due = Deadline::after(every.saturating_sub(age));
         let mut failures = 0;
+        let mut requests = self.claim.request.subscribe();
         loop {
             let wait = async {
-                due.wait().await;
-                Ok(())
+                tokio::select! {
+                    biased;
+                    () = due.wait() => Ok(()),
+                    _ = requests.wait_for(|number| *number > 0) => Ok(()),
+                }
             };
-            if let Err(error) = self.claim.guard(wait).await {
+            if let Err(error) = until(stop.clone(), self.claim.guard(wait)).await {
                 return error;
             }
             due = Deadline::after(every);
-            match self.create_backup(cluster).await {
+            let created = self.create_backup(false).await;
+            // The next renewal shows whether a request is still open.
+            self.claim.request.send_replace(0);
+            match created {
                 Ok(()) => failures = 0,
-                Err(error @ (Error::Interrupted | Error::Busy { .. } | Error::Invalid(_))) => {
+                Err(error) if is_final(&error) || matches!(error, Error::Busy { .. }) => {
                     return error;
                 }
                 Err(error) => {
-                    due = Deadline::after(self.failed("back up", error.clone(), &mut failures));
+                    due = Deadline::after(self.job.failed("back up", error.clone(), &mut failures));
                     if failures >= FAILURES_MAX {
                         return error;
                     }
@@ -193,21 +274,60 @@ impl Runner<'_> {
         }
     }
 
-    async fn create_backup(&self, cluster: &str) -> Result<()> {
-        let is_full = self.needs_full.load(Ordering::Relaxed);
-        let done = self.job.back_up(&self.claim, cluster, is_full, Some(&self.recorded)).await?;
-        let mut created = done.created;
+    /// Confirms requests, so that their senders wait even while a long backup is in progress.
+    async fn accept_requests<T>(&self) -> T {
+        let mut requests = self.claim.request.subscribe();
+        while requests.changed().await.is_ok() {
+            let accepted = *requests.borrow_and_update();
+            if accepted > 0 {
+                self.job.report(UpdateScheduleRequest { accepted, ..Default::default() }).await;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Saves the recorded cuts, which exist only in this process.
+    async fn create_last_backup(&self) {
+        let reason = match self.create_backup(true).await {
+            Ok(()) => return,
+            Err(Error::Interrupted) => {
+                format!("it took more than {:?}", self.job.last_backup_limit)
+            }
+            Err(error) => error.to_string(),
+        };
+        self.job.warn(format!(
+            "the last backup before stopping failed, so the times since the previous one cannot be \
+             restored: {reason}"
+        ));
+    }
+
+    async fn create_backup(&self, is_last: bool) -> Result<()> {
+        let schedule = self.claim.guard(self.claim.renew()).await?;
+        let created = self.continue_chain(&schedule, is_last).await;
+        self.job.conclude(self.place, &schedule, &created).await;
+        created.map(drop)
+    }
+
+    /// Creates a backup, and then a full one of the same cut if the chain has to end.
+    async fn continue_chain(&self, schedule: &BackupSchedule, is_last: bool) -> Result<Created> {
+        let options =
+            Options { full: self.needs_full.load(Ordering::Relaxed), ..Options::default() };
+        let done =
+            self.job.back_up(&self.claim, self.place, schedule, options, Some(&self.recorded));
+        let done = done.await?;
+        let mut created = done.created.clone();
         self.job.observer.event(Event::Created(Box::new(created.clone())));
         if !created.is_recorded {
-            return Ok(());
+            return Ok(created);
         }
         self.recorded.drop_until(done.cut.wall_ms);
         let began_ms = backup_time_ms(&created.summary.chain).unwrap_or_default();
         let age = Duration::from_millis(done.cut.wall_ms.saturating_sub(began_ms));
         // Backups are never exactly on time, and a chain must not last a whole period longer.
         let is_old = age + self.timetable.every / 2 >= self.timetable.full_every;
-        if !created.summary.is_full() && (is_old || created.summary.depth >= INCREMENTS_MAX) {
-            created = self.job.back_up_again(&self.claim, &done.cut).await?;
+        let is_due = !is_last && (is_old || created.summary.depth >= INCREMENTS_MAX);
+        if !created.summary.is_full() && (is_due || request::wants_full(schedule)) {
+            created = self.job.back_up_again(&self.claim, &done).await?;
             self.job.observer.event(Event::Created(Box::new(created.clone())));
         }
         self.note_success(&created.summary.id, done.cut.wall_ms);
@@ -215,7 +335,7 @@ impl Runner<'_> {
             self.needs_full.store(false, Ordering::Relaxed);
             self.new_chain.notify_one();
         }
-        Ok(())
+        Ok(created)
     }
 
     fn note_success(&self, backup: &str, cluster_ms: u64) {
@@ -244,12 +364,12 @@ impl Runner<'_> {
             }
         }
     }
+}
 
-    /// Counts and reports a failure, and returns the pause before the next attempt.
-    pub fn failed(&self, action: &'static str, error: Error, failures: &mut u32) -> Duration {
-        let retry_after = PAUSE_MIN.saturating_mul(2u32.saturating_pow(*failures)).min(PAUSE_MAX);
-        *failures = failures.saturating_add(1);
-        self.job.observer.event(Event::Failed { action, error, retry_after });
-        retry_after
-    }
+/// Returns whether `error` stops the schedule, instead of being retried.
+fn is_final(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Interrupted | Error::Invalid(_) | Error::Store(StoreError::Emptied { .. })
+    )
 }

@@ -28,6 +28,15 @@ pub trait Source: Send + Sync + 'static {
         request: v1::ClaimScheduleRequest,
     ) -> Requested<'_, v1::ClaimScheduleResponse>;
 
+    /// Reports the condition of a schedule, or asks its runner for a backup.
+    fn update_schedule(
+        &self,
+        request: v1::UpdateScheduleRequest,
+    ) -> Requested<'_, v1::UpdateScheduleResponse>;
+
+    /// Lists the schedules.
+    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse>;
+
     /// Returns the users and roles.
     fn export_users(
         &self,
@@ -65,6 +74,17 @@ impl Source for Backups {
         request: v1::ClaimScheduleRequest,
     ) -> Requested<'_, v1::ClaimScheduleResponse> {
         Box::pin(Self::claim_schedule(self, request))
+    }
+
+    fn update_schedule(
+        &self,
+        request: v1::UpdateScheduleRequest,
+    ) -> Requested<'_, v1::UpdateScheduleResponse> {
+        Box::pin(Self::update_schedule(self, request))
+    }
+
+    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse> {
+        Box::pin(Self::list_schedules(self))
     }
 
     fn export_users(

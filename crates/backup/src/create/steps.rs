@@ -1,4 +1,4 @@
-//! The steps of one backup, from the choice of its parent to the release of the parent's marks.
+//! The steps of one backup, from its cut to the release of the parent's marks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +7,21 @@ use holdfast_client::Error as ClientError;
 use holdfast_env::defect;
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::{
-    BackupSuccess, CutRequest, ExportUsersRequest, ExportUsersResponse, ReleaseMarksRequest,
+    BackupSchedule, BackupSuccess, CutRequest, ExportUsersRequest, ExportUsersResponse,
+    ReleaseMarksRequest,
 };
 
 use super::claim::{CLEANUP_LIMIT, Claim};
 use super::copy::Copier;
 use super::cut::{Cut, Recorded};
-use super::{Created, Event, Job, plan};
-use crate::catalog::Catalog;
+use super::parent::Past;
+use super::place::Place;
+use super::{Created, Event, Job, Options, plan};
 use crate::format::{
     Contents, Key, KeyspaceBackup, KeyspaceSummary, MANIFEST, Manifest, Summary, backup_id,
     backup_time_ms,
 };
-use crate::store::StoreError;
+use crate::store::{Listing, StoreError};
 use crate::{Error, Result};
 
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
@@ -42,6 +44,7 @@ struct Draft<'a> {
     /// The backup that it follows, or the reason why there is none.
     parent: Result<&'a Manifest, String>,
     recorded: Vec<Arc<Cut>>,
+    interval_ms: u64,
 }
 
 impl Job {
@@ -49,28 +52,43 @@ impl Job {
     pub(super) async fn back_up(
         &self,
         claim: &Claim<'_>,
-        cluster: &str,
-        is_full: bool,
+        place: &Place,
+        schedule: &BackupSchedule,
+        options: Options,
         recorded: Option<&Recorded>,
     ) -> Result<Done> {
-        let last = claim.guard(claim.renew()).await?.last.map(|last| last.backup);
-        let parent = claim.guard(self.parent(cluster, last.as_deref())).await?;
+        let cluster = &place.cluster;
+        let last = schedule.last.as_ref().map(|last| last.backup.clone());
+        let listing = match claim.guard(self.list(place, schedule)).await {
+            Err(Error::Store(StoreError::Emptied { .. })) if options.new_store => {
+                Listing::default()
+            }
+            listing => listing?,
+        };
+        let Past { parent, catalog } = claim.guard(self.past(place, schedule, &listing)).await?;
         let parent_cut_id = parent.as_ref().map_or(0, |parent| parent.summary.cut_id);
         let retain_cut_id = if defect!(MARKS_RELEASED_EARLY) { 0 } else { parent_cut_id };
         let mut cuts_left = CUTS_MAX;
         loop {
             cuts_left -= 1;
-            let cut = claim.guard(self.cut(cluster, retain_cut_id, last.as_deref())).await?;
-            let key_id = self.archive.key().map(Key::id);
-            let parent = parent.as_ref().map_err(String::clone).and_then(|parent| {
-                let asked = is_full.then_some("a full backup was requested");
-                let reason = asked.or_else(|| plan::obstacle(parent, &cut, &self.scope, key_id));
-                reason.map_or(Ok(parent), |reason| Err(reason.to_owned()))
-            });
-            let recorded = recorded.map(Recorded::list).unwrap_or_default();
-            let draft = Draft { id: self.new_id(cut.wall_ms), cut: &cut, parent, recorded };
-            match self.write(claim, draft).await {
-                Ok(created) => return Ok(Done { created, cut }),
+            let mut cut = claim.guard(self.cut(cluster, retain_cut_id, last.as_deref())).await?;
+            let written = async {
+                cut.setbacks = catalog.admit(cut.recoveries, cut.system_revision)?;
+                let parent = parent.as_ref().map_err(String::clone);
+                let draft = Draft {
+                    id: self.new_id(cut.wall_ms),
+                    cut: &cut,
+                    parent: parent.and_then(|parent| self.continued(parent, &cut, options)),
+                    recorded: recorded.map(Recorded::list).unwrap_or_default(),
+                    interval_ms: schedule.interval_ms,
+                };
+                self.write(claim, draft).await
+            };
+            match written.await {
+                Ok(created) => {
+                    self.store_id(place, &listing).await;
+                    return Ok(Done { created, cut });
+                }
                 Err(error) if is_outdated(&error) && cuts_left > 0 => self.warn(format!(
                     "a keyspace was dropped or replaced, or lost its history, while it was read \
                      ({error}); starting again"
@@ -84,51 +102,33 @@ impl Job {
     }
 
     /// Writes a full backup of the cut of the increment that was just recorded.
-    pub(super) async fn back_up_again(&self, claim: &Claim<'_>, cut: &Cut) -> Result<Created> {
+    pub(super) async fn back_up_again(&self, claim: &Claim<'_>, done: &Done) -> Result<Created> {
+        let cut = &done.cut;
+        let interval_ms = done.created.summary.interval_ms;
         // The ID must sort after that of the increment.
         let id = self.new_id(cut.wall_ms + 1);
         let parent = Err("a new chain is due".to_owned());
-        self.write(claim, Draft { id, cut, parent, recorded: Vec::new() }).await
+        self.write(claim, Draft { id, cut, parent, recorded: Vec::new(), interval_ms }).await
     }
 
     pub(super) fn new_id(&self, wall_ms: u64) -> String {
         backup_id(wall_ms, self.entropy.u64() as u32)
     }
 
-    /// Returns the manifest of the last success, or the reason why no increment can follow it.
-    ///
-    /// The newest backup in the store would not do. Only the one that the cluster has recorded is
-    /// certain to be of the cluster's own past, and to have kept marks.
-    async fn parent(&self, cluster: &str, last: Option<&str>) -> Result<Result<Manifest, String>> {
-        let Some(last) = last.filter(|last| backup_time_ms(last).is_some()) else {
-            return Ok(Err(format!("it is the first backup of schedule {}", self.schedule)));
-        };
-        let loaded = async {
-            let manifest = self.archive.manifest(cluster, last).await?;
-            let chain = Catalog::load_from(&self.archive, cluster, &manifest.summary.chain).await?;
-            chain.lineage(last)?;
-            let mut damaged = self.archive.objects(&manifest)?.check_sizes().await?;
-            // Checking every increment would cost too much. The full backup has most objects.
-            if !manifest.summary.is_full() {
-                let full = self.archive.manifest(cluster, &manifest.summary.chain).await?;
-                damaged.extend(self.archive.objects(&full)?.check_sizes().await?);
-            }
-            damaged.into_iter().next().map_or(Ok(manifest), Err)
-        };
-        match loaded.await {
-            Ok(manifest) => Ok(Ok(manifest)),
-            Err(error @ Error::Store(_)) if !error.is_damage() => Err(error),
-            Err(Error::WrongKey { needed, .. }) if self.archive.key().is_none() => {
-                Err(Error::Invalid(format!(
-                    "the last backup of schedule {0} is encrypted with key {needed}, but no key \
-                     was given; pass --backup-key, or run `holdfast backup forget {0}` to continue \
-                     without encryption",
-                    self.schedule
-                )))
-            }
-            Err(Error::WrongKey { .. }) => Ok(Err("the key has changed".to_owned())),
-            Err(error) => Ok(Err(format!("the last chain cannot be continued: {error}"))),
-        }
+    /// Returns `parent`, or the reason why the backup at `cut` does not follow it.
+    fn continued<'a>(
+        &self,
+        parent: &'a Manifest,
+        cut: &Cut,
+        options: Options,
+    ) -> Result<&'a Manifest, String> {
+        let is_old = options.full_every.is_some_and(|age| plan::is_old(&parent.summary, cut, age));
+        let reason = options
+            .full
+            .then_some("a full backup was requested")
+            .or(plan::obstacle(parent, cut, &self.scope, self.archive.key().map(Key::id)))
+            .or(is_old.then_some("a new chain is due"));
+        reason.map_or(Ok(parent), |reason| Err(reason.to_owned()))
     }
 
     async fn cut(&self, cluster: &str, retain_cut_id: u64, last: Option<&str>) -> Result<Cut> {
@@ -145,9 +145,8 @@ impl Job {
             cut.wall_ms = cut.wall_ms.max(earliest_ms);
         } else {
             self.warn(format!(
-                "backup {} is dated later than the cluster's clock, so a restore without --at \
-                 prefers it to this one; check the clocks of the nodes, and use another \
-                 store if that date is wrong",
+                "backup {} is dated later than the cluster's clock, so a restore with --at may \
+                 choose the wrong one; check the clocks of the nodes",
                 last.unwrap_or_default()
             ));
         }
@@ -186,7 +185,8 @@ impl Job {
             if lost.contains(&keyspace.settings.id) {
                 self.warn(format!(
                     "keyspace {:?} no longer has its changes since the last backup, so all its \
-                     keys are copied; the times in between cannot be restored",
+                     keys are copied; the times in between cannot be restored; for backups \
+                     that are more than a day apart, pass --expect-every",
                     keyspace.settings.name
                 ));
                 *keyspace = plan::base(at_cut);
@@ -194,8 +194,11 @@ impl Job {
             }
         }
         copier.keyspaces(bases).await?;
-        let mut summary =
-            Summary { schedule: self.schedule.clone(), ..self.summary(&draft.id, cut) };
+        let mut summary = Summary {
+            schedule: self.schedule.clone(),
+            interval_ms: draft.interval_ms,
+            ..self.summary(&draft.id, cut)
+        };
         if let Some(Manifest { summary: parent, .. }) = parent {
             (summary.previous, summary.chain) = (parent.id.clone(), parent.chain.clone());
             summary.depth = parent.depth + 1;
@@ -214,6 +217,8 @@ impl Job {
             scope: self.scope.clone(),
             cut_id: cut.id,
             system_revision: cut.system_revision,
+            recoveries: cut.recoveries,
+            setbacks: cut.setbacks,
             ..Summary::default()
         }
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use holdfast_runtime::{sleep, timeout};
 
-use super::Event;
 use super::schedule::Runner;
+use super::{Event, condition};
 use crate::catalog::{Backup, Catalog};
 use crate::verify::{self, Depth};
 use crate::{Result, prune};
@@ -26,7 +26,9 @@ impl Runner<'_> {
                     failures = 0;
                     let _ = timeout(PRUNE_EVERY, self.new_chain.notified()).await;
                 }
-                Err(error) => sleep(self.failed("verify and prune", error, &mut failures)).await,
+                Err(error) => {
+                    sleep(self.job.failed("verify and prune", error, &mut failures)).await
+                }
             }
         }
     }
@@ -47,17 +49,39 @@ impl Runner<'_> {
             checked.clone_from(&full.summary.id);
             catalog = Catalog::load(&job.archive, cluster).await?;
         }
+        self.report(&catalog).await;
         // One clock that is ahead must not shorten the retention period.
         let (Some(keep), Some(last)) = (self.timetable.keep, last) else { return Ok(()) };
         let passed = job.clock.monotonic().saturating_sub(last.seen_at);
         let cluster_ms = last.cluster_ms.saturating_add(passed.as_millis() as u64);
         let now_ms = job.wall_ms().min(cluster_ms);
         let plan = prune::plan(&catalog, keep, now_ms, Some(&job.schedule)).await?;
-        if !plan.is_empty() {
-            prune::carry_out(&catalog, &plan).await?;
-            job.observer.event(Event::Pruned(plan));
+        if plan.is_empty() && plan.faults.is_empty() {
+            return Ok(());
         }
+        let faults = plan.faults.clone();
+        job.observer.event(Event::Verified(verify::Report { faults, ..Default::default() }));
+        match prune::carry_out(&catalog, &plan).await {
+            Ok(()) if plan.is_empty() => {}
+            Ok(()) => job.observer.event(Event::Pruned(plan)),
+            // A store with a retention lock rejects deletions for days.
+            Err(error) => {
+                job.observer.event(Event::Failed {
+                    action: "prune",
+                    error,
+                    retry_after: PRUNE_EVERY,
+                });
+            }
+        }
+        self.report(&Catalog::load(&job.archive, cluster).await?).await;
         Ok(())
+    }
+
+    async fn report(&self, catalog: &Catalog) {
+        // A store that is not mounted says nothing about its backups.
+        if !catalog.backups().is_empty() {
+            self.job.report(condition::findings(catalog, &self.job.schedule)).await;
+        }
     }
 
     /// Reads a full backup back, and compares it with the chain that ends at the same cut.
@@ -70,6 +94,11 @@ impl Runner<'_> {
             self.needs_full.store(true, Ordering::Relaxed);
         }
         self.job.observer.event(Event::Verified(report.clone()));
-        prune::record_verdicts(catalog, &report, Some(self.job.wall_ms())).await
+        // A store that rejects the record must not cause the chain to be read again and again.
+        if let Err(error) = prune::record_verdicts(catalog, &report, Some(self.job.wall_ms())).await
+        {
+            self.job.warn(format!("the result of the verification was not recorded: {error}"));
+        }
+        Ok(())
     }
 }

@@ -19,6 +19,11 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the location for messages, without credentials.
     fn location(&self) -> String;
 
+    /// Returns the address of the server, if the location does not determine it.
+    fn server(&self) -> Option<String> {
+        None
+    }
+
     /// Creates or replaces an object, atomically and durably. After an error the object is either
     /// unchanged or complete.
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()>;
@@ -67,6 +72,18 @@ pub enum StoreError {
     Full {
         /// The location of the object.
         object: String,
+    },
+    /// The store has nothing of a cluster that has recorded a backup in it.
+    #[error(
+        "{object} has no backups of this cluster, but backup {last} was written there; check that \
+         the store is mounted; if it was emptied on purpose, run `holdfast backup create` with \
+         --new-store"
+    )]
+    Emptied {
+        /// The location of the store.
+        object: String,
+        /// The ID of the last backup.
+        last: String,
     },
     /// Any other failure.
     #[error("cannot {action} {object}: {reason}")]

@@ -1,17 +1,18 @@
 //! Single backups: increments, failures at each step, and changes of the cluster meanwhile.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_backup::Error;
-use holdfast_backup::create::Options;
+use holdfast_backup::create::{Job, Options};
 use holdfast_backup::format::Summary;
 use holdfast_backup::store::{Store, StoreError};
+use holdfast_backup::{Archive, Error};
 use holdfast_client::Error as ClientError;
 use holdfast_model::LeaseId;
 use tokio::time::sleep;
 
-use crate::world::{HOUR, World, failed};
+use crate::world::{Flaky, HOUR, World, failed};
 
 fn bases(summary: &Summary) -> Vec<&str> {
     summary.keyspaces.iter().filter(|one| one.is_base).map(|one| one.name.as_str()).collect()
@@ -219,4 +220,43 @@ async fn bad_input_creates_no_schedule() {
         assert!(error.to_string().contains(problem), "{error}");
     }
     assert!(world.with(|state| state.schedules.is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_a_recovery_has_left_behind_cannot_add_a_backup() {
+    let mut world = World::new();
+    world.create().await;
+    let name = world.job.schedule.clone();
+    let last = world.with(|state| state.schedules[&name].last.clone());
+    world.with(|state| state.recoveries = 1);
+    assert!(world.create().await.is_full());
+    let before = world.store.inner.objects();
+    world.with(|state| {
+        state.recoveries = 0;
+        state.schedules.get_mut(&name).unwrap().last = last;
+    });
+    for (name, is_full) in [(&*name, false), (&*name, true), ("other", true)] {
+        world.job.schedule = name.into();
+        let error = world.try_create(is_full).await.unwrap_err();
+        assert!(error.to_string().contains("declared lost"), "{error}");
+        assert!(world.store.inner.objects() == before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_locations_on_two_servers_have_their_own_schedules() {
+    let world = World::new();
+    // As in version 0.2.0, the name does not depend on the server, and the store has no ID.
+    let first = world.create().await;
+    let id = world.store.inner.objects().into_keys().find(|name| name.ends_with(".store"));
+    world.store.delete(&id.unwrap()).await.unwrap();
+    *world.store.server.lock() = Some("one".into());
+    let other = Flaky { server: Some("two".to_owned()).into(), ..Flaky::default() };
+    let other = Job { archive: Archive::new(Arc::new(other), Vec::new()), ..world.job.clone() };
+    for depth in 0..2 {
+        let there = other.create(Options::default(), pending()).await.unwrap().summary;
+        assert!(there.schedule != first.schedule && there.depth == depth, "{there:?}");
+        let here = world.create().await;
+        assert_eq!((&here.schedule, &here.chain), (&first.schedule, &first.id));
+    }
 }

@@ -32,6 +32,7 @@ pub struct State {
     pub keyspaces: BTreeMap<String, Keyspace>,
     pub last_id: u64,
     pub users: u32,
+    pub recoveries: u64,
     /// The keyspaces at each cut, by time.
     pub cuts: BTreeMap<u64, BTreeMap<String, Keys>>,
     pub schedules: BTreeMap<String, Schedule>,
@@ -128,6 +129,7 @@ impl State {
         let id = self.cuts.len() as u64 + 1;
         let cluster_id = CLUSTER_ID.to_vec().into();
         let mut cut = v1::CutResponse { cluster_id, id, wall_ms, ..Default::default() };
+        cut.recoveries = self.recoveries;
         self.release(&request.holder, request.retain_cut_id);
         let mut keys = BTreeMap::new();
         for (name, keyspace) in &mut self.keyspaces {
@@ -273,6 +275,25 @@ impl Source for Model {
         self.respond(move |state, _| {
             state.release(&request.holder, request.retain_cut_id);
             Ok(v1::ReleaseMarksResponse {})
+        })
+    }
+
+    /// Has no effect, as before cluster version 6.
+    fn update_schedule(
+        &self,
+        _: v1::UpdateScheduleRequest,
+    ) -> Requested<'_, v1::UpdateScheduleResponse> {
+        Box::pin(ready(Ok(Default::default())))
+    }
+
+    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse> {
+        self.respond(|state, _| {
+            let schedules = state.schedules.iter().map(|(name, one)| v1::BackupSchedule {
+                name: name.clone(),
+                last: one.last.clone(),
+                ..Default::default()
+            });
+            Ok(v1::ListSchedulesResponse { schedules: schedules.collect() })
         })
     }
 

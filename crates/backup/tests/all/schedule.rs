@@ -178,3 +178,36 @@ async fn chain_whose_full_backup_has_lost_an_object_is_not_continued() {
     world.store.delete(&format!("{}/000001.data", full.directory())).await.unwrap();
     assert!(world.create().await.is_full());
 }
+
+#[tokio::test(start_paused = true)]
+async fn store_that_rejects_deletions_and_overwrites_delays_no_backup() {
+    let world = World::new();
+    let mut written = std::collections::BTreeSet::new();
+    *world.store.on_put.lock() = Some(Box::new(move |name| {
+        (!written.insert(name.to_owned())).then(|| (failed(name), false))
+    }));
+    *world.store.on_delete.lock() = Some(Box::new(|name| Some((failed(name), false))));
+    let every = TIMETABLE.every;
+    let timetable = Timetable { full_every: 3 * every, keep: Some(every), ..TIMETABLE };
+    world.job.run(timetable, work(&world, 570)).await.unwrap();
+    let catalog = world.catalog().await;
+    assert_eq!(catalog.chains().values().map(Vec::len).collect::<Vec<_>>(), [4, 4, 4, 1]);
+    assert!(catalog.chains().values().all(|chain| chain[0].is_verified));
+    let events = world.events.0.lock();
+    let failures = events.iter().filter(|event| matches!(event, Event::Failed { .. })).count();
+    assert!((1..=3).contains(&failures), "{failures}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_backup_is_abandoned_at_its_time_limit() {
+    let world = World::new();
+    let job = Job { last_backup_limit: Duration::from_millis(200), ..world.job.clone() };
+    let writes = async {
+        work(&world, 10).await;
+        (0..300).for_each(|round| world.change(round));
+    };
+    job.run(TIMETABLE, writes).await.unwrap();
+    assert!(job.clock.monotonic() < Duration::from_secs(11) && world.reported("took more than"));
+    let catalog = world.catalog().await;
+    assert!(catalog.backups().len() == 1 && catalog.incomplete().is_empty());
+}

@@ -38,6 +38,7 @@ pub struct Flaky {
     pub inner: MemoryStore,
     pub on_put: Mutex<Option<Trouble>>,
     pub on_delete: Mutex<Option<Trouble>>,
+    pub server: Mutex<Option<String>>,
     pub bytes_read: AtomicU64,
 }
 
@@ -91,7 +92,7 @@ impl World {
     }
 
     pub async fn try_create(&self, full: bool) -> Result<Summary> {
-        let created = self.job.create(Options { full, interval: None }, pending()).await;
+        let created = self.job.create(Options { full, ..Options::default() }, pending()).await;
         created.map(|created| created.summary)
     }
 
@@ -153,6 +154,10 @@ pub fn failed(object: &str) -> StoreError {
 impl Store for Flaky {
     fn location(&self) -> String {
         self.inner.location()
+    }
+
+    fn server(&self) -> Option<String> {
+        self.server.lock().clone()
     }
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {

@@ -14,27 +14,31 @@ pub enum Backup {
     ///
     /// The backup has all keyspaces with their settings and leases, and the users. It is
     /// incremental if STORE has the previous backup of the same schedule. With --keyspace, it has
-    /// only that keyspace; HOLDFAST_KEYSPACE is ignored.
+    /// only that keyspace; HOLDFAST_KEYSPACE is ignored. If `holdfast backup run` runs the
+    /// schedule, the command asks that process for the backup, and waits for it.
     Create(CreateArgs),
     /// Run a backup schedule as a service: create, verify and prune backups.
     ///
-    /// The command prints one line for each event, retries after failures, and exits on SIGTERM. If
-    /// another process runs the same schedule, it waits as a standby. With --keyspace, only that
-    /// keyspace is backed up; HOLDFAST_KEYSPACE is ignored.
+    /// The command prints one line for each event, and retries after failures. On SIGTERM, it
+    /// creates a last backup and exits. If another process runs the same schedule, it waits as a
+    /// standby. With --keyspace, only that keyspace is backed up; HOLDFAST_KEYSPACE is ignored.
     Run(RunArgs),
     /// List the backups in a store, and the times that can be restored.
     ///
-    /// Needs no cluster. Exits with code 1 if a manifest cannot be read or is missing from a chain.
+    /// Needs no cluster. Exits with code 1 if a manifest cannot be read or is missing from a chain,
+    /// or if damage has been recorded.
     List(ListArgs),
     /// Check that the backups in a store can be restored.
     ///
     /// Reads every object, and merges each chain as a restore would. Needs no cluster. Exits with
-    /// code 1 if an object is corrupt or missing.
+    /// code 1 if an object is corrupt or missing, or if the latest salvage lacks ranges. The result
+    /// is recorded in the store, and reported to the cluster if that is reachable.
     Verify(VerifyArgs),
     /// Delete the backups that the retention period does not need.
     ///
-    /// Deletes whole chains, and the objects of backups that failed more than a day ago. The newest
-    /// chain and the newest verified chain of each schedule are always kept. Needs no cluster.
+    /// Deletes whole chains, and the objects of backups that failed more than a day ago. A chain is
+    /// deleted only after a newer full backup has been read back; exits with code 1 if none can be.
+    /// Needs no cluster.
     Prune(PruneArgs),
     /// Delete a schedule from the cluster, so that no further backup is expected.
     ///
@@ -53,6 +57,11 @@ impl Backup {
     pub fn has_endpoints(&self) -> bool {
         matches!(self, Self::Create(_) | Self::Run(_) | Self::Forget { .. })
     }
+
+    /// Whether the command reports its result to the cluster, if it can reach it.
+    pub fn informs_cluster(&self) -> bool {
+        matches!(self, Self::Verify(_) | Self::Prune(_))
+    }
 }
 
 /// The scope and the target of backups.
@@ -65,7 +74,7 @@ pub struct JobArgs {
     #[arg(long)]
     pub prefix: Option<String>,
     /// Name of the schedule, under which the cluster records the last backup. By default it is
-    /// derived from STORE, --keyspace and --prefix.
+    /// derived from STORE, --keyspace and --prefix, and kept in STORE.
     #[arg(long)]
     pub name: Option<String>,
 }
@@ -79,8 +88,16 @@ pub struct CreateArgs {
     /// Create a full backup even if an incremental one is possible.
     #[arg(long)]
     pub full: bool,
+    /// Create a full backup if the last one is this old, so that older ones can be pruned; 0 turns
+    /// that off. A chain also ends after 500 incremental backups.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "7d")]
+    pub full_every: Duration,
+    /// Accept that STORE is empty although the last backup was written to it. Without this option
+    /// that is an error, because STORE may not be mounted.
+    #[arg(long)]
+    pub new_store: bool,
     /// Have the cluster report the schedule as late if no further backup follows in this time; 0
-    /// turns that off.
+    /// turns that off. The cluster also retains the changes for an increment for that long.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub expect_every: Option<Duration>,
     /// Copy the newest replica of each range from the reachable nodes, without a quorum. The backup

@@ -26,6 +26,9 @@ use crate::{output, session};
 /// The time in which further signals count as the first one. `timeout` and some service managers
 /// signal both the process and its group.
 const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
+/// The time for the last backup of a schedule. With the cleanup after a failure, it must fit into
+/// the stop timeouts of the systemd unit and the Helm chart.
+const LAST_BACKUP_LIMIT: Duration = Duration::from_secs(20);
 
 /// Shows one backup on standard error, and collects its warnings.
 struct Display {
@@ -46,13 +49,22 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     job.observer = display.clone();
     let interrupt = Interrupt::listen()?;
     let stop = interrupt.clone().wait();
-    let options = Options { full: arguments.full, interval: arguments.expect_every };
+    let options = Options {
+        full: arguments.full,
+        full_every: Some(arguments.full_every).filter(|age| !age.is_zero()),
+        new_store: arguments.new_store,
+        interval: arguments.expect_every,
+    };
     let created =
         if arguments.salvage { job.salvage(stop).await } else { job.create(options, stop).await };
     display.bar.finish_and_clear();
     let created = match (created, *interrupt.0.borrow()) {
         (Err(Error::Interrupted), Some(exit)) => {
-            return Err(exit::failure("Failed", exit, "interrupted; no backup was created"));
+            return Err(exit::failure(
+                "Failed",
+                exit,
+                "interrupted; no backup was created by this process",
+            ));
         }
         (created, _) => created.map_err(failure)?,
     };
@@ -74,7 +86,9 @@ pub async fn on_schedule(cli: &Cli, arguments: &RunArgs) -> Result<Exit> {
     timetable.check().map_err(failure)?;
     let client = session::client(cli)?;
     let mut job = job(cli, &client, &arguments.job, "run")?;
-    let log = Arc::new(Log { form: cli.output, schedule: job.schedule.clone() });
+    let log =
+        Arc::new(Log { form: cli.output, schedule: watch::Sender::new(job.schedule.clone()) });
+    job.last_backup_limit = LAST_BACKUP_LIMIT;
     job.observer = log.clone();
     let stop = Interrupt::listen()?.wait();
     tokio::select! {
@@ -128,6 +142,9 @@ impl Observer for Display {
                 }
                 self.bar.reset();
                 self.bar.enable_steady_tick(Duration::from_millis(100));
+            }
+            Event::Asked { runner } => {
+                self.note(&format!("asked {runner} for the backup; waiting for it"));
             }
             Event::Standby { runner } => self.note(&format!("waiting for {runner}")),
             Event::Warning(text) => {

@@ -4,6 +4,7 @@ use holdfast_backup::create::{Created, Event, Observer};
 use holdfast_backup::format::{Summary, format_time};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::{counted, now_ms, prune, verify};
 use crate::args::Output;
@@ -13,7 +14,7 @@ pub struct Log {
     /// The format of the lines.
     pub form: Output,
     /// The name of the schedule.
-    pub schedule: String,
+    pub schedule: watch::Sender<String>,
 }
 
 impl Log {
@@ -23,7 +24,7 @@ impl Log {
         let line = if self.form == Output::Json {
             fields["time"] = time.into();
             fields["event"] = event.into();
-            fields["schedule"] = self.schedule.as_str().into();
+            fields["schedule"] = self.schedule.borrow().as_str().into();
             fields["message"] = text.into();
             fields.to_string()
         } else {
@@ -36,8 +37,9 @@ impl Log {
 
 impl Observer for Log {
     fn event(&self, event: Event) {
-        let schedule = &self.schedule;
+        let schedule = self.schedule.borrow().clone();
         match event {
+            Event::Named(name) => drop(self.schedule.send_replace(name)),
             Event::Standby { runner } => {
                 let text = format!("standing by: schedule {schedule} is run by {runner}");
                 self.line("standby", &text, json!({"runner": runner}));
@@ -45,7 +47,7 @@ impl Observer for Log {
             Event::Running => {
                 self.line("running", &format!("running schedule {schedule}"), json!({}));
             }
-            Event::Started { full_because: None, .. } => {}
+            Event::Started { full_because: None, .. } | Event::Asked { .. } => {}
             Event::Started { id, full_because: Some(reason) } => {
                 let text = format!("creating full backup {id}, because {reason}");
                 self.line("started", &text, json!({"id": id}));

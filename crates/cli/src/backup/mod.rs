@@ -4,6 +4,7 @@ pub mod args;
 mod create;
 mod events;
 mod forget;
+pub mod inform;
 mod list;
 mod prune;
 mod replaced;
@@ -23,8 +24,8 @@ pub async fn run(cli: &Cli, command: &Backup) -> Result<Exit> {
         Backup::Create(arguments) => create::once(cli, arguments).await,
         Backup::Run(arguments) => create::on_schedule(cli, arguments).await,
         Backup::List(arguments) => list::run(cli.output, arguments).await,
-        Backup::Verify(arguments) => verify::run(cli.output, arguments).await,
-        Backup::Prune(arguments) => prune::run(cli.output, arguments).await,
+        Backup::Verify(arguments) => verify::run(cli, arguments).await,
+        Backup::Prune(arguments) => prune::run(cli, arguments).await,
         Backup::Forget { name, confirmation } => forget::run(cli, name, *confirmation).await,
     }
 }

@@ -1,6 +1,5 @@
 //! The arguments that name a store and its keys, and the exit codes of errors of backups.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -95,15 +94,13 @@ pub fn failure(error: Error) -> anyhow::Error {
 }
 
 fn read_key(path: &Path) -> Result<Key> {
-    let mut content = Vec::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut content));
-    if let Err(error) = read {
-        // A key that is given in place of its file must not reach a log.
-        return Err(refused(match Key::parse(path.as_os_str().as_encoded_bytes()) {
-            Ok(_) => format!("cannot read the key file: {error}; give its path, not the key"),
-            Err(_) => format!("cannot read the key file {}: {error}", path.display()),
-        }));
-    }
+    let content =
+        holdfast_terminal::files::read_exactly(path, KEY_FILE_BYTES_MAX).map_err(|error| {
+            // A key that is given in place of its file must not reach a log.
+            refused(match Key::parse(path.as_os_str().as_encoded_bytes()) {
+                Ok(_) => format!("cannot read the key file: {error}; give its path, not the key"),
+                Err(_) => format!("cannot read the key file {}: {error}", path.display()),
+            })
+        })?;
     Key::parse(&content).map_err(|error| refused(format!("{}: {error}", path.display())))
 }

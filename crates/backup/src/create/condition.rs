@@ -1,0 +1,141 @@
+//! Reports to the cluster what only a store or a runner knows: damage, verifications and failures.
+//!
+//! The store's records are the truth, and the cluster has a copy for its status and metrics. A
+//! report that is lost is repeated with the next backup, so it never fails one.
+
+use holdfast_runtime::timeout;
+use holdfast_wire::v1::{
+    BackupSchedule, ClaimScheduleRequest, ScheduleCondition, UpdateScheduleRequest,
+};
+
+use super::claim::CLEANUP_LIMIT;
+use super::place::{Place, address, is_at};
+use super::{Created, Job, Source};
+use crate::catalog::{Backup, Catalog};
+use crate::format::{Scope, Summary, cluster_name};
+use crate::{Error, Result};
+
+/// The longest text that the cluster accepts.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// Reports the damage and the verifications in `catalog` for the schedules that write to its store.
+/// A store at another address may be a copy, which says nothing about the original.
+///
+/// # Errors
+/// A request to the cluster failed.
+pub async fn report_store(source: &dyn Source, catalog: &Catalog) -> Result<()> {
+    let mut reported = Ok(());
+    for schedule in source.list_schedules().await?.schedules {
+        let newest = backups_of(catalog, &schedule.name).next_back();
+        let scope = newest.map_or_else(Scope::default, |one| one.summary.scope.clone());
+        let address = address(&**catalog.archive().store(), &scope);
+        if is_at(&schedule, &address).unwrap_or(newest.is_some()) {
+            let updated = source.update_schedule(findings(catalog, &schedule.name)).await;
+            reported = reported.and(updated.map(drop));
+        }
+    }
+    Ok(reported?)
+}
+
+/// Makes a cluster that was restored from `backup` expect the backups of its schedule. It changes
+/// nothing in the cluster that the backup was taken of, or if the cluster expects backups already.
+///
+/// # Errors
+/// A request to the cluster failed. It is safe to retry.
+pub async fn expect_backups(source: &dyn Source, backup: &Summary) -> Result<()> {
+    if backup.interval_ms == 0
+        || cluster_name(&source.current_map().await?.cluster_id) == backup.cluster
+        || source.list_schedules().await?.schedules.iter().any(|one| one.interval_ms > 0)
+    {
+        return Ok(());
+    }
+    expect(source, &backup.schedule, backup.interval_ms).await
+}
+
+/// Sets the interval of a schedule without becoming its runner.
+pub(super) async fn expect(source: &dyn Source, name: &str, interval_ms: u64) -> Result<()> {
+    let request = ClaimScheduleRequest {
+        name: name.to_owned(),
+        runner_id: vec![0; 16].into(),
+        interval_ms: Some(interval_ms),
+        ..Default::default()
+    };
+    Ok(source.claim_schedule(request).await.map(drop)?)
+}
+
+impl Job {
+    /// Reports the outcome of a backup that began when the schedule was `before`.
+    pub(super) async fn conclude(
+        &self,
+        place: &Place,
+        before: &BackupSchedule,
+        outcome: &Result<Created>,
+    ) {
+        let was = of(before);
+        let mut request = UpdateScheduleRequest::default();
+        let failure = match outcome {
+            Err(Error::Interrupted | Error::Busy { .. }) => return,
+            // A single command that never succeeded must not leave an alert behind.
+            Err(_) if before.last.is_none() && before.interval_ms == 0 => return,
+            Err(error) => line(&error.to_string()),
+            Ok(created) if created.is_recorded => String::new(),
+            Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
+        };
+        if !failure.is_empty() {
+            request.failed = was.requested;
+        } else if was.failure.is_empty()
+            && was.served == was.requested
+            && was.store == place.address
+        {
+            return;
+        } else {
+            request.served = was.requested;
+            request.store = Some(place.address.clone());
+        }
+        self.report(UpdateScheduleRequest { failure: Some(failure), ..request }).await;
+    }
+
+    /// Changes the condition of the schedule, if the cluster responds soon.
+    pub(super) async fn report(&self, request: UpdateScheduleRequest) {
+        let request = UpdateScheduleRequest { name: self.schedule.clone(), ..request };
+        let _ = timeout(CLEANUP_LIMIT, self.source.update_schedule(request)).await;
+    }
+}
+
+/// Returns the condition of a schedule.
+pub(super) fn of(schedule: &BackupSchedule) -> ScheduleCondition {
+    schedule.condition.clone().unwrap_or_default()
+}
+
+/// Returns the report about a schedule that follows from a catalog of all backups.
+pub(super) fn findings(catalog: &Catalog, schedule: &str) -> UpdateScheduleRequest {
+    // Without its manifest, a backup may be of any schedule.
+    let is_own =
+        |id: &&String| !catalog.backup(id).is_ok_and(|one| one.summary.schedule != schedule);
+    let found = catalog.damaged().iter().rfind(is_own).and_then(|id| catalog.damage(id));
+    UpdateScheduleRequest {
+        name: schedule.to_owned(),
+        damage: Some(found.as_ref().map(ToString::to_string).unwrap_or_default()),
+        verified_cut_wall_ms: Some(verified_ms(catalog, schedule)),
+        ..Default::default()
+    }
+}
+
+/// Returns the time of the newest verified backup of a schedule, or 0.
+pub(super) fn verified_ms(catalog: &Catalog, schedule: &str) -> u64 {
+    let is_sound = |one: &&Backup| one.is_verified && catalog.damage(&one.summary.id).is_none();
+    backups_of(catalog, schedule).rfind(is_sound).map_or(0, |one| one.summary.wall_ms())
+}
+
+/// Returns `text` in a form that the cluster accepts.
+pub(super) fn line(text: &str) -> String {
+    let fitting = text.char_indices().take_while(|(at, one)| at + one.len_utf8() <= TEXT_BYTES_MAX);
+    fitting.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
+}
+
+fn backups_of<'a>(
+    catalog: &'a Catalog,
+    schedule: &'a str,
+) -> impl DoubleEndedIterator<Item = &'a Backup> {
+    catalog.backups().iter().filter(move |one| one.summary.schedule == schedule)
+}

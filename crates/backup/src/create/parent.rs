@@ -1,0 +1,132 @@
+//! Finds the backup that the next one can follow, and checks that its chain is intact.
+//!
+//! Only the last success that the cluster has recorded can be the parent. No other backup is
+//! certain to be of the cluster's own past, and to have kept marks. If it or its chain cannot be
+//! read, for whatever reason, the next backup is a full one, which needs no other.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
+
+use super::place::{Place, is_at};
+use super::{Job, condition};
+use crate::catalog::Catalog;
+use crate::format::{DAMAGED_SUFFIX, Manifest, Summary, backup_time_ms, is_object_name};
+use crate::store::Listing;
+use crate::{Error, Result};
+
+/// The number of backups whose directories are listed at a time.
+const LISTINGS_IN_FLIGHT: usize = 16;
+
+/// The state of the store before a backup.
+pub struct Past {
+    /// The last success, or the reason why no increment can follow it.
+    pub parent: Result<Manifest, String>,
+    /// At least the backups from the chain of the parent on.
+    pub catalog: Catalog,
+}
+
+impl Job {
+    /// Examines the store. Damage is recorded there, and reported to the cluster.
+    pub(super) async fn past(
+        &self,
+        place: &Place,
+        schedule: &BackupSchedule,
+        listing: &Listing,
+    ) -> Result<Past> {
+        let last = schedule.last.as_ref().map(|last| &last.backup);
+        let mut damage = None;
+        let reason = match last.filter(|last| backup_time_ms(last).is_some()) {
+            None => format!("it is the first backup of schedule {}", self.schedule),
+            Some(last) if !listing.directories.contains(last) => {
+                if is_at(schedule, &place.address) != Some(false) {
+                    self.warn(format!("the last backup, {last}, is missing from the store"));
+                }
+                format!("the last chain cannot be continued: this store lacks backup {last}")
+            }
+            Some(last) => match self.intact_chain(&place.cluster, last).await {
+                Ok(past) => {
+                    self.report_changes(schedule, listing, &past.catalog).await?;
+                    return Ok(past);
+                }
+                Err(error) => {
+                    damage = Some(error.clone()).filter(Error::is_damage);
+                    self.reason_for_full(error)?
+                }
+            },
+        };
+        let catalog = Catalog::load(&self.archive, &place.cluster).await?;
+        let mut findings = condition::findings(&catalog, &self.schedule);
+        if let Some(damage) = damage {
+            self.warn(format!("the last chain is damaged: {damage}"));
+            if let Err(error) = catalog.record_damage(&damage).await {
+                self.warn(format!("the damage was not recorded in the store: {error}"));
+            }
+            findings.damage = Some(condition::line(&damage.to_string()));
+        }
+        self.report(findings).await;
+        Ok(Past { parent: Err(reason), catalog })
+    }
+
+    /// Fails unless `last` and all backups that it needs have their objects, and no known damage.
+    async fn intact_chain(&self, cluster: &str, last: &str) -> Result<Past> {
+        let manifest = self.archive.manifest(cluster, last).await?;
+        let catalog = Catalog::load_from(&self.archive, cluster, &manifest.summary.chain).await?;
+        catalog.damage(last).map_or(Ok(()), Err)?;
+        let needed = catalog.lineage(last)?;
+        let checks: Vec<_> = needed.iter().map(|one| self.check_objects(&one.summary)).collect();
+        stream::iter(checks).buffered(LISTINGS_IN_FLIGHT).try_collect::<()>().await?;
+        Ok(Past { parent: Ok(manifest), catalog })
+    }
+
+    /// Checks the sizes of a backup's objects. Its manifest is read only if their sum is wrong.
+    async fn check_objects(&self, backup: &Summary) -> Result<()> {
+        if backup.bytes == 0 {
+            return Ok(());
+        }
+        let objects = self.archive.store().list(&backup.directory()).await?.objects;
+        let sizes = objects.iter().filter(|one| is_object_name(&one.name)).map(|one| one.bytes);
+        if sizes.sum::<u64>() == backup.bytes {
+            return Ok(());
+        }
+        let manifest = self.archive.manifest(&backup.cluster, &backup.id).await?;
+        let damaged = self.archive.objects(&manifest)?.check_sizes().await?;
+        damaged.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Fails if a full backup would silently be the first one without encryption.
+    fn reason_for_full(&self, error: Error) -> Result<String> {
+        match error {
+            Error::WrongKey { needed, .. } if self.archive.key().is_none() => {
+                Err(Error::Invalid(format!(
+                    "the last backup of schedule {0} is encrypted with key {needed}, but no key \
+                     was given; pass --backup-key, or run `holdfast backup forget {0}` to continue \
+                     without encryption",
+                    self.schedule
+                )))
+            }
+            Error::WrongKey { .. } => Ok("the key has changed".to_owned()),
+            error => Ok(format!("the last chain cannot be continued: {error}")),
+        }
+    }
+
+    /// Reports what commands without a cluster have recorded or pruned. Earlier chains than `chain`
+    /// are read only if the store and the cluster disagree about damage.
+    async fn report_changes(
+        &self,
+        schedule: &BackupSchedule,
+        listing: &Listing,
+        chain: &Catalog,
+    ) -> Result<()> {
+        let Some(known) = &schedule.condition else { return Ok(()) };
+        let has_damage = listing.objects.iter().any(|one| one.name.ends_with(DAMAGED_SUFFIX));
+        let verified_ms = condition::verified_ms(chain, &self.schedule);
+        if has_damage == known.damage.is_empty() {
+            let all = Catalog::load(&self.archive, chain.cluster()).await?;
+            self.report(condition::findings(&all, &self.schedule)).await;
+        } else if verified_ms > known.verified_cut_wall_ms {
+            let verified_cut_wall_ms = Some(verified_ms);
+            self.report(UpdateScheduleRequest { verified_cut_wall_ms, ..Default::default() }).await;
+        }
+        Ok(())
+    }
+}

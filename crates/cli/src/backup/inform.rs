@@ -1,0 +1,50 @@
+//! Reports the state of a store to its cluster, for the commands that also work without one.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use holdfast_admin::{cluster_at, network};
+use holdfast_backup::catalog::Catalog;
+use holdfast_backup::create::report_store;
+use holdfast_backup::format::cluster_name;
+
+use crate::args::Cli;
+use crate::{output, profile, session};
+
+/// The time for which each endpoint is waited for.
+const ENDPOINT_LIMIT: Duration = Duration::from_secs(2);
+
+/// Reports the damage and the verifications that the store of `catalog` records now. It does
+/// nothing unless the endpoints belong to the cluster of these backups.
+pub async fn cluster(cli: &Cli, catalog: &Catalog) {
+    if !is_reachable(cli, catalog.cluster()).await {
+        return;
+    }
+    if let Err(error) = report(cli, catalog).await {
+        output::note(&format!("the cluster learns of the result with its next backup: {error}"));
+    }
+}
+
+/// Applies the profile. Settings that are unusable leave the command without endpoints.
+pub fn configure(cli: &mut Cli, names_endpoints: bool) {
+    let is_complete = profile::complete(cli, names_endpoints).is_ok();
+    // Taken, because otherwise a certificate that cannot be read would fail the command.
+    let tls = cli.tls.take();
+    if !is_complete || tls.is_some_and(|files| network::encrypt(&files).is_err()) {
+        cli.endpoints.clear();
+    }
+}
+
+async fn is_reachable(cli: &Cli, cluster: &str) -> bool {
+    for address in &cli.endpoints {
+        if let Some(found) = cluster_at(address, ENDPOINT_LIMIT).await {
+            return cluster_name(&found.to_bytes()) == cluster;
+        }
+    }
+    false
+}
+
+async fn report(cli: &Cli, catalog: &Catalog) -> Result<()> {
+    let catalog = Catalog::load(catalog.archive(), catalog.cluster()).await?;
+    Ok(report_store(&session::client(cli)?.backups(), &catalog).await?)
+}

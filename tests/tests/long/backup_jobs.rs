@@ -1,0 +1,253 @@
+//! Backups as cron and systemd run them: stores that change, fail or are damaged, and what the
+//! cluster reports about them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_tests::{Cluster, Finished, Options, Running, WrongClock, eventually, scenario};
+use serde_json::Value;
+
+/// Longest wait on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts a command in the directory of the stores.
+fn start(cluster: &Cluster, line: &str) -> Result<Running> {
+    let mut command = cluster.cli().command(line.split(' '));
+    command.args(["-o", "json"]).env("HOLDFAST_TIMEOUT", "30s").current_dir(cluster.folder());
+    Running::start(command, b"")
+}
+
+fn exits(cluster: &Cluster, line: &str, code: i32) -> Result<Finished> {
+    start(cluster, line)?.finish()?.expect_code(code).context(line.to_owned())
+}
+
+fn run(cluster: &Cluster, line: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&exits(cluster, line, 0)?.stdout)?)
+}
+
+/// Writes a key, and creates a backup that must be of this kind.
+fn create(cluster: &Cluster, arguments: &str, kind: &str) -> Result<Value> {
+    run(cluster, "incr counter")?;
+    let created = run(cluster, &format!("backup create {arguments}"))?;
+    ensure!(created["kind"] == kind, "{arguments}: {created}");
+    Ok(created)
+}
+
+fn schedules(cluster: &Cluster) -> Result<Vec<Value>> {
+    run(cluster, "cluster status")?[0]["backups"].as_array().cloned().context("no schedules")
+}
+
+/// Waits until the status has one schedule, of which `is_so` holds.
+async fn shows(cluster: &Cluster, is_so: impl Fn(&Value) -> bool) -> Result<()> {
+    eventually(PATIENCE, async || {
+        let all = schedules(cluster)?;
+        ensure!(matches!(&all[..], [one] if is_so(one)), "{all:?}");
+        Ok(())
+    })
+    .await
+}
+
+fn warnings(cluster: &Cluster) -> Result<String> {
+    Ok(run(cluster, "cluster status")?[0]["cluster_warnings"].to_string())
+}
+
+/// Returns the path of an object of a backup in `store`.
+fn object(cluster: &Cluster, backup: &Value, name: &str) -> PathBuf {
+    let text = |field: &str| backup[field].as_str().unwrap_or("missing");
+    cluster.folder().join("store").join(text("cluster_id")).join(text("id")).join(name)
+}
+
+fn rename(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
+    Ok(fs::rename(cluster.folder().join(from), cluster.folder().join(to))?)
+}
+
+#[test]
+fn dated_directories_never_exhaust_the_schedules() {
+    scenario(Options::single(), async |cluster| {
+        create(cluster, "named/1 --name named --expect-every 1h", "full")?;
+        create(cluster, "named/2 --name named --expect-every 1h", "full")?;
+        for day in 0..40 {
+            run(cluster, &format!("backup create dated/{day}"))?;
+        }
+        for day in 40..73 {
+            let created = run(cluster, &format!("backup create dated/{day} --expect-every 1d"))?;
+            ensure!(created["warnings"].to_string().contains("--name") == (day > 40), "{created}");
+        }
+        create(cluster, "named/2 --name named", "incremental")?;
+        Ok(())
+    });
+}
+
+#[test]
+fn daily_job_that_is_late_stores_only_changes_and_begins_a_chain_each_week() {
+    scenario(Options::single(), async |cluster| {
+        let advance_to = async |cluster: &mut Cluster, hours: i64| {
+            run(cluster, "--keyspace shop incr changing")?;
+            cluster.node_mut(1).stop().await?;
+            let clock = WrongClock { rate_permille: 1_000, wall_ahead_ms: hours * 3_600_000 };
+            cluster.node_mut(1).set_wrong_clock(Some(clock));
+            cluster.node_mut(1).start()?;
+            cluster.healthy().await?;
+            // Marks expire together with keys.
+            run(cluster, "--keyspace shop put brief 1 --ttl 1s")?;
+            eventually(PATIENCE, async || exits(cluster, "--keyspace shop get brief", 1)).await
+        };
+        let is_complete = |created: Value| created["warnings"] == Value::Array(Vec::new());
+        run(cluster, "keyspace create shop --ranges 1 --history latest")?;
+        create(cluster, "once", "full")?;
+        create(cluster, "rare", "full")?;
+        create(cluster, "daily", "full")?;
+        advance_to(cluster, 26).await?;
+        ensure!(is_complete(create(cluster, "daily --expect-every 7d", "incremental")?));
+        advance_to(cluster, 26 + 7 * 24 + 2).await?;
+        ensure!(is_complete(create(cluster, "daily --full-every 30d", "incremental")?));
+        ensure!(!is_complete(create(cluster, "rare --full-every 0", "incremental")?));
+        create(cluster, "daily", "full")?;
+        create(cluster, "other", "full")?;
+        eventually(PATIENCE, async || {
+            let all = Value::from(schedules(cluster)?).to_string();
+            ensure!(all.contains("daily-") && !all.contains("once-"), "{all}");
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn emptied_store_fails_until_it_returns_or_is_declared_new() {
+    scenario(Options::single(), async |cluster| {
+        create(cluster, "store", "full")?;
+        rename(cluster, "store", "unmounted")?;
+        for line in ["backup create store", "backup create store --full", "backup run store"] {
+            ensure!(exits(cluster, line, 3)?.stderr.contains("--new-store"));
+        }
+        shows(cluster, |schedule| schedule["failure"].is_string()).await?;
+        ensure!(warnings(cluster)?.contains("check that the store is mounted"));
+        // This requires that nothing was written to the mount point.
+        rename(cluster, "unmounted", "store")?;
+        create(cluster, "store", "incremental")?;
+        shows(cluster, |schedule| schedule["failure"].is_null()).await?;
+        rename(cluster, "store", "lost")?;
+        create(cluster, "store --new-store", "full")?;
+        create(cluster, "store", "incremental").map(drop)
+    });
+}
+
+#[test]
+fn moved_store_keeps_its_schedule_and_an_outdated_copy_gets_another() {
+    scenario(Options::single(), async |cluster| {
+        let first = create(cluster, "store", "full")?;
+        let mut copy = std::process::Command::new("cp");
+        ensure!(
+            copy.args(["-R", "store", "copy"]).current_dir(cluster.folder()).status()?.success()
+        );
+        rename(cluster, "store", "moved")?;
+        ensure!(create(cluster, "moved", "incremental")?["schedule"] == first["schedule"]);
+        for other in ["copy", "store"] {
+            ensure!(create(cluster, other, "full")?["schedule"] != first["schedule"]);
+            create(cluster, "moved", "incremental")?;
+            create(cluster, other, "incremental")?;
+        }
+        rename(cluster, "moved", "unmounted")?;
+        exits(cluster, "backup create moved", 3).map(drop)
+    });
+}
+
+#[test]
+fn damage_ends_its_chain_and_is_in_the_status_until_it_is_pruned() {
+    scenario(Options::single(), async |cluster| {
+        let path = object(cluster, &create(cluster, "store", "full")?, "000001.data");
+        let mut content = fs::read(&path)?;
+        *content.last_mut().context("an empty object")? ^= 1;
+        fs::write(&path, content)?;
+        exits(cluster, "backup verify store", 1)?;
+        shows(cluster, |schedule| schedule["damage"].is_string()).await?;
+        ensure!(warnings(cluster)?.contains("has damaged backups"));
+        create(cluster, "store", "full")?;
+        run(cluster, "backup verify store --backup latest")?;
+        shows(cluster, |one| one["damage"].is_string() && one["verified_age_ms"].is_u64()).await?;
+        exits(cluster, "backup prune store --keep 0 --yes", 0)?;
+        shows(cluster, |schedule| schedule["damage"].is_null()).await?;
+
+        cluster.node_mut(1).kill()?;
+        ensure!(exits(cluster, "backup verify store", 0)?.stderr.is_empty());
+        exits(cluster, "backup verify store --ca missing.crt", 0).map(drop)
+    });
+}
+
+#[test]
+fn object_that_is_lost_in_the_middle_of_a_chain_is_noticed_and_recorded() {
+    scenario(Options::single(), async |cluster| {
+        create(cluster, "store", "full")?;
+        let middle = create(cluster, "store", "incremental")?;
+        create(cluster, "store", "incremental")?;
+        fs::remove_file(object(cluster, &middle, "000001.data"))?;
+        let next = create(cluster, "store", "full")?;
+        ensure!(next["warnings"].to_string().contains("000001.data is missing"), "{next}");
+        create(cluster, "store", "incremental")?;
+        exits(cluster, "backup list store", 1)?;
+        shows(cluster, |schedule| schedule["damage"].is_string()).await
+    });
+}
+
+#[test]
+fn unreadable_backups_block_no_further_one() {
+    scenario(Options::single(), async |cluster| {
+        // Unlike a file mode, this also stops root.
+        let make_unreadable = |backup: Value| {
+            let manifest = object(cluster, &backup, "MANIFEST");
+            fs::remove_file(&manifest).and_then(|()| fs::create_dir(&manifest))
+        };
+        create(cluster, "store", "full")?;
+        make_unreadable(create(cluster, "store --name extra", "full")?)?;
+        make_unreadable(create(cluster, "store", "incremental")?)?;
+        make_unreadable(create(cluster, "store --full", "full")?)?;
+        create(cluster, "store", "full").map(drop)
+    });
+}
+
+#[test]
+fn running_schedule_backs_up_on_request() {
+    scenario(Options::single(), async |cluster| {
+        let mut runner = start(cluster, "backup run store --every 1h")?;
+        shows(cluster, |schedule| schedule["last"].is_object()).await?;
+        ensure!(create(cluster, "store --full", "full")?["versions"] == 1);
+        ensure!(create(cluster, "store", "incremental")?["versions"] == 1);
+        shows(cluster, |schedule| schedule["verified_age_ms"].is_u64()).await?;
+        ensure!(runner.is_running());
+        runner.kill()
+    });
+}
+
+#[test]
+fn stopped_schedule_saves_the_last_writes() {
+    scenario(Options::single(), async |cluster| {
+        let runner = start(cluster, "backup run store --every 1h")?;
+        shows(cluster, |schedule| schedule["last"].is_object()).await?;
+        run(cluster, "put last write")?;
+        runner.terminate()?;
+        runner.finish()?.expect_code(0)?;
+        let listed = run(cluster, "backup list store")?;
+        ensure!(listed["backups"][1]["versions"] == 1, "{listed}");
+        Ok(())
+    });
+}
+
+#[test]
+fn restored_cluster_expects_the_backups_of_the_previous_one() {
+    scenario(Options::single(), async |cluster| {
+        create(cluster, "store --expect-every 1h", "full")?;
+        let mut other = cluster.neighbor().await?;
+        other.node_mut(1).start()?;
+        other.answers(1).await?;
+        other.found().await?;
+        other.healthy().await?;
+        fs::rename(cluster.folder().join("store"), other.folder().join("moved"))?;
+        exits(&other, "restore moved --yes", 0)?;
+        shows(&other, |one| one["interval_ms"] == 3_600_000 && one["last"].is_null()).await?;
+        create(&other, "moved", "full")?;
+        shows(&other, |schedule| schedule["last"].is_object()).await
+    });
+}
