@@ -3,6 +3,7 @@
 //! A single native command or lookup answers a request if it can. All other requests are
 //! transactions of the state machine; read-only ones bypass its log.
 
+use std::convert::identity;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -23,7 +24,7 @@ use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::call::{Failure, KeyspaceCall, Service, in_turn, read_options, unexpected};
-use crate::large::may_be_large;
+use crate::large::{Form, Reply, may_be_large};
 use crate::{Answers, EtcdError, key_value, request};
 
 /// Maximum number of entries in a stream's first chunk: few, so that the client gets it soon.
@@ -43,9 +44,8 @@ impl kv_server::Kv for Service {
         let level = Some(read.level);
         let range = request::lone_range(request.into_inner())?;
         let kind = if range.range_end.is_empty() { Operation::Get } else { Operation::Scan };
-        let result = self.read_range(&asked, range, read).await;
-        let answer = self.done(kind, level, started, result)?.into_inner();
-        Ok(answered(answer))
+        let result = self.read_range(&asked, range, read, Form::Step).await;
+        Ok(self.done(kind, level, started, result)?.into_inner().into_response(identity))
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
@@ -65,9 +65,10 @@ impl kv_server::Kv for Service {
         }
         if range.sort != i32::from(EtcdSort::Key) && !range.count_only {
             // Chunks in key order cannot make up an answer that is sorted by another field.
-            let (answer, held) = self.read_range(&asked, range, read).await?;
-            let answer = RangeStreamResponse { range_response: Some(answer) };
-            return Ok(answered((stream::iter([Ok(answer)]).boxed(), held)));
+            let reply = self.read_range(&asked, range, read, Form::Stream).await?;
+            return Ok(reply.into_response(|whole| {
+                stream::iter([Ok(RangeStreamResponse { range_response: Some(whole) })]).boxed()
+            }));
         }
         let time = asked.call.deadline.remaining();
         let chunks =
@@ -97,7 +98,8 @@ impl kv_server::Kv for Service {
                 other => Err(unexpected("put", &other)),
             }
         });
-        Ok(self.written(self.done(Operation::Put, None, started, result)?))
+        let response = self.done(Operation::Put, None, started, result)?.into_inner();
+        Ok(self.written(response).into_response(identity))
     }
 
     async fn delete_range(
@@ -107,19 +109,11 @@ impl kv_server::Kv for Service {
         let started = self.gateway.now();
         let asked = self.asked(&request)?;
         self.check_size(request.get_ref())?;
-        let operation = request::delete_range(request.into_inner())?;
-        let result = self.write(&asked, operation).await.and_then(|(header, outcome)| {
-            let answers = self.answers(&asked);
-            match outcome {
-                Outcome::Applied(mutation) => Ok(answers.delete(&header, mutation)),
-                Outcome::Etcd(outcome) => {
-                    let answer = answers.delete_range(&header, outcome);
-                    answer.ok_or_else(|| unexpected("delete", &"another step"))
-                }
-                other => Err(unexpected("delete", &other)),
-            }
-        });
-        Ok(self.written(self.done(Operation::Delete, None, started, result)?))
+        let result = self.delete(&asked, request::delete_range(request.into_inner())?).await;
+        Ok(self
+            .done(Operation::Delete, None, started, result)?
+            .into_inner()
+            .into_response(identity))
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
@@ -132,14 +126,12 @@ impl kv_server::Kv for Service {
         }
         let txn = request::txn(request.into_inner(), most)?;
         check_depth(&txn).map_err(|error| crate::error_of(&error))?;
-        if let Some(read) = reads {
-            let level = Some(read.level);
-            let result = self.read_txn(&asked, txn, read).await;
-            return Ok(answered(self.done(Operation::Txn, level, started, result)?.into_inner()));
-        }
-        let result = self.run(&asked, txn, None).await;
-        let result = result.map(|(header, outcome)| self.answers(&asked).txn(&header, outcome));
-        Ok(self.written(self.done(Operation::Txn, None, started, result)?))
+        let level = reads.as_ref().map(|read| read.level);
+        let result = match reads {
+            Some(read) => self.read_txn(&asked, txn, read).await,
+            None => self.write_txn(&asked, txn).await,
+        };
+        Ok(self.done(Operation::Txn, level, started, result)?.into_inner().into_response(identity))
     }
 
     async fn compact(
@@ -169,9 +161,9 @@ impl kv_server::Kv for Service {
 impl Service {
     /// Reserves memory for an answer that may contain what a write has replaced, if it is large and
     /// there is some. The answer is sent in any case.
-    fn written<T: Message>(&self, response: Response<T>) -> Response<T> {
-        let held = self.gateway.hold_written(response.get_ref().encoded_len());
-        answered((response.into_inner(), held))
+    fn written<T: Message>(&self, response: T) -> Reply<T> {
+        let held = self.gateway.hold_written(response.encoded_len());
+        Reply::Whole(response, held)
     }
 
     /// Reads a range, and reserves memory for its answer if that is large.
@@ -180,28 +172,29 @@ impl Service {
         asked: &KeyspaceCall,
         range: EtcdRange,
         mut read: ReadOptions,
-    ) -> Result<(RangeResponse, Option<AnswerHeld>), Failure> {
+        form: Form,
+    ) -> Result<Reply<RangeResponse>, Failure> {
         if is_lookup(&range) {
             return self.look_up(asked, range, read).await;
         }
         let mut attempt = match may_be_large(&range) {
-            true => Box::pin(self.read_without_waiting(asked, range.clone(), &read)).await,
+            true => Box::pin(self.read_without_waiting(asked, &range, &read, form)).await,
             false => self.read_once(asked, range.clone(), &read).await,
         };
-        if range.revision <= 0 && matches!(attempt, Err(Failure::Api(ApiError::Compacted { .. }))) {
+        if range.revision <= 0 && attempt.as_ref().is_err_and(Failure::is_compacted) {
             // A compaction has come between two reads of the newest revision.
-            attempt = self.read_once(asked, range.clone(), &read).await;
+            read.is_admitted = true;
+            attempt = self.read_once(&self.renewed(asked), range.clone(), &read).await;
         }
         match attempt {
-            Ok(Some(answer)) => return Ok(answer),
+            Ok(Some(reply)) => return Ok(reply),
             // Other answers take the room, so it is read again when there is some. The rate has
             // admitted it.
             Ok(None) => read.is_admitted = true,
-            Err(Failure::Api(error)) if error.is_result_too_large() => {}
+            Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
-        let (answer, held) = self.read_large(asked, range, &read).await?;
-        Ok((answer, Some(held)))
+        Box::pin(self.run_large(asked, &only(range), Some(read), form)).await
     }
 
     /// Reads a range with a single read. Returns `None` if its answer lacks memory.
@@ -210,11 +203,11 @@ impl Service {
         asked: &KeyspaceCall,
         range: EtcdRange,
         read: &ReadOptions,
-    ) -> Result<Option<(RangeResponse, Option<AnswerHeld>)>, Failure> {
+    ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let (header, outcome) = self.run(asked, only(range), Some(read.clone())).await?;
         let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) else { return Ok(None) };
         let answer = self.answers(asked).range(&header, outcome);
-        Ok(Some((answer.ok_or_else(|| unexpected("range", &"another step"))?, held)))
+        Ok(Some(Reply::Whole(answer.ok_or_else(|| unexpected("range", &"another step"))?, held)))
     }
 
     /// Executes a transaction that only reads, and reserves memory for its answer if that is large.
@@ -223,18 +216,59 @@ impl Service {
         asked: &KeyspaceCall,
         txn: EtcdTxn,
         mut read: ReadOptions,
-    ) -> Result<(TxnResponse, Option<AnswerHeld>), Failure> {
-        let (header, outcome) = self.run(asked, txn.clone(), Some(read.clone())).await?;
-        if let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) {
-            return Ok((self.answers(asked).txn(&header, outcome), held));
+    ) -> Result<Reply<TxnResponse>, Failure> {
+        match self.run(asked, txn.clone(), Some(read.clone())).await {
+            Ok((header, outcome)) => {
+                if let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) {
+                    return Ok(Reply::Whole(self.answers(asked).txn(&header, outcome), held));
+                }
+                // As for a range. Nothing of the first answer stays in memory meanwhile.
+                read.is_admitted = true;
+            }
+            Err(failure) if failure.is_result_too_large() => {}
+            Err(failure) => return Err(failure),
         }
-        // As for a range. Nothing of the first answer stays in memory meanwhile.
-        drop(outcome);
-        read.is_admitted = true;
-        let room = self.gateway.answer_room(asked.call.deadline).await?;
-        let (header, outcome) = self.run(asked, txn, Some(read)).await?;
-        let held = room.keep(bytes_of(&outcome));
-        Ok((self.answers(asked).txn(&header, outcome), Some(held)))
+        Box::pin(self.run_large(asked, &txn, Some(read), Form::Txn)).await
+    }
+
+    /// Executes a transaction through the log.
+    async fn write_txn(
+        &self,
+        asked: &KeyspaceCall,
+        txn: EtcdTxn,
+    ) -> Result<Reply<TxnResponse>, Failure> {
+        let copy = may_return_many(&txn).then(|| txn.clone());
+        let result = self.run(asked, txn, None).await;
+        if let Some(txn) = copy.filter(|_| result.as_ref().is_err_and(Failure::is_result_too_large))
+        {
+            return Box::pin(self.run_large(asked, &txn, None, Form::Txn)).await;
+        }
+        let (header, outcome) = result?;
+        Ok(self.written(self.answers(asked).txn(&header, outcome)))
+    }
+
+    /// Deletes a key or an interval.
+    async fn delete(
+        &self,
+        asked: &KeyspaceCall,
+        operation: holdfast_kv::Operation,
+    ) -> Result<Reply<DeleteRangeResponse>, Failure> {
+        let copy = match &operation {
+            holdfast_kv::Operation::Etcd(txn) if may_return_many(txn) => Some(txn.clone()),
+            _ => None,
+        };
+        let result = self.write(asked, operation).await;
+        if let Some(txn) = copy.filter(|_| result.as_ref().is_err_and(Failure::is_result_too_large))
+        {
+            return Box::pin(self.run_large(asked, &txn, None, Form::Step)).await;
+        }
+        let answers = self.answers(asked);
+        let response = match result? {
+            (header, Outcome::Applied(mutation)) => Some(answers.delete(&header, mutation)),
+            (header, Outcome::Etcd(outcome)) => answers.delete_range(&header, outcome),
+            (_, other) => return Err(unexpected("delete", &other)),
+        };
+        Ok(self.written(response.ok_or_else(|| unexpected("delete", &"another step"))?))
     }
 
     async fn look_up(
@@ -242,7 +276,7 @@ impl Service {
         asked: &KeyspaceCall,
         range: EtcdRange,
         read: ReadOptions,
-    ) -> Result<(RangeResponse, Option<AnswerHeld>), Failure> {
+    ) -> Result<Reply<RangeResponse>, Failure> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
         let get = Get { keyspace: asked.keyspace.clone(), key: range.key, read, revision };
         let Answer { header, value: GetResult { entry, held, .. } } =
@@ -256,7 +290,7 @@ impl Service {
             }
         }
         let header = Some(self.answers(asked).header(&header));
-        Ok((RangeResponse { header, kvs, more: false, count }, held))
+        Ok(Reply::Whole(RangeResponse { header, kvs, more: false, count }, held))
     }
 
     pub(crate) async fn write(
@@ -310,6 +344,20 @@ impl Service {
 /// Whether a range is the lookup of one key.
 fn is_lookup(range: &EtcdRange) -> bool {
     range.range_end.is_empty() && range.revision >= 0 && !range.count_only && !range.is_filtered()
+}
+
+/// Whether a response can have more than one entry, and so be too large for a single result. That
+/// of a compare-and-swap cannot.
+fn may_return_many(txn: &EtcdTxn) -> bool {
+    [&txn.success, &txn.failure].into_iter().any(|steps| {
+        let is_many = |range_end: &[u8]| steps.len() > 1 || !range_end.is_empty();
+        steps.iter().flat_map(|step| &step.operation).any(|operation| match operation {
+            EtcdOperation::Range(range) => is_many(&range.range_end),
+            EtcdOperation::Put(put) => put.return_previous && steps.len() > 1,
+            EtcdOperation::DeleteRange(keys) => keys.return_previous && is_many(&keys.range_end),
+            EtcdOperation::Txn(_) => true,
+        })
+    })
 }
 
 /// Returns the size of the entries in the answer to a range, bytes.
@@ -392,10 +440,10 @@ impl Chunks {
         mut self: Box<Self>,
     ) -> Result<(RangeStreamResponse, Option<Box<Self>>), Failure> {
         if self.range.count_only {
-            let range = self.range.clone();
-            let (answer, _) =
-                self.service.read_range(&self.asked, range, self.read.clone()).await?;
-            return Ok((RangeStreamResponse { range_response: Some(answer) }, None));
+            let Self { service, asked, range, read, .. } = *self;
+            let (header, outcome) = service.run(&asked, only(range), Some(read)).await?;
+            let range_response = service.answers(&asked).range(&header, outcome);
+            return Ok((RangeStreamResponse { range_response }, None));
         }
         let mut chunk = self.chunk().await?;
         let sent = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);

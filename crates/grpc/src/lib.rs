@@ -37,7 +37,9 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
 pub use call::{identity, timeout};
-pub use transport::{Direct, Guard, Guarded, Leaving, Port, Wording};
+pub use transport::{
+    Direct, Guard, Guarded, Leaving, LongMessages, Port, Reconnect, Splice, Wording,
+};
 
 /// Adds services of a gateway to the others.
 pub type Mount = Arc<dyn Fn(&Gateway, Routes) -> Routes + Send + Sync>;

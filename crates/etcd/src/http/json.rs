@@ -4,17 +4,15 @@
 //! are called as over gRPC, so that no part of them is written twice. A method that answers with a
 //! stream sends one line per answer while the client listens. A long answer is sent in pieces.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::StreamExt;
 use holdfast_gateway::api::{AnswerHeld, ApiError};
 use holdfast_gateway::excerpt::Quoting;
-use holdfast_grpc::Leaving;
+use holdfast_grpc::{Leaving, Reconnect, Splice};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::spawn;
 use holdfast_wire::names::{METHODS, Message, Method};
@@ -42,6 +40,11 @@ const PIECES_WAITING_MAX: usize = 1;
 const PASSED_HEADERS: [&str; 3] = ["holdfast-keyspace", "hasleader", "grpc-timeout"];
 /// Headers with this prefix are passed on without it.
 const METADATA_PREFIX: &str = "grpc-metadata-";
+/// The text before and after a message in a line of a stream.
+const LINE: (&[u8], &[u8]) = (b"{\"result\":", b"}\n");
+
+/// The text for the client. An error aborts the response, which shows that it is incomplete.
+type Text = mpsc::Sender<Result<Bytes, Status>>;
 
 /// Returns the method for a path.
 pub(super) fn method_of(path: &str) -> Option<&'static Method> {
@@ -54,21 +57,23 @@ pub(super) async fn ask(
     mut routes: Routes,
     method: &Method,
     request: Result<Request<Body>, Status>,
+    reconnect: Option<Reconnect>,
 ) -> Response {
     let request = match request {
         Ok(request) => request,
         Err(status) => return refusal(&status),
     };
     let Ok(mut response) = routes.call(request).await;
+    Splice::apply(&mut response);
     let held = response.extensions_mut().remove::<AnswerHeld>();
-    let mut answers = Answers::of(response);
+    let mut answers = Answers { reconnect, ..Answers::of(response) };
     if method.returns_stream {
         return lines(answers, method.response);
     }
-    let message = answers.next().await.and_then(|message| message.ok_or_else(nothing));
-    let body = message.and_then(|message| match held {
-        Some(held) => Ok(in_pieces(Pieces::of(method.response, message), held)),
-        None => json_of(method.response, message).map(Body::from),
+    let length = answers.begin().await.and_then(|length| length.ok_or_else(nothing));
+    let body = length.and_then(|length| match held.is_none().then(|| answers.take(length)) {
+        Some(Some(message)) => json_of(method.response, message).map(Body::from),
+        _ => Ok(in_pieces(answers, Pieces::of(method.response, length), held)),
     });
     match body {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
@@ -78,10 +83,10 @@ pub(super) async fn ask(
 
 /// Returns a body that holds its share of the memory for answers until it is sent. A task on this
 /// thread writes its pieces, not the thread that serves the connection.
-fn in_pieces(pieces: Pieces, held: AnswerHeld) -> Body {
+fn in_pieces(mut answers: Answers, pieces: Pieces, held: Option<AnswerHeld>) -> Body {
     let (text, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let last_word = text.clone();
-    let writing = contain(Box::pin(write_pieces(pieces, text)));
+    let writing = contain(Box::pin(async move { write_pieces(&mut answers, pieces, &text).await }));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
             // The client learns from the missing end that the answer is not complete.
@@ -89,15 +94,19 @@ fn in_pieces(pieces: Pieces, held: AnswerHeld) -> Body {
         }
     });
     let text = tonic::body::Body::new(Body::from_stream(ReceiverStream::new(receiver)));
-    Body::new(Leaving::new(text, Some(held)))
+    Body::new(Leaving::new(text, held))
 }
 
-async fn write_pieces(pieces: Pieces, text: mpsc::Sender<Result<Bytes, Status>>) {
-    for piece in pieces {
-        if text.send(piece.map(Bytes::from)).await.is_err() {
-            return;
+/// Writes the message that has begun, while it arrives. Returns whether all of it was written.
+async fn write_pieces(answers: &mut Answers, mut pieces: Pieces, text: &Text) -> bool {
+    while !pieces.is_done() {
+        let piece = answers.piece(&mut pieces).await;
+        let has_failed = piece.is_err();
+        if text.send(piece).await.is_err() || has_failed {
+            return false;
         }
     }
+    true
 }
 
 fn nothing() -> Status {
@@ -176,36 +185,46 @@ fn lines(answers: Answers, response: &'static Message) -> Response {
         if let Err(Panicked(request)) = writing.await {
             let line = last_line(&crate::error_of(&ApiError::Defect(request)));
             // A client that has left does not get it.
-            let _ = last_word.send(line).await;
+            let _ = last_word.send(Ok(line)).await;
         }
     });
-    let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
+    let body = Body::from_stream(ReceiverStream::new(receiver));
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-async fn write_lines(mut answers: Answers, response: &'static Message, lines: mpsc::Sender<Bytes>) {
+async fn write_lines(mut answers: Answers, response: &'static Message, lines: Text) {
     loop {
         let answer = tokio::select! {
-            answer = answers.next() => answer,
+            answer = answers.begin() => answer,
             () = lines.closed() => return,
         };
         let line = match answer {
             Ok(None) => return,
-            Ok(Some(message)) => line_of(response, message),
+            Ok(Some(length)) => match answers.take(length) {
+                Some(message) => line_of(response, message),
+                None => {
+                    let pieces = Pieces::of(response, length);
+                    let has_begun = lines.send(Ok(LINE.0.into())).await.is_ok();
+                    if !has_begun || !write_pieces(&mut answers, pieces, &lines).await {
+                        return;
+                    }
+                    Ok(LINE.1.into())
+                }
+            },
             Err(status) => Err(status),
         };
         let is_last = line.is_err();
         let line = line.unwrap_or_else(|status| last_line(&status));
-        if lines.send(line).await.is_err() || is_last {
+        if lines.send(Ok(line)).await.is_err() || is_last {
             return;
         }
     }
 }
 
 fn line_of(response: &Message, encoded: Bytes) -> Result<Bytes, Status> {
-    let mut line = b"{\"result\":".to_vec();
+    let mut line = LINE.0.to_vec();
     append(response, encoded, &mut line)?;
-    line.extend_from_slice(b"}\n");
+    line.extend_from_slice(LINE.1);
     Ok(line.into())
 }
 
@@ -257,25 +276,51 @@ struct Answers {
     read: Bytes,
     /// The final status of the call, if it is known.
     status: Option<Status>,
+    /// The connection that the status can close.
+    reconnect: Option<Reconnect>,
 }
 
 impl Answers {
     fn of(response: axum::http::Response<tonic::body::Body>) -> Self {
         let status = Status::from_header_map(response.headers());
-        Self { body: response.into_body(), read: Bytes::new(), status }
+        Self { body: response.into_body(), read: Bytes::new(), status, reconnect: None }
     }
 
-    /// Returns the next message; `None` if the call has ended without an error.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(message) = self.take() {
-                return Ok(Some(message));
+    /// Returns the length of the next message; `None` if the call has ended without an error.
+    async fn begin(&mut self) -> Result<Option<usize>, Status> {
+        while self.read.len() < PREFIX_BYTES {
+            if !self.receive().await? {
+                return Ok(None);
             }
+        }
+        let _is_compressed = self.read.get_u8();
+        Ok(Some(self.read.get_u32() as usize))
+    }
+
+    /// Returns the next piece of the text of the message that has begun.
+    async fn piece(&mut self, pieces: &mut Pieces) -> Result<Bytes, Status> {
+        loop {
+            let piece = pieces.next(&mut self.read)?;
+            if !piece.is_empty() {
+                return Ok(piece.into());
+            }
+            if !self.receive().await? {
+                return Err(Status::internal("the response is truncated"));
+            }
+        }
+    }
+
+    /// Waits for more bytes. Returns false if the call has ended without an error.
+    async fn receive(&mut self) -> Result<bool, Status> {
+        loop {
             let body = &mut self.body;
             let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context));
             match frame.await {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.add(data),
+                    Ok(data) => {
+                        self.add(data);
+                        return Ok(true);
+                    }
                     Err(other) => {
                         let trailers = other.into_trailers().unwrap_or_default();
                         self.status = Status::from_header_map(&trailers);
@@ -287,14 +332,17 @@ impl Answers {
         }
     }
 
-    fn ended(&mut self) -> Result<Option<Bytes>, Status> {
+    fn ended(&mut self) -> Result<bool, Status> {
         match self.status.take() {
-            Some(status) if status.code() != Code::Ok => Err(status),
-            _ => Ok(None),
+            Some(status) if status.code() != Code::Ok => {
+                self.reconnect.iter().for_each(|one| one.inspect(status.metadata().as_ref()));
+                Err(status)
+            }
+            _ => Ok(false),
         }
     }
 
-    /// Adds a frame. Services send whole messages in each, so that a long one is not copied.
+    /// Adds a frame. One that begins with a message is not copied.
     fn add(&mut self, frame: Bytes) {
         if self.read.is_empty() {
             self.read = frame;
@@ -305,15 +353,9 @@ impl Answers {
         self.read = joined.freeze();
     }
 
-    /// Returns the first complete message of the bytes read.
-    fn take(&mut self) -> Option<Bytes> {
-        let (_, length) = self.read.first_chunk::<PREFIX_BYTES>()?.split_at(1);
-        let length = u32::from_be_bytes(length.try_into().ok()?) as usize;
-        if self.read.len() < PREFIX_BYTES + length {
-            return None;
-        }
-        self.read.advance(PREFIX_BYTES);
-        Some(self.read.split_to(length))
+    /// Returns the message of `length` that has begun, if all of it has arrived.
+    fn take(&mut self, length: usize) -> Option<Bytes> {
+        (self.read.len() >= length).then(|| self.read.split_to(length))
     }
 }
 
@@ -344,17 +386,19 @@ mod tests {
         assert_eq!(String::from_utf8(text).unwrap(), expected);
     }
 
-    #[test]
-    fn a_message_stays_where_its_frame_is_in_memory() {
+    #[tokio::test]
+    async fn a_message_stays_where_its_frame_is_in_memory() {
         let response = axum::http::Response::new(tonic::body::Body::empty());
         let mut answers = Answers::of(response);
         let frame = Bytes::from_static(b"\0\0\0\0\x03abc\0\0\0\0\x02d");
         answers.add(frame.clone());
-        let first = answers.take().unwrap();
+        assert_eq!(answers.begin().await.unwrap(), Some(3));
+        let first = answers.take(3).unwrap();
         assert_eq!((first.as_ref(), first.as_ptr()), (b"abc".as_slice(), frame[5..].as_ptr()));
-        assert_eq!(answers.take(), None, "the rest of the second one is missing");
+        assert_eq!(answers.begin().await.unwrap(), Some(2));
+        assert_eq!(answers.take(2), None, "the rest of the second one is missing");
         answers.add("e".into());
-        assert_eq!(answers.take(), Some("de".into()));
+        assert_eq!(answers.take(2), Some("de".into()));
     }
 
     #[test]

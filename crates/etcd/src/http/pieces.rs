@@ -6,10 +6,9 @@
 //! same type. They are decoded and written one after the other, and long messages in them, such as
 //! the ranges that a transaction has read, in the same way.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use holdfast_wire::names::{Field, Kind, Message};
-use prost::DecodeError;
-use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
+use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::Status;
 
 use super::write::append;
@@ -29,57 +28,104 @@ pub(super) struct Pieces {
 /// A message of which a part is written.
 struct Open {
     message: &'static Message,
-    /// The encoded fields that are not written yet.
-    rest: Bytes,
+    /// Length of the encoded fields that are not written yet.
+    left_bytes: usize,
     /// Number of the list whose items are being written.
     list: Option<u32>,
     has_begun: bool,
 }
 
+/// The key and the length with which an encoded field begins.
+struct Head {
+    number: u32,
+    /// Length of the head, which includes the value of a number.
+    bytes: usize,
+    content_bytes: usize,
+}
+
 impl Pieces {
-    /// Begins the text of an encoded message.
-    pub fn of(message: &'static Message, encoded: Bytes) -> Self {
-        Self { open: vec![Open::of(message, encoded)] }
+    /// Begins the text of a message whose encoding has `bytes`.
+    pub fn of(message: &'static Message, bytes: usize) -> Self {
+        Self { open: vec![Open::of(message, bytes)] }
+    }
+
+    /// Whether the whole text has been returned.
+    pub fn is_done(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Returns the next piece, and removes its fields from `input`. The piece is empty if more of
+    /// the message has to arrive first.
+    pub fn next(&mut self, input: &mut Bytes) -> Result<Vec<u8>, Status> {
+        let mut text = Vec::new();
+        while text.len() < PIECE_BYTES
+            && let Some(message) = self.open.last_mut()
+        {
+            if message.left_bytes == 0 {
+                message.write_end(&mut text);
+                self.open.pop();
+                continue;
+            }
+            let Some(head) = Head::of(input) else { break };
+            let is_whole = message.long_type(&head).is_none();
+            if is_whole && input.len() < head.bytes + head.content_bytes {
+                break;
+            }
+            let long = message.write_field(&head, input, &mut text)?;
+            self.open.extend(long);
+        }
+        Ok(text)
+    }
+}
+
+impl Head {
+    /// Returns `None` if `input` ends within the head. The API has no fields of a fixed width.
+    fn of(input: &[u8]) -> Option<Self> {
+        let mut rest = input;
+        let (number, wire_type) = decode_key(&mut rest).ok()?;
+        let value = decode_varint(&mut rest).ok()?;
+        let content_bytes = if wire_type == WireType::LengthDelimited { value as usize } else { 0 };
+        Some(Self { number, bytes: input.len() - rest.remaining(), content_bytes })
     }
 }
 
 impl Open {
-    fn of(message: &'static Message, encoded: Bytes) -> Self {
-        Self { message, rest: encoded, list: None, has_begun: false }
+    fn of(message: &'static Message, bytes: usize) -> Self {
+        Self { message, left_bytes: bytes, list: None, has_begun: false }
     }
 
-    /// Takes the next field, or the next item of a list; returns its number and its encoding.
-    fn take_field(&mut self) -> Result<(u32, Bytes), Status> {
-        let mut after = self.rest.clone();
-        let number = decode_key(&mut after).and_then(|(number, kind)| {
-            skip_field(kind, number, &mut after, DecodeContext::default()).map(|()| number)
-        });
-        let number = number.map_err(|error| broken(&error))?;
-        let field = self.rest.split_to(self.rest.len() - after.len());
-        Ok((number, field))
+    /// Returns the type of a field if it is a message that is written in pieces itself.
+    fn long_type(&self, head: &Head) -> Option<&'static Message> {
+        match self.message.field(head.number)?.kind {
+            Kind::Message(message) if head.content_bytes > PIECE_BYTES => Some(message),
+            _ => None,
+        }
     }
 
     /// Writes the next field, or the next item of a list. Returns it if it is a long message, of
     /// which only the name is written.
-    fn write_field(&mut self, text: &mut Vec<u8>) -> Result<Option<Self>, Status> {
-        let (number, encoded) = self.take_field()?;
+    fn write_field(
+        &mut self,
+        head: &Head,
+        input: &mut Bytes,
+        text: &mut Vec<u8>,
+    ) -> Result<Option<Self>, Status> {
+        let number = head.number;
+        let field_bytes = head.bytes + head.content_bytes;
+        let overrun = || Status::internal("a field is longer than its message");
+        self.left_bytes = self.left_bytes.checked_sub(field_bytes).ok_or_else(overrun)?;
+        let long = self.long_type(head).map(|message| Self::of(message, head.content_bytes));
+        let encoded = input.split_to(if long.is_some() { head.bytes } else { field_bytes });
         let Some(field) = self.message.field(number) else { return Ok(None) };
         let goes_on = self.list == Some(number);
         if !goes_on && self.list.take().is_some() {
             text.push(b']');
         }
-        let long = match field.kind {
-            Kind::Message(message) if encoded.len() > PIECE_BYTES => {
-                self.write_name(field, goes_on, text);
-                Some(Self::of(message, content(encoded).map_err(|error| broken(&error))?))
-            }
-            _ => {
-                if !self.write_short(field, encoded, goes_on, text)? {
-                    return Ok(None);
-                }
-                None
-            }
-        };
+        if long.is_some() {
+            self.write_name(field, goes_on, text);
+        } else if !self.write_short(field, encoded, goes_on, text)? {
+            return Ok(None);
+        }
         self.list = field.is_list.then_some(number);
         self.has_begun = true;
         Ok(long)
@@ -129,42 +175,6 @@ impl Open {
     }
 }
 
-impl Iterator for Pieces {
-    type Item = Result<Vec<u8>, Status>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut text = Vec::new();
-        while text.len() < PIECE_BYTES
-            && let Some(message) = self.open.last_mut()
-        {
-            if message.rest.is_empty() {
-                message.write_end(&mut text);
-                self.open.pop();
-                continue;
-            }
-            match message.write_field(&mut text) {
-                Ok(long) => self.open.extend(long),
-                Err(status) => {
-                    self.open.clear();
-                    return Some(Err(status));
-                }
-            }
-        }
-        (!text.is_empty()).then_some(Ok(text))
-    }
-}
-
-/// Returns the message in an encoded field.
-fn content(mut field: Bytes) -> Result<Bytes, DecodeError> {
-    decode_key(&mut field)?;
-    decode_varint(&mut field)?;
-    Ok(field)
-}
-
-fn broken(error: &DecodeError) -> Status {
-    Status::internal(error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use holdfast_wire::etcd::etcdserverpb::{
@@ -199,7 +209,17 @@ mod tests {
         let response = method_of(path).unwrap().response;
         let (encoded, mut whole) = (Bytes::from(answer.encode_to_vec()), Vec::new());
         append(response, encoded.clone(), &mut whole).unwrap();
-        (Pieces::of(response, encoded).collect::<Result<_, _>>().unwrap(), whole)
+        let mut writer = Pieces::of(response, encoded.len());
+        // Frames of these lengths end within heads and within contents.
+        let mut frames = encoded.chunks(if encoded.len() < 1_000 { 1 } else { 100_003 });
+        let (mut input, mut pieces) = (Bytes::new(), Vec::new());
+        while !writer.is_done() {
+            match writer.next(&mut input).unwrap() {
+                piece if !piece.is_empty() => pieces.push(piece),
+                _ => input = [&input[..], frames.next().unwrap()].concat().into(),
+            }
+        }
+        (pieces, whole)
     }
 
     #[test]

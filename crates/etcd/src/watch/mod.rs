@@ -22,6 +22,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::{self, BoxStream, SelectAll};
 use holdfast_gateway::api::{ApiError, Operation, WatchItem};
+use holdfast_grpc::{LongMessages, Splice};
 use holdfast_model::KeyspaceId;
 use holdfast_runtime::{Interval, interval};
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -31,7 +32,7 @@ use holdfast_wire::etcd::etcdserverpb::{
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use crate::Answers;
-use crate::call::{KeyspaceCall, Service};
+use crate::call::{Failure, KeyspaceCall, Service};
 use answer::{ended, fragments, happened, refused};
 use open::{Given, OpenWatch, Opened, RequestedWatch, open};
 use progress::Round;
@@ -54,12 +55,15 @@ impl watch_server::Watch for Service {
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let asked = self.asked(&request)?;
+        let splice = Splice::default();
         let multiplexer = Box::new(Multiplexer {
             service: self.clone(),
             asked: asked.clone(),
             requests: Some(SelectAll::from_iter([request.into_inner()])),
             opening: None,
             said: VecDeque::new(),
+            long: None,
+            splice: splice.clone(),
             watches: BTreeMap::new(),
             has_begun: false,
             items: SelectAll::new(),
@@ -71,7 +75,9 @@ impl watch_server::Watch for Service {
             let answer = multiplexer.next().await?;
             Some((answer, multiplexer))
         });
-        Ok(Response::new(self.while_led(&asked, answers.boxed())))
+        let mut response = Response::new(self.while_led(&asked, answers.boxed()));
+        response.extensions_mut().insert(splice);
+        Ok(response)
     }
 }
 
@@ -86,6 +92,9 @@ struct Multiplexer {
     opening: Option<BoxFuture<'static, Opened>>,
     /// Answers that the client has not taken yet.
     said: VecDeque<Answer>,
+    /// The next answer, if it is too large to be held in memory.
+    long: Option<BoxFuture<'static, Result<LongMessages, Failure>>>,
+    splice: Splice,
     watches: BTreeMap<i64, OpenWatch>,
     /// Whether a watch was allowed, so that the caller knows of the keyspace.
     has_begun: bool,
@@ -121,6 +130,10 @@ impl Multiplexer {
     }
 
     async fn step(&mut self) -> Said {
+        if let Some(long) = self.long.take() {
+            let messages = long.await?;
+            self.splice.insert(messages).await;
+        }
         tokio::select! {
             request = asked(&mut self.requests), if self.opening.is_none() => match request {
                 Some(Ok(request)) => Ok(self.asked_for(request)),
@@ -244,6 +257,12 @@ impl Multiplexer {
                 watch.is_quiet = false;
                 let happened = happened(answers.header(&header), id, revisions);
                 let limit = watch.fragment.then(|| self.service.message_bytes_max());
+                if watch.previous && self.service.lacks_previous(&self.asked, &happened) {
+                    let (service, asked) = (self.service.clone(), self.asked.clone());
+                    let long = service.with_all_previous(asked, header, happened, limit);
+                    self.long = Some(Box::pin(long));
+                    return Ok(Vec::new());
+                }
                 Ok(fragments(happened, limit))
             }
             Ok(WatchItem::Progress { header, .. }) => {
@@ -281,13 +300,18 @@ impl Multiplexer {
     }
 
     /// Returns the current header of the keyspace. Callers that must not know of the keyspace get
-    /// that of one which does not exist.
+    /// that of one which does not exist. The exception is the suspended keyspace of the port: by
+    /// its ID, a cut-over checks where etcd's addresses lead before anyone can use the keyspace.
     fn header_now(&self) -> ResponseHeader {
         let gateway = &self.service.gateway;
         let keyspace = &self.asked.keyspace;
         let plain = gateway.plain_header();
         if !self.has_begun && gateway.kind_for(&self.asked.call, keyspace).is_none() {
-            return Answers::of(plain.cluster, KeyspaceId(0)).header(&plain);
+            let map = gateway.known_map();
+            let shown = map.keyspace(keyspace).ok();
+            let shown = shown.filter(|known| known.suspended && !self.asked.names_keyspace);
+            let id = shown.map_or(KeyspaceId(0), |known| known.id);
+            return Answers::of(plain.cluster, id).header(&plain);
         }
         let header = gateway.keyspace_status(keyspace).header.unwrap_or(plain);
         self.service.answers(&self.asked).header(&header)

@@ -138,6 +138,8 @@ pub(super) struct OpenWatch {
     pub is_quiet: bool,
     /// Whether its answers may be split.
     pub fragment: bool,
+    /// Whether its events carry previous versions.
+    pub previous: bool,
 }
 
 impl OpenWatch {
@@ -160,6 +162,7 @@ impl OpenWatch {
             is_asked: false,
             is_quiet: true,
             fragment: requested.fragment,
+            previous: requested.watch.previous,
         };
         (watch, items.boxed())
     }

@@ -257,8 +257,7 @@ impl Gateway {
         self.shared.memory.answer_room(deadline)
     }
 
-    /// Waits for room for an answer of `bytes` that was read already, and holds it until the answer
-    /// has been sent.
+    /// Waits for room for `bytes` of an answer, and holds it until the answer has been sent.
     ///
     /// # Errors
     /// As [`Gateway::answer_room`].
@@ -268,6 +267,11 @@ impl Gateway {
         deadline: Deadline,
     ) -> impl Future<Output = Result<AnswerHeld, ApiError>> {
         self.shared.memory.hold_answer(bytes, deadline)
+    }
+
+    /// As [`Gateway::hold_answer`], but without waiting, and only if half of all room stays free.
+    pub fn hold_spare(&self, bytes: usize) -> Option<AnswerHeld> {
+        self.shared.memory.hold_spare(bytes)
     }
 
     /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.

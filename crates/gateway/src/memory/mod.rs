@@ -1,8 +1,8 @@
 //! Room for large answers: a bound on the memory that all of them use together.
 //!
-//! An answer that is assembled from several reads takes the room of the largest possible one before
-//! it reads anything, and gives back what it does not need. So none waits for more room while it
-//! holds some, and answers queue instead of being refused.
+//! An answer that takes several reads reserves the most that it can need before it reads anything,
+//! and gives back the rest. So none waits for more room while it holds some, and answers queue
+//! instead of being refused. Beyond that, it may take spare room, for which it never waits.
 //!
 //! The size of any other answer is known only once it was read. It takes its room then. If there is
 //! none, it is dropped, waits like the others while it holds nothing, and is read again. These
@@ -108,6 +108,15 @@ impl AnswerMemory {
         deadline: Deadline,
     ) -> Result<AnswerHeld, ApiError> {
         Ok(self.room_in(&self.answers, bytes, deadline).await?.keep(bytes))
+    }
+
+    /// Serves [`crate::api::Gateway::hold_spare`].
+    pub(crate) fn hold_spare(&self, bytes: usize) -> Option<AnswerHeld> {
+        if self.answers.available_permits().checked_sub(bytes)? < self.bytes_max / 2 {
+            return None;
+        }
+        let taken = self.answers.clone().try_acquire_many_owned(self.permits(bytes)).ok()?;
+        Some(AnswerRoom(taken).keep(bytes))
     }
 
     /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.

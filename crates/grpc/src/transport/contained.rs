@@ -17,6 +17,8 @@ use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
 use super::leaving::Leaving;
+use super::reconnect::Reconnect;
+use super::splice::Splice;
 
 /// The future of a service's answer.
 pub(super) type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
@@ -27,6 +29,7 @@ pub(super) struct Serving {
     answer: Result<Contained<Answer>, Panicked>,
     /// Whether the client expects plain HTTP, and would take the status 200 of gRPC for success.
     is_page: bool,
+    reconnect: Option<Reconnect>,
 }
 
 impl Serving {
@@ -34,7 +37,12 @@ impl Serving {
     pub(super) fn begin(service: impl FnOnce() -> Answer) -> Self {
         let request = RequestId::current_or_new();
         let answer = contained(request, service).map(|answer| Contained::new(request, answer));
-        Self { request, answer, is_page: false }
+        Self { request, answer, is_page: false, reconnect: None }
+    }
+
+    /// Sets the connection that an error of this request can close.
+    pub(super) fn on(self, reconnect: Reconnect) -> Self {
+        Self { reconnect: Some(reconnect), ..self }
     }
 
     /// Marks the request as one that is not gRPC.
@@ -70,8 +78,14 @@ impl Future for Serving {
         };
         Poll::Ready(match answer {
             Ok(Ok(mut answer)) => {
+                Splice::apply(&mut answer);
                 let held = answer.extensions_mut().remove::<AnswerHeld>();
-                answer.map(|body| Answered::new(request, body, held))
+                let mut answer = answer.map(|body| Answered::new(request, body, held));
+                match self.reconnect.take() {
+                    Some(one) if answer.body().is_end_stream() => one.inspect(answer.headers()),
+                    reconnect => answer.body_mut().reconnect = reconnect,
+                }
+                answer
             }
             Err(panicked) => self.refused(status(panicked)),
         })
@@ -83,12 +97,13 @@ pub(super) struct Answered {
     request: RequestId,
     /// `None` once it has ended.
     body: Option<Leaving<tonic::body::Body>>,
+    reconnect: Option<Reconnect>,
 }
 
 impl Answered {
     fn new(request: RequestId, body: tonic::body::Body, held: Option<AnswerHeld>) -> Self {
         let held = held.filter(|_| !body.is_end_stream());
-        Self { request, body: Some(Leaving::new(body, held)) }
+        Self { request, body: Some(Leaving::new(body, held)), reconnect: None }
     }
 
     fn end(&mut self) {
@@ -110,7 +125,16 @@ impl Body for Answered {
         let request = self.request;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         match contained(request, || Pin::new(body).poll_frame(context)) {
-            Ok(polled) => polled,
+            Ok(polled) => {
+                // The trailers of a success have only the code.
+                if let Poll::Ready(Some(Ok(frame))) = &polled
+                    && let Some(trailers) = frame.trailers_ref().filter(|all| all.len() > 1)
+                    && let Some(reconnect) = &self.reconnect
+                {
+                    reconnect.inspect(trailers);
+                }
+                polled
+            }
             Err(panicked) => {
                 self.end();
                 let mut trailers = HeaderMap::new();

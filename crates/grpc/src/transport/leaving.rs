@@ -133,7 +133,7 @@ where
             Self::Large(large) => {
                 let large = large.lock();
                 let is_over = |body: &B| body.is_end_stream();
-                large.frame.is_empty() && large.body.as_ref().is_none_or(is_over)
+                large.frame.is_empty() && large.body.as_ref().is_some_and(is_over)
             }
         }
     }

@@ -3,7 +3,7 @@
 //! [`accept`] takes a connection, [`authority`] repairs its first request, and [`connection`] runs
 //! HTTP on it. [`port`] routes each request to its service, behind the checks of [`guard`].
 //! [`contained`] catches panics, [`leaving`] sends large responses, and [`ending`] closes streams
-//! when the node stops.
+//! when the node stops. [`reconnect`] closes a connection after certain errors.
 
 mod accept;
 mod authority;
@@ -13,7 +13,11 @@ mod ending;
 mod guard;
 mod leaving;
 mod port;
+mod reconnect;
+mod splice;
 
 pub use guard::{Guard, Guarded, Wording};
 pub use leaving::Leaving;
 pub use port::{Direct, Port};
+pub use reconnect::Reconnect;
+pub use splice::{LongMessages, Splice};

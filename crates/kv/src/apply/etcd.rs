@@ -9,6 +9,7 @@
 //! missing key. Ranges may read history, and a put may keep the value or lease of its key: if that
 //! key is missing, nothing is changed. No session retries these transactions.
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
@@ -574,7 +575,7 @@ impl EtcdRange {
 
     /// Sorts entries that were read in key order as the range requests, and truncates them to its
     /// limit. Returns whether entries were left out.
-    pub fn arrange(&self, entries: &mut Vec<Entry>) -> bool {
+    pub fn arrange(&self, entries: &mut Vec<impl Borrow<Entry>>) -> bool {
         let sort = EtcdSort::try_from(self.sort).unwrap_or(EtcdSort::Key);
         let order = EtcdOrder::try_from(self.order).unwrap_or(EtcdOrder::None);
         arrange(entries, sort, order);
@@ -587,7 +588,7 @@ impl EtcdRange {
 }
 
 /// Sorts entries that are in key order.
-fn arrange(entries: &mut [Entry], sort: EtcdSort, order: EtcdOrder) {
+fn arrange(entries: &mut [impl Borrow<Entry>], sort: EtcdSort, order: EtcdOrder) {
     let ordering = |a: &Entry, b: &Entry| match sort {
         EtcdSort::Key => a.key.cmp(&b.key),
         EtcdSort::Version => a.version.cmp(&b.version),
@@ -596,9 +597,11 @@ fn arrange(entries: &mut [Entry], sort: EtcdSort, order: EtcdOrder) {
         EtcdSort::Value => a.value.cmp(&b.value),
     };
     match order {
-        EtcdOrder::Descend => entries.sort_by(|a, b| ordering(b, a)),
+        EtcdOrder::Descend => entries.sort_by(|a, b| ordering(b.borrow(), a.borrow())),
         EtcdOrder::None | EtcdOrder::Ascend if sort == EtcdSort::Key => {}
-        EtcdOrder::None | EtcdOrder::Ascend => entries.sort_by(ordering),
+        EtcdOrder::None | EtcdOrder::Ascend => {
+            entries.sort_by(|a, b| ordering(a.borrow(), b.borrow()));
+        }
     }
 }
 

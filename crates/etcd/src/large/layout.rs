@@ -1,0 +1,221 @@
+//! An encoded message as a list of parts, most of which are not in memory.
+//!
+//! A protobuf message is a sequence of fields, and each item of a list is a field of its own. So
+//! parts can be encoded separately, once the lengths of the messages around them are known.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_grpc::LongMessages;
+use holdfast_kv::Entry;
+use holdfast_kv::command::EtcdRange;
+use holdfast_wire::etcd::mvccpb::{Event, KeyValue};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::events::with_previous;
+use super::reader::{Reader, history_changed};
+use crate::call::Failure;
+use crate::key_value;
+
+/// Largest part with more than one item.
+pub(super) const PART_BYTES: usize = 1 << 20;
+/// Largest message that etcd sends, and that its clients accept.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+
+/// Consecutive fields of a message, or whole gRPC messages.
+#[derive(Default)]
+pub(super) struct Layout {
+    parts: Vec<Part>,
+    bytes: usize,
+}
+
+enum Part {
+    Encoded(Bytes),
+    /// Items of the list with the number `field`.
+    Deferred {
+        field: u32,
+        source: Source,
+        measure: Measure,
+    },
+    /// The memory of earlier parts, which is released when they have been sent.
+    Memory {
+        _held: AnswerHeld,
+    },
+}
+
+/// The way to obtain the items of a part.
+pub(super) enum Source {
+    /// Reading a range.
+    Range(EtcdRange),
+    /// Looking up keys.
+    Keys { keys: Vec<Bytes>, revision: i64 },
+    /// They are in memory.
+    Entries(Vec<Entry>),
+    /// Adding the previous versions to events of one revision.
+    Events(Vec<Event>),
+}
+
+/// The encoded length of items, and a hash of their keys and revisions.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Measure {
+    pub bytes: usize,
+    hash: u64,
+}
+
+/// An item of a list in a response.
+pub(super) trait Item: Message + Sized {
+    /// The version of a key that the item is about.
+    fn version(&self) -> Option<&KeyValue>;
+}
+
+impl Item for KeyValue {
+    fn version(&self) -> Option<&KeyValue> {
+        Some(self)
+    }
+}
+
+impl Item for Event {
+    fn version(&self) -> Option<&KeyValue> {
+        self.kv.as_ref()
+    }
+}
+
+impl Layout {
+    /// Returns the fields that are set in `message`.
+    pub fn of(message: &impl Message) -> Self {
+        Self::encoded(message.encode_to_vec().into())
+    }
+
+    pub fn encoded(fields: Bytes) -> Self {
+        Self { bytes: fields.len(), parts: vec![Part::Encoded(fields)] }
+    }
+
+    pub fn append(&mut self, mut other: Self) {
+        self.bytes += other.bytes;
+        self.parts.append(&mut other.parts);
+    }
+
+    /// Appends items of the list `field` that are obtained when they are sent.
+    pub fn defer(&mut self, field: u32, source: Source, measure: Measure) {
+        self.bytes += measure.bytes;
+        self.parts.push(Part::Deferred { field, source, measure });
+    }
+
+    /// Holds memory until the parts so far have been sent.
+    pub fn hold(&mut self, held: impl IntoIterator<Item = AnswerHeld>) {
+        self.parts.extend(held.into_iter().map(|_held| Part::Memory { _held }));
+    }
+
+    /// Turns a message into a field of another one.
+    pub fn nested(self, field: u32) -> Self {
+        let mut prefix = Vec::new();
+        encode_key(field, WireType::LengthDelimited, &mut prefix);
+        encode_varint(self.bytes as u64, &mut prefix);
+        self.after(prefix)
+    }
+
+    /// Turns a message into a gRPC message: a compression flag, the length, and the fields.
+    pub fn framed(self) -> Result<Self, Failure> {
+        self.check_size()?;
+        let prefix = [[0].as_slice(), &(self.bytes as u32).to_be_bytes()].concat();
+        Ok(self.after(prefix))
+    }
+
+    /// Refuses fields that do not fit into a gRPC message.
+    pub fn check_size(&self) -> Result<(), Failure> {
+        if self.bytes <= MESSAGE_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Failure::Api(ApiError::Invalid(format!(
+            "response of at least {} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes; request \
+             fewer keys",
+            self.bytes
+        ))))
+    }
+
+    /// Returns the second pass, which produces each part when the transport asks for it.
+    pub fn send(self, reader: Reader, held: AnswerHeld) -> LongMessages {
+        let state = (self.parts.into_iter(), reader);
+        let parts = stream::unfold(state, |(mut parts, reader)| async move {
+            let encoded = parts.next()?.encode(&reader).await;
+            let encoded = encoded.map_err(|failure| Status::from(reader.reported(failure)));
+            Some((encoded, (parts, reader)))
+        });
+        LongMessages::new(parts.boxed(), held)
+    }
+
+    fn after(self, prefix: Vec<u8>) -> Self {
+        let mut whole = Self::encoded(prefix.into());
+        whole.append(self);
+        whole
+    }
+}
+
+impl Part {
+    async fn encode(self, reader: &Reader) -> Result<Bytes, Failure> {
+        let (field, source, measure) = match self {
+            Self::Encoded(encoded) => return Ok(encoded),
+            Self::Memory { .. } => return Ok(Bytes::new()),
+            Self::Deferred { field, source, measure } => (field, source, measure),
+        };
+        let entries = match source {
+            Source::Range(range) => reader.page(range).await?.entries,
+            Source::Keys { keys, revision } => {
+                reader.look_up(&keys, revision).await?.into_iter().flatten().collect()
+            }
+            Source::Entries(entries) => entries,
+            Source::Events(events) => {
+                return measure.encode_checked(field, &with_previous(reader, events).await?);
+            }
+        };
+        measure.encode_checked(field, &entries.into_iter().map(key_value).collect::<Vec<_>>())
+    }
+}
+
+impl Measure {
+    pub fn of(field: u32, item: &impl Item) -> Self {
+        let hash = |kv: &KeyValue| xxh3_64_with_seed(&kv.key, kv.mod_revision.cast_unsigned());
+        Self { bytes: message::encoded_len(field, item), hash: item.version().map_or(0, hash) }
+    }
+
+    /// Encodes the items that were measured.
+    pub fn encode(self, field: u32, items: &[impl Item]) -> Bytes {
+        let mut encoded = Vec::with_capacity(self.bytes);
+        message::encode_repeated(field, items, &mut encoded);
+        encoded.into()
+    }
+
+    /// Encodes items that were read again, unless they differ from those that were measured.
+    fn encode_checked(self, field: u32, items: &[impl Item]) -> Result<Bytes, Failure> {
+        let found = items.iter().map(|item| Self::of(field, item)).fold(Self::default(), Self::and);
+        if found == self { Ok(self.encode(field, items)) } else { Err(history_changed()) }
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, hash: self.hash.wrapping_add(other.hash) }
+    }
+}
+
+/// Groups items into parts that have one item or at most `bytes_max`. Returns the indexes of the
+/// items in each part, and their measure.
+pub(super) fn split(
+    items: impl Iterator<Item = Measure>,
+    bytes_max: usize,
+) -> Vec<(Range<usize>, Measure)> {
+    let mut parts: Vec<(Range<usize>, Measure)> = Vec::new();
+    for (index, item) in items.enumerate() {
+        match parts.last_mut() {
+            Some((indexes, part)) if part.bytes + item.bytes <= bytes_max => {
+                indexes.end += 1;
+                *part = part.and(item);
+            }
+            _ => parts.push((index..index + 1, item)),
+        }
+    }
+    parts
+}

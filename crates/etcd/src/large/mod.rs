@@ -1,0 +1,180 @@
+//! Responses that are too large for a single read.
+//!
+//! etcd bounds requests, not responses, and its clients rely on it: Kubernetes lists 10,000 objects
+//! at a time. A gRPC message begins with its length, so such a response takes two passes over the
+//! data at one revision. The first ([`plan`]) produces the [`layout`] of the message: its parts,
+//! with their lengths. The second reads each part again when the client is ready for it. Parts for
+//! which the node has memory to spare are kept, and read only once.
+//!
+//! Invariants:
+//! * A response waits for memory only while it holds none.
+//! * A part that differs from the first pass is not sent, so the message stays incomplete.
+//! * Once a request has changed data, its only error is that the outcome is unknown.
+
+mod events;
+mod layout;
+mod plan;
+mod reader;
+mod skeleton;
+mod sorted;
+
+use futures_util::FutureExt;
+use holdfast_gateway::api::{AnswerHeld, ApiError, ReadOptions};
+use holdfast_grpc::{LongMessages, Splice};
+use holdfast_kv::Entry;
+use holdfast_kv::command::{EtcdRange, EtcdTxn};
+use holdfast_model::limits::REQUEST_BYTES_MAX;
+use holdfast_wire::etcd::etcdserverpb::RangeResponse;
+use tonic::Response;
+
+use crate::call::{Failure, KeyspaceCall, Service};
+use crate::key_value;
+use crate::kv::{answered, only};
+pub(crate) use plan::Form;
+use plan::{Executed, Planner, Stop};
+use reader::{Page, Reader, Scan, is_in_key_order};
+
+/// Size of the first read of a range that may be large: nearly all that one read may return.
+const FIRST_PAGE_BYTES: u64 = REQUEST_BYTES_MAX as u64 - (1 << 20);
+/// Highest limit of a range that is expected to fit into one read. A page has no count, so a higher
+/// limit costs another read if more keys follow.
+const PAGE_KEYS_MAX: i64 = 2_000;
+/// Memory that a response reserves for the part that it is reading or sending.
+const WORKING_BYTES: usize = 4 << 20;
+/// Maximum number of times that a read starts again because its revision was compacted.
+const RESTARTS_MAX: usize = 2;
+
+/// A response of type `T`.
+pub(crate) enum Reply<T> {
+    /// It is in memory, which is reserved if the response is not small.
+    Whole(T, Option<AnswerHeld>),
+    /// It is read while it is sent.
+    Long(LongMessages),
+}
+
+impl<T> Reply<T> {
+    /// Converts it for tonic. The transport sends a long response instead of `convert(default)`.
+    pub(crate) fn into_response<U>(self, convert: impl FnOnce(T) -> U) -> Response<U>
+    where
+        T: Default,
+    {
+        match self {
+            Self::Whole(message, held) => answered((convert(message), held)),
+            Self::Long(message) => {
+                let mut response = Response::new(convert(T::default()));
+                response.extensions_mut().insert(Splice::replacing(message));
+                response
+            }
+        }
+    }
+}
+
+/// Whether a range asks for many entries, in the order of their keys.
+pub(crate) fn may_be_large(range: &EtcdRange) -> bool {
+    let is_plain = is_in_key_order(range) && !range.is_filtered();
+    let is_page = (1..=PAGE_KEYS_MAX).contains(&range.limit);
+    is_plain && !is_page && !range.count_only && !range.range_end.is_empty()
+}
+
+impl Service {
+    /// Reads a range that [`may_be_large`], so that its first read is not wasted if it is.
+    /// Returns `None` if there is no memory for the response at the moment.
+    pub(crate) async fn read_without_waiting(
+        &self,
+        asked: &KeyspaceCall,
+        range: &EtcdRange,
+        read: &ReadOptions,
+        form: Form,
+    ) -> Result<Option<Reply<RangeResponse>>, Failure> {
+        let scan = Scan::of(range, None);
+        let first = only(scan.request(FIRST_PAGE_BYTES));
+        let (header, outcome) = self.run(asked, first, Some(read.clone())).await?;
+        let first = Page::of(outcome)?;
+        let reader = || Reader::new(self, asked, header, false);
+        let header = Some(self.answers(asked).header(&header));
+        if scan.ends_with(&first) {
+            let mut entries = first.entries;
+            let bytes = entries.iter().map(Entry::weight).sum();
+            let Ok(held) = self.gateway.hold_read(bytes) else { return Ok(None) };
+            let more = range.arrange(&mut entries);
+            let count = if more { reader().count(range).await? } else { entries.len() as i64 };
+            let kvs = entries.into_iter().map(key_value).collect();
+            return Ok(Some(Reply::Whole(RangeResponse { header, kvs, more, count }, held)));
+        }
+        let held = self.gateway.hold_answer(WORKING_BYTES, asked.call.deadline).now_or_never();
+        let Some(held) = held.transpose()? else { return Ok(None) };
+        let reader = reader();
+        let count = reader.count(range).await?;
+        let counted = RangeResponse { header, count, ..RangeResponse::default() };
+        let layout = Box::pin(Planner::new(&reader).range(range, &counted, Some(first))).await?;
+        Ok(Some(Reply::Long(form.frame(layout)?.send(reader, held))))
+    }
+
+    /// Executes a transaction whose response did not fit into one read, or into the free memory.
+    /// `reads` is as for [`Service::run`].
+    pub(crate) async fn run_large<T>(
+        &self,
+        asked: &KeyspaceCall,
+        txn: &EtcdTxn,
+        reads: Option<ReadOptions>,
+        form: Form,
+    ) -> Result<Reply<T>, Failure> {
+        let skeleton = skeleton::of(txn);
+        let mut restarts = 0;
+        loop {
+            let asked = if reads.is_some() { self.renewed(asked) } else { asked.clone() };
+            let held = self.gateway.hold_answer(WORKING_BYTES, asked.call.deadline).await?;
+            let (header, outcome) = self.run(&asked, skeleton.clone(), reads.clone()).await?;
+            let reader = Reader::new(self, &asked, header, outcome.changed);
+            let response = self.answers(&asked).txn(&header, outcome);
+            let executed = Executed { txn, skeleton: &skeleton, response: &response };
+            let planned = self.plan(&reader, executed, form, held).await;
+            match planned.map_err(|failure| reader.reported(failure)) {
+                Err(failure) if failure.is_compacted() && restarts < RESTARTS_MAX => restarts += 1,
+                planned => return planned.map(Reply::Long),
+            }
+        }
+    }
+
+    /// Returns the call for a read that starts again. Its first pass may have outlasted the default
+    /// deadline, and the transport enforces one that the client has set.
+    pub(crate) fn renewed(&self, asked: &KeyspaceCall) -> KeyspaceCall {
+        let mut asked = asked.clone();
+        if asked.call.deadline.has_passed() {
+            asked.call.deadline = self.deadline_of_one();
+        }
+        asked
+    }
+
+    /// Makes the first pass. If sorting needs more than the spare memory, waits for as much as a
+    /// response may have, and makes the pass again.
+    async fn plan(
+        &self,
+        reader: &Reader,
+        executed: Executed<'_>,
+        form: Form,
+        held: AnswerHeld,
+    ) -> Result<LongMessages, Failure> {
+        match Planner::new(reader).response(executed, form).await {
+            Err(Stop::SortMemory { .. }) => drop(held),
+            layout => return Ok(layout?.send(reader.clone(), held)),
+        }
+        let room = self.gateway.answer_room(reader.deadline()).await?;
+        let mut planner = Planner::with_sort_memory(reader, room.bytes());
+        let layout = planner.response(executed, form).await?;
+        Ok(layout.send(reader.clone(), room.keep(planner.sort_bytes() + WORKING_BYTES)))
+    }
+}
+
+impl Failure {
+    /// Whether the request was refused, and changed nothing, because of the size of its response.
+    pub(crate) fn is_result_too_large(&self) -> bool {
+        matches!(self, Self::Api(error) if error.is_result_too_large())
+    }
+
+    /// Whether the revision of a read was compacted, on this node or on the one that served it.
+    pub(crate) fn is_compacted(&self) -> bool {
+        let code = |error: &ApiError| error.info().code();
+        matches!(self, Self::Api(error) if code(error) == holdfast_wire::v1::ErrorCode::Compacted)
+    }
+}

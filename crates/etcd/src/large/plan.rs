@@ -1,0 +1,246 @@
+//! The first pass: adding the entries to the response of a [skeleton](super::skeleton).
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdStep, EtcdTxn};
+use holdfast_wire::etcd::etcdserverpb::response_op::Response;
+use holdfast_wire::etcd::etcdserverpb::{
+    DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse,
+};
+use holdfast_wire::etcd::mvccpb::KeyValue;
+use prost::Message;
+
+use super::layout::{Layout, Measure, PART_BYTES, Source, split};
+use super::reader::{Page, Reader, Scan, is_in_key_order, limit_of, successor};
+use super::sorted::Sorter;
+use crate::call::{Failure, unexpected};
+use crate::key_value;
+
+// Field numbers of etcd's API, each named after its message and its field.
+pub(super) const RANGE_KVS: u32 = 2;
+const PUT_PREV_KV: u32 = 2;
+const DELETE_PREV_KVS: u32 = 3;
+const TXN_RESPONSES: u32 = 3;
+const STREAM_RANGE: u32 = 1;
+const OP_RANGE: u32 = 1;
+const OP_PUT: u32 = 2;
+const OP_DELETE: u32 = 3;
+const OP_TXN: u32 = 4;
+
+/// The message in which the client expects the result of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// A `TxnResponse`.
+    Txn,
+    /// The response of its only step, a range or a deletion.
+    Step,
+    /// A `RangeStreamResponse` with the response of its only step.
+    Stream,
+}
+
+/// A transaction whose skeleton has been executed.
+#[derive(Clone, Copy)]
+pub(super) struct Executed<'a> {
+    pub txn: &'a EtcdTxn,
+    pub skeleton: &'a EtcdTxn,
+    pub response: &'a TxnResponse,
+}
+
+/// The reason why a pass has stopped.
+pub(super) enum Stop {
+    /// Sorting needs more than `bytes_max`.
+    SortMemory {
+        bytes_max: usize,
+    },
+    Failed(Failure),
+}
+
+/// Makes the layout of one response.
+pub(super) struct Planner<'a> {
+    reader: &'a Reader,
+    sorter: Sorter,
+}
+
+impl Form {
+    /// Returns the gRPC message for a response.
+    pub(super) fn frame(self, response: Layout) -> Result<Layout, Failure> {
+        match self {
+            Self::Txn | Self::Step => response.framed(),
+            Self::Stream => response.nested(STREAM_RANGE).framed(),
+        }
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<Stop> for Failure {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Failed(failure) => failure,
+            Stop::SortMemory { bytes_max } => Self::Api(ApiError::Invalid(format!(
+                "sorting the response exceeds the limit of {bytes_max} bytes of memory; request \
+                 fewer keys, or ascending key order"
+            ))),
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Returns a planner that sorts in spare memory.
+    pub fn new(reader: &'a Reader) -> Self {
+        Self { reader, sorter: Sorter::new(None) }
+    }
+
+    /// Returns a planner that sorts in `bytes` that the caller has reserved.
+    pub fn with_sort_memory(reader: &'a Reader, bytes: usize) -> Self {
+        Self { reader, sorter: Sorter::new(Some(bytes)) }
+    }
+
+    /// The memory that the sorted ranges of the layout occupy.
+    pub fn sort_bytes(&self) -> usize {
+        self.sorter.used_bytes()
+    }
+
+    /// Returns the gRPC message with the whole response.
+    pub async fn response(&mut self, executed: Executed<'_>, form: Form) -> Result<Layout, Stop> {
+        let header = executed.response.header;
+        let operation = executed.txn.success.first().and_then(|step| step.operation.as_ref());
+        let result = executed.response.responses.first().and_then(|op| op.response.as_ref());
+        let layout = match (operation, result) {
+            _ if form == Form::Txn => self.txn(executed).await?,
+            (Some(EtcdOperation::Range(range)), Some(Response::ResponseRange(counted))) => {
+                self.range(range, &RangeResponse { header, ..counted.clone() }, None).await?
+            }
+            (Some(EtcdOperation::DeleteRange(keys)), Some(Response::ResponseDeleteRange(done))) => {
+                let head = Layout::of(&DeleteRangeResponse { header, ..done.clone() });
+                self.previous(head, DELETE_PREV_KVS, &keys.key, &keys.range_end).await?
+            }
+            _ => return Err(unexpected("range", &"another step").into()),
+        };
+        Ok(form.frame(layout)?)
+    }
+
+    /// Returns the response to a range, whose header and count are in `counted`.
+    pub async fn range(
+        &mut self,
+        range: &EtcdRange,
+        counted: &RangeResponse,
+        first: Option<Page>,
+    ) -> Result<Layout, Stop> {
+        let RangeResponse { header, count, .. } = *counted;
+        let mut layout = Layout::of(&RangeResponse { header, ..RangeResponse::default() });
+        let more = if range.count_only {
+            false
+        } else if is_in_key_order(range) {
+            self.in_key_order(&mut layout, RANGE_KVS, range, first).await?
+        } else {
+            self.sorter.append(&mut layout, self.reader, range).await?
+        };
+        layout.append(Layout::of(&RangeResponse { more, count, ..RangeResponse::default() }));
+        Ok(layout)
+    }
+
+    /// Returns a `TxnResponse`. The recursion is as deep as the transaction, which was validated.
+    fn txn<'b>(&'b mut self, executed: Executed<'b>) -> BoxFuture<'b, Result<Layout, Stop>> {
+        let TxnResponse { header, succeeded, ref responses } = *executed.response;
+        let branch = |txn: &'b EtcdTxn| if succeeded { &txn.success } else { &txn.failure };
+        let steps = branch(executed.txn).iter().zip(branch(executed.skeleton)).zip(responses);
+        Box::pin(async move {
+            let mut layout = Layout::of(&TxnResponse { header, succeeded, responses: Vec::new() });
+            for ((step, stripped), result) in steps {
+                layout.append(self.step(step, stripped, result).await?.nested(TXN_RESPONSES));
+                layout.check_size()?;
+            }
+            Ok(layout)
+        })
+    }
+
+    /// Returns the `ResponseOp` of a step, given the `result` of its `stripped` form.
+    async fn step(
+        &mut self,
+        step: &EtcdStep,
+        stripped: &EtcdStep,
+        result: &ResponseOp,
+    ) -> Result<Layout, Stop> {
+        use EtcdOperation::{DeleteRange, Put, Range, Txn};
+        if step == stripped {
+            let mut layout = Layout::of(result);
+            layout.hold(self.reader.gateway().hold_written(result.encoded_len()));
+            return Ok(layout);
+        }
+        Ok(match (&step.operation, &stripped.operation, &result.response) {
+            (Some(Range(range)), _, Some(Response::ResponseRange(counted))) => {
+                self.range(range, counted, None).await?.nested(OP_RANGE)
+            }
+            (Some(Put(put)), _, Some(Response::ResponsePut(done))) => {
+                let head = Layout::of(done);
+                self.previous(head, PUT_PREV_KV, &put.key, &Bytes::new()).await?.nested(OP_PUT)
+            }
+            (Some(DeleteRange(keys)), _, Some(Response::ResponseDeleteRange(done))) => {
+                let head = Layout::of(done);
+                let whole = self.previous(head, DELETE_PREV_KVS, &keys.key, &keys.range_end);
+                whole.await?.nested(OP_DELETE)
+            }
+            (Some(Txn(txn)), Some(Txn(skeleton)), Some(Response::ResponseTxn(response))) => {
+                self.txn(Executed { txn, skeleton, response }).await?.nested(OP_TXN)
+            }
+            _ => return Err(unexpected("transaction", &"another step").into()),
+        })
+    }
+
+    /// Adds the entries that a write has replaced to its `response`.
+    async fn previous(
+        &self,
+        mut response: Layout,
+        field: u32,
+        key: &Bytes,
+        end: &Bytes,
+    ) -> Result<Layout, Failure> {
+        let range = EtcdRange { key: key.clone(), range_end: end.clone(), ..EtcdRange::default() };
+        self.in_key_order(&mut response, field, &range, None).await?;
+        Ok(response)
+    }
+
+    /// Appends the entries of a range that needs no sorting. Returns whether it exceeds its limit.
+    async fn in_key_order(
+        &self,
+        layout: &mut Layout,
+        field: u32,
+        range: &EtcdRange,
+        first: Option<Page>,
+    ) -> Result<bool, Failure> {
+        let mut scan = Scan::of(range, first);
+        let mut left = limit_of(range).unwrap_or(usize::MAX);
+        let mut more = false;
+        while let Some(entries) = scan.next(self.reader).await? {
+            more |= entries.len() > left;
+            let kvs: Vec<_> = entries.into_iter().take(left).map(key_value).collect();
+            left -= kvs.len();
+            for (part, measure) in split(kvs.iter().map(|kv| Measure::of(field, kv)), PART_BYTES) {
+                let kvs = &kvs[part];
+                match self.reader.gateway().hold_spare(measure.bytes) {
+                    Some(held) => {
+                        layout.append(Layout::encoded(measure.encode(field, kvs)));
+                        layout.hold([held]);
+                    }
+                    None => layout.defer(field, Source::Range(narrowed(range, kvs)), measure),
+                }
+            }
+            layout.check_size()?;
+        }
+        Ok(more)
+    }
+}
+
+/// Returns the range that has exactly `kvs`, which are consecutive entries of `range`.
+fn narrowed(range: &EtcdRange, kvs: &[KeyValue]) -> EtcdRange {
+    // A slice would keep the whole buffer that it was read into in memory.
+    let key = kvs.first().map(|first| Bytes::copy_from_slice(&first.key)).unwrap_or_default();
+    let range_end = if let [_, .., last] = kvs { successor(&last.key) } else { Bytes::new() };
+    EtcdRange { key, range_end, limit: 0, ..range.clone() }
+}
