@@ -48,6 +48,7 @@ pub enum Cert {
     Check {
         /// Directory to check, including the subdirectories of nodes and users.
         #[arg(default_value = "certs")]
+        #[arg(value_parser = holdfast_terminal::files::named())]
         dir: PathBuf,
     },
 }
@@ -57,6 +58,7 @@ pub enum Cert {
 pub struct CertArgs {
     /// Directory that holds the CA.
     #[arg(long, default_value = "certs", value_name = "DIR")]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub dir: PathBuf,
     /// Validity in days; by default 3650 for a CA, and 365 for other certificates.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=36_500))]

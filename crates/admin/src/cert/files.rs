@@ -18,6 +18,8 @@ use rustix::io::Errno;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::cert::pkcs8;
+
 /// Largest file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes that fill a line of 64 characters.
@@ -72,13 +74,9 @@ pub fn key(path: &Path) -> Result<KeyPair, String> {
         let other = formats::of_key(path, &text);
         return Err(other.unwrap_or_else(|| format!("contains no key in PEM format; {ELSEWHERE}")));
     };
-    KeyPair::try_from(&key).map_err(|_| {
+    pkcs8::of(&key).and_then(|der| KeyPair::try_from(der).ok()).ok_or_else(|| {
         let kinds = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
-        let remedy = match key {
-            PrivateKeyDer::Pkcs8(_) => "sign with OpenSSL, or create a new CA".to_owned(),
-            _ => format!("run {command} to convert other formats"),
-        };
-        format!("is not a supported key ({kinds}) in PKCS #8 format; {remedy}")
+        format!("is not a supported key ({kinds}); sign with OpenSSL, or create a new CA")
     })
 }
 
@@ -264,7 +262,7 @@ mod tests {
         for (content, words) in [
             (of("ENCRYPTED PRIVATE KEY"), "password"),
             (old, command),
-            (of("EC PRIVATE KEY"), command),
+            (of("EC PRIVATE KEY"), "is not a supported key"),
             (on_one_line("PRIVATE KEY"), "contains no key"),
             (of("CERTIFICATE"), "contains no key"),
         ] {

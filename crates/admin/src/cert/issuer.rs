@@ -52,11 +52,12 @@ pub fn signed(content: &[u8], algorithm: &[u8], signature: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a sequence of encoded values.
-fn sequence(parts: &[&[u8]]) -> Vec<u8> {
+pub fn sequence(parts: &[&[u8]]) -> Vec<u8> {
     encoded(&Sequence::new(parts.concat().into()))
 }
 
-fn encoded(value: &impl ToDer) -> Vec<u8> {
+/// Encodes a value.
+pub fn encoded(value: &impl ToDer) -> Vec<u8> {
     value.to_der_vec().expect("writing to a vector cannot fail")
 }
 

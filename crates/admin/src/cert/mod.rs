@@ -14,6 +14,7 @@ mod authority;
 mod check;
 mod files;
 mod issuer;
+mod pkcs8;
 
 use std::path::{Path, PathBuf};
 

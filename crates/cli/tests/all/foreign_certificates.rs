@@ -58,3 +58,27 @@ fn cert_check_names_an_unsupported_kind_and_its_command_solves_it() {
     solve(folder, "a CA that is not trusted");
     run(folder, "", "cert check", 0);
 }
+
+#[test]
+#[allow(clippy::print_stderr)]
+fn ca_key_in_pkcs1_or_sec1_signs_certificates() {
+    if std::process::Command::new("openssl").arg("version").output().is_err() {
+        return eprintln!("SKIPPED: this test needs OpenSSL");
+    }
+    for (kind, option) in [
+        ("RSA", "rsa_keygen_bits:2048"),
+        ("EC", "ec_paramgen_curve:P-256"),
+        ("EC", "ec_paramgen_curve:P-384"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let script = format!(
+            "mkdir certs; cd certs; umask 077; openssl genpkey -algorithm {kind} -pkeyopt {option} \
+             | openssl pkey -traditional -out ca.key && grep -q '{kind} PRIVATE KEY' ca.key && \
+             openssl req -new -x509 -key ca.key -subj /CN=etcd-ca -days 900 -out ca.crt"
+        );
+        shell(folder.path(), &script);
+        run(folder.path(), "", "cert node n1 10.0.0.1", 0);
+        run(folder.path(), "", "cert check", 0);
+        shell(folder.path(), "openssl verify -CAfile certs/ca.crt certs/n1/node.crt");
+    }
+}
