@@ -374,7 +374,7 @@ fn recovery_ends_the_leases_of_ranges_that_lost_writes() {
         let client = cluster.client().await?.with_deadline(PATIENCE)?;
         cluster.node_mut(1).kill()?;
         for (name, _, lease, last) in &mut held {
-            *last = client.keyspace(*name).put("{a}/lock", "").lease(lease.id()).await?.revision.0;
+            *last = client.keyspace(name).put("{a}/lock", "").lease(lease.id()).await?.revision.0;
         }
         [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
         cluster.node_mut(1).start()?;
