@@ -36,7 +36,7 @@ pub struct BenchArgs {
     /// prints.
     #[arg(long)]
     pub keep_keys: bool,
-    /// Also write the results to this file as an HTML page.
+    /// Also write the results to this file as an HTML page; `-` is standard output.
     #[arg(long, value_name = "OUT.html")]
     pub report: Option<PathBuf>,
     /// Duration of each idle measurement in the suite, in seconds [default: 1.5 times --seconds].

@@ -31,6 +31,7 @@ mod workload;
 
 use anyhow::{Context, Result};
 use holdfast_terminal::exit::{Exit, refused};
+use holdfast_terminal::files;
 use holdfast_terminal::output::{self, Output};
 
 use crate::args::{BenchArgs, Workload};
@@ -95,11 +96,14 @@ async fn on_own_nodes(form: Output, arguments: &BenchArgs) -> Result<Exit> {
 
 fn print(report: &Report, form: Output, arguments: &BenchArgs) -> Result<Exit> {
     match form {
+        _ if arguments.report.as_deref().is_some_and(files::is_stdout) => {
+            output::verdict(form, &report.json(), report.text().trim_end());
+        }
         Output::Json => output::line(&report.json().to_string())?,
         Output::Table | Output::Raw => output::emit(report.text().as_bytes())?,
     }
     if let Some(path) = &arguments.report {
-        std::fs::write(path, report.html()).with_context(|| path.display().to_string())?;
+        files::write(path, &report.html()).with_context(|| path.display().to_string())?;
     }
     Ok(report.exit())
 }

@@ -23,9 +23,10 @@ use anyhow::Result;
 use holdfast_client::{parse_endpoint, wants_encryption};
 use holdfast_model::setting::{decode, unquoted};
 use holdfast_runtime::tls::Files;
+use holdfast_terminal::files::{check_named, config_directory};
 use serde::{Deserialize, Deserializer};
 
-use crate::args::{Cli, settings};
+use crate::args::{Cli, Output, settings};
 use crate::exit::refused;
 use crate::output::{self, word};
 
@@ -152,16 +153,9 @@ fn told(text: &str, error: &toml::de::Error) -> String {
     line.unwrap_or_default() + error.message()
 }
 
-/// Returns the place of the profile. Variables that are empty count as unset.
-fn place(xdg_config_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
-    let folder = |name: Option<OsString>| name.filter(|name| !name.is_empty()).map(PathBuf::from);
-    let given = folder(xdg_config_home).or_else(|| Some(folder(home)?.join(".config")));
-    given.map(|given| given.join("holdfast/config.toml"))
-}
-
 /// Returns the profile; one that is missing is empty.
 fn own() -> Result<Profile> {
-    let path = place(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"));
+    let path = config_directory().map(|directory| directory.join("config.toml"));
     Ok(path.as_deref().map(Profile::read).transpose()?.unwrap_or_default())
 }
 
@@ -176,6 +170,12 @@ pub fn names_endpoints() -> bool {
 /// # Errors
 /// An endpoint can never be reached, the profile is damaged, or two options contradict each other.
 pub fn complete(cli: &mut Cli, names_endpoints: bool) -> Result<()> {
+    if !names_endpoints && cli.output != Output::Json && config_directory().is_none() {
+        output::note(
+            "warning: no profile is read, because the home directory is unknown; set HOME, or give \
+             --endpoints",
+        );
+    }
     let here = holdfast_local::endpoints_here;
     complete_with(
         cli,
@@ -220,6 +220,9 @@ fn complete_with(
         (given.certificate, given.key) = (None, None);
     }
     cli.tls = choose(given, wants_tls, others)?;
+    for path in cli.tls.iter().flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]).flatten() {
+        check_named(path).map_err(|reason| refused(format!("--ca, --cert or --key: {reason}")))?;
+    }
     if is_meant && cli.token.as_deref().unwrap_or_default().is_empty() {
         cli.token = profile.token().map(str::to_owned);
     }
@@ -389,7 +392,7 @@ mod tests {
     #[test]
     fn a_profile_names_files_beside_it_and_its_mistakes_are_told() {
         let dir = tempfile::tempdir().unwrap();
-        let path = place(Some(dir.path().into()), None).unwrap();
+        let path = dir.path().join("holdfast/config.toml");
         assert!(Profile::read(&path).unwrap().endpoints.is_empty(), "it is missing");
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let read = |text: &str| {
@@ -419,9 +422,6 @@ mod tests {
             let secrets = ["secret", "5ec7e7", "123454321"];
             assert!(!secrets.iter().any(|secret| problem.contains(secret)), "{problem}");
         }
-        let home = place(Some("".into()), Some("/h".into())).unwrap();
-        assert_eq!(home, Path::new("/h/.config/holdfast/config.toml"));
-        assert_eq!(place(Some("".into()), Some("".into())), None);
     }
 
     #[test]
@@ -455,7 +455,7 @@ mod tests {
     fn a_home_that_is_no_folder_has_no_profile() {
         let home = tempfile::NamedTempFile::new().unwrap();
         // Users of services have such a home.
-        let path = place(None, Some(home.path().into())).unwrap();
+        let path = home.path().join(".config/holdfast/config.toml");
         assert!(Profile::read(&path).unwrap().endpoints.is_empty());
     }
 }

@@ -65,6 +65,17 @@ impl Snapshot {
         Ok(Self { content, has_hash, revision, compacted })
     }
 
+    /// Checks the beginning of a file, so that a stream in another format is not read to its end.
+    ///
+    /// # Errors
+    /// [`Error::NotSnapshot`]. All other errors are left to [`Snapshot::open`].
+    pub fn recognize(head: &[u8]) -> Result<(), Error> {
+        match Self::open(head.to_vec()) {
+            Err(Error::NotSnapshot) => Err(Error::NotSnapshot),
+            _ => Ok(()),
+        }
+    }
+
     /// The format of the file.
     pub fn format(&self) -> Format {
         match self.content {

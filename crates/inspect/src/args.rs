@@ -26,6 +26,7 @@ pub struct InspectArgs {
     #[arg(value_enum)]
     pub what: InspectWhat,
     /// Path of the file or directory.
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub path: PathBuf,
     /// Read all data and verify every checksum.
     #[arg(long)]

@@ -59,7 +59,8 @@ const HTTP_PATIENCE: Duration = Duration::from_millis(500);
 #[derive(Debug, Parser)]
 #[command(name = "holdfastd", version)]
 struct Arguments {
-    /// Read the configuration from this TOML file; config/reference.toml describes every key.
+    /// Read the configuration from this TOML file, or from standard input with `-`;
+    /// config/reference.toml describes every key.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Override one configuration key, as in engine.cache_bytes=512MiB; can be repeated.
@@ -86,6 +87,7 @@ struct Arguments {
     probe: bool,
     /// Write the man pages holdfastd.8 and holdfast.toml.5 into this directory, then exit.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["check_config", "print_config"])]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     man: Option<PathBuf>,
     /// Let a stopped node that was refused start again with its data, then exit. The other nodes
     /// check it again when it starts.

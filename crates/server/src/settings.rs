@@ -8,6 +8,7 @@ use holdfast_console::Options as ConsoleOptions;
 use holdfast_etcd::Options as EtcdOptions;
 use holdfast_model::setting::decode;
 use holdfast_node::config::{Config, Sources};
+use holdfast_terminal::files;
 
 use crate::{Arguments, machine};
 
@@ -18,6 +19,7 @@ use crate::{Arguments, machine};
 pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<(Config, Vec<String>)> {
     let mut flags = Vec::new();
     if let Some(dir) = &arguments.data_dir {
+        files::check_named(Path::new(dir)).map_err(anyhow::Error::msg).context("--data-dir")?;
         flags.push(("--data-dir", format!("node.data_dir={dir}")));
     }
     if arguments.insecure {
@@ -55,7 +57,8 @@ fn checked(sources: &Sources) -> Result<Config, String> {
 /// Returns the name and the text of a file.
 fn read(path: &Path) -> anyhow::Result<(String, String)> {
     let name = path.display().to_string();
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {name}"))?;
+    let bytes = files::read_settings(path, "holdfastd --config -")
+        .with_context(|| format!("cannot read {name}"))?;
     let text = decode(&bytes).with_context(|| name.clone())?;
     Ok((name, text))
 }

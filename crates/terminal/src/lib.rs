@@ -1,7 +1,7 @@
 //! The terminal: what commands print, and the exit codes with which they end.
 //!
 //! Owns: the forms of output, errors as scripts read them, tables, the way in which bytes are
-//! shown, and what both binaries share: man pages and the setup of name lookups.
+//! shown, and what both binaries share: file conventions, man pages and the setup of name lookups.
 //! Must never know: what a command does.
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard
@@ -9,6 +9,7 @@
 //! * The exit code distinguishes done, no, refused, failed and unknown.
 
 pub mod exit;
+pub mod files;
 pub mod man;
 pub mod output;
 pub mod resolver;

@@ -10,8 +10,6 @@ pub const OBJECT: &str = "is a JSON object, not a list of records; to load each 
                           path, use `jq -c 'tostream | select(length == 2) | {key: (.[0] | \
                           map(tostring) | join(\"/\")), value: .[1]}' FILE | holdfast load -`";
 
-/// Advice for archives of tar, also compressed ones.
-const UNPACK: &str = "use `tar -xOf FILE | holdfast load -`";
 /// Advice for UTF-32.
 const CONVERT: &str = "use `iconv -f UTF-32 -t UTF-8 FILE | holdfast load -`";
 
@@ -21,17 +19,9 @@ const EXPORT: &str = "export its keys and values as CSV, TSV or JSON";
 const IMPORT_ETCD: &str = "use `holdfast etcd import FILE` instead";
 
 /// Files that cannot be read: the position of their mark, the mark, their kind, advice.
-const MARKS: [(usize, &[u8], &str, &str); 16] = [
-    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "use `zstd -dc FILE | holdfast load -`"),
-    (0, b"\xfd7zXZ\0", "compressed with xz", "use `xz -dc FILE | holdfast load -`"),
-    (0, b"BZh91AY&SY", "compressed with bzip2", "use `bzip2 -dc FILE | holdfast load -`"),
-    (0, b"\x04\x22\x4d\x18", "compressed with lz4", "use `lz4 -dc FILE | holdfast load -`"),
-    (0, b"\x1f\x9d\x90", "compressed with compress", "use `gzip -dc FILE | holdfast load -`"),
-    (0, b"7z\xbc\xaf\x27\x1c", "a 7z archive", "use `7z x -so FILE | holdfast load -`"),
+const MARKS: [(usize, &[u8], &str, &str); 8] = [
     (0, b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
     (0, b"\xd0\xcf\x11\xe0", "a spreadsheet", "save it as CSV"),
-    (257, b"ustar\0", "a tar archive", UNPACK),
-    (257, b"ustar  \0", "a tar archive", UNPACK),
     (9, b"\xfa\x09redis-ver", "a Redis snapshot", EXPORT),
     (16, b"\xed\xda\x0c\xed", "an etcd snapshot", IMPORT_ETCD),
     (0, b"HFETCDKS\x01\0", "an etcd snapshot of Holdfast", IMPORT_ETCD),
@@ -44,8 +34,10 @@ const MARKS: [(usize, &[u8], &str, &str); 16] = [
 pub fn by_mark(head: &[u8]) -> Option<String> {
     let has_mark =
         |at: usize, mark: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(mark));
-    let (.., what, advice) = MARKS.iter().find(|(at, mark, ..)| has_mark(*at, mark))?;
-    Some(format!("is {what}; {advice}"))
+    match MARKS.iter().find(|(at, mark, ..)| has_mark(*at, mark)) {
+        Some((.., what, advice)) => Some(format!("is {what}; {advice}")),
+        None => holdfast_terminal::files::packed(head, "holdfast load -"),
+    }
 }
 
 /// Whether a line has control characters that text does not have.

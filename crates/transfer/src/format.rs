@@ -156,6 +156,12 @@ pub fn is_header(line: &[u8]) -> bool {
     COLUMNS.iter().all(|names| is_named(cells.next().unwrap_or_default(), names))
 }
 
+/// Whether the first cell of a TSV line is a name for either column.
+pub fn begins_with_name(line: &[u8]) -> bool {
+    let cell = line.split(|b| *b == b'\t').next().unwrap_or_default();
+    COLUMNS.iter().any(|names| is_named(cell, names))
+}
+
 /// Whether the second cell of a TSV line is a name for the value column.
 pub fn names_values(line: &[u8]) -> bool {
     let [_, values] = COLUMNS;

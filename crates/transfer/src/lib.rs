@@ -37,7 +37,6 @@ use holdfast_client::Error;
 pub use dump::run as dump;
 pub use format::Format;
 pub use load::run as load;
-pub use note::notes_directory;
 
 /// Pause before the next attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -1,12 +1,11 @@
 //! The recorded progress of a load: "LINES LENGTH MODIFIED" for each file and each keyspace of each
 //! cluster.
 
-use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use holdfast_terminal::output;
+use holdfast_terminal::{files, output};
 
 /// The file that records the progress of loading a file into a keyspace: "LINES LENGTH MODIFIED".
 pub(super) struct Note {
@@ -18,7 +17,8 @@ pub(super) struct Note {
 impl Note {
     /// Returns the note about loading `file` into `target`, which stands for one keyspace only.
     pub(super) fn of(file: &Path, target: &str) -> Self {
-        let place = notes_directory().zip(fs::canonicalize(file).ok()).map(|(state, file)| {
+        let path = fs::canonicalize(file).ok().filter(|_| !files::is_stdin(file));
+        let place = files::state_directory().zip(path).map(|(state, file)| {
             // Of text with a {tag}, only that would count for the position.
             let name = format!("{}\n{target}", file.display()).replace('{', "");
             state.join(format!("load-{:016x}", holdfast_model::position(name.as_bytes())))
@@ -58,28 +58,9 @@ impl Note {
     }
 }
 
-/// Returns the directory in which commands leave notes for later ones; `None` if the user has none.
-pub fn notes_directory() -> Option<PathBuf> {
-    let state = state_folder(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"));
-    state.map(|state| state.join("holdfast"))
-}
-
-/// Returns the folder for the state of programs; an empty `XDG_STATE_HOME` counts as unset.
-fn state_folder(xdg_state_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
-    let given = xdg_state_home.filter(|folder| !folder.is_empty()).map(PathBuf::from);
-    given.or_else(|| home.map(|home| PathBuf::from(home).join(".local/state")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_empty_variable_names_no_folder() {
-        let folder = |given: &str| state_folder(Some(given.into()), Some("/h".into())).unwrap();
-        assert_eq!(folder("/s"), Path::new("/s"));
-        assert_eq!(folder(""), Path::new("/h/.local/state"));
-    }
 
     #[test]
     fn progress_is_forgotten_where_the_file_has_another_content() {

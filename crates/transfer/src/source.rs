@@ -9,9 +9,7 @@
 //! * A pipe can be read only once, so only its beginning is checked. A later line that would have
 //!   been refused is rejected, or stops the load if the next record cannot be found.
 
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::AsFd;
 use std::path::Path;
 
 use crate::args::InputFormat;
@@ -150,7 +148,7 @@ pub fn open(path: &Path, asked: Asked) -> Result<(Source, Vec<String>), String> 
     if path.is_dir() {
         return Err("is a directory; pass the files in it instead".to_owned());
     }
-    let mut file = open_unread(path).map_err(|e| e.to_string())?;
+    let mut file = holdfast_terminal::files::open(path).map_err(|e| e.to_string())?;
     if !file.metadata().map_err(failed)?.is_file() {
         return Ok((Source::new(file, asked, true)?, Vec::new()));
     }
@@ -166,13 +164,6 @@ pub fn open(path: &Path, asked: Asked) -> Result<(Source, Vec<String>), String> 
         (kind, _) => kind,
     };
     Ok((source, notes))
-}
-
-fn open_unread(path: &Path) -> io::Result<File> {
-    if path == Path::new("-") {
-        return Ok(io::stdin().as_fd().try_clone_to_owned()?.into());
-    }
-    File::open(path)
 }
 
 impl Source {

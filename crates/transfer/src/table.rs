@@ -5,7 +5,7 @@
 //! A CSV library has no counterpart: it is told whether the first row is a header, and finds
 //! neither titles nor names.
 
-use crate::format::{Format, begins_json, column_names, is_header, names_values};
+use crate::format::{Format, begins_json, begins_with_name, column_names, is_header, names_values};
 
 /// Remark about a line that looks like names of columns.
 pub const NAMES: &str =
@@ -43,12 +43,28 @@ pub struct Table {
     is_half_named: bool,
     /// Whether the next line may still name columns: no line so far has a value.
     is_above: bool,
-    /// The last line with a key and no value above the first record. Once that record has been
-    /// read, only a line that is separated from it by a blank one.
-    title: Option<u64>,
+    /// The last line with a key and no value above the first record.
+    title: Option<Title>,
     /// The number of records, and that of the TABs in each of them; `None` if it is not the same,
     /// or if there is no further column.
     columns: Option<(u64, usize)>,
+}
+
+/// A line that is either a title or a key with an empty value.
+#[derive(Clone, Copy, Debug)]
+struct Title {
+    line: u64,
+    /// Whether it has the name of a column, or a blank line below it.
+    is_marked: bool,
+    /// The number of records below it; `None` if one of them has no value either.
+    values: Option<u64>,
+}
+
+impl Title {
+    /// Whether it differs from the records below it.
+    fn stands_out(&self) -> bool {
+        self.is_marked || self.values.is_some_and(|values| values > 1)
+    }
 }
 
 impl Table {
@@ -102,17 +118,23 @@ impl Table {
         if self.is_above {
             // Without a key it is rejected anyway.
             let has_key = line.iter().position(|byte| *byte == b'\t').is_some_and(|tab| tab > 0);
-            self.title = has_key.then_some(number);
+            let is_marked = begins_with_name(line);
+            self.title = has_key.then_some(Title { line: number, is_marked, values: Some(0) });
         } else {
             let feeds = line.iter().filter(|byte| **byte == b'\n').count() as u64;
-            self.title = self.title.filter(|title| title + 1 + feeds < number);
+            if let Some(title) = &mut self.title {
+                title.is_marked |= title.line + 1 + feeds < number;
+            }
             self.count(line, tabs);
         }
         Role::Record
     }
 
-    /// Counts the columns of a record.
+    /// Counts a record and its columns.
     fn count(&mut self, line: &[u8], tabs: Option<usize>) {
+        if let Some(title) = &mut self.title {
+            title.values = title.values.filter(|_| !is_title(line)).map(|values| values + 1);
+        }
         let Some((records, known)) = self.columns else { return };
         let tabs = tabs.unwrap_or_else(|| line.iter().filter(|byte| **byte == b'\t').count());
         let is_alike = tabs > 1 && (records == 0 || tabs == known) && !begins_json(line);
@@ -121,7 +143,8 @@ impl Table {
 
     /// Returns remarks about what is loaded, although it may not belong to the records.
     pub fn doubts(self) -> impl Iterator<Item = String> {
-        let title = self.title.filter(|_| !self.is_above).map(|line| {
+        let title = self.title.filter(|title| !self.is_above && title.stands_out());
+        let title = title.map(|Title { line, .. }| {
             let remedy = match line == self.first {
                 true => "--header skips it",
                 false => "delete it and the lines above it if they are not records",
@@ -188,6 +211,8 @@ mod tests {
         for (text, clause) in [
             ("Rates\t\n\t\na\t1\n", "line 1 looks like a title"),
             ("Rates\t\t\nof May\t\t\n\na\t1\t\nb\t2\t\n", "line 2 looks like a title"),
+            ("Values\t\na\t1\nb\t\n", "line 1 looks like a title"),
+            ("Preise\t\r\na\t1\r\nb\t2\r\n", "line 1 looks like a title"),
             ("Details\tValues\nKey\tValue\na\t1\n", "line 2 looks like column names"),
             ("Details\tValues\na\t1\n", "line 1 looks like column names"),
             ("Value\tKey\n1\ta\n", "line 1 looks like column names"),
@@ -199,6 +224,7 @@ mod tests {
         }
         for text in [
             "a\t\nb\t1\n",
+            "a\t\nb\t1\nc\t2\nd\t\n",
             "a\t\nb\t\n\n",
             "Rates\n\na\t1\n",
             "a\t1\n\nb\t\n\nc\t2\n",
@@ -219,6 +245,9 @@ mod tests {
         assert_eq!(table.take(1, b"Rates\t", Some(1)), Role::Record);
         assert_eq!(table.take(3, b"a\t\"one\ntwo\t2\"", Some(1)), Role::Record);
         assert_eq!(table.take(4, b"b\t\"1\t2\"", Some(1)), Role::Record);
+        assert_eq!(table.columns, None);
+        // With another empty value, only a blank line would make the first line a title.
+        assert_eq!(table.take(5, b"\"c\"\t", Some(1)), Role::Record);
         assert_eq!(table.doubts().count(), 0);
     }
 }

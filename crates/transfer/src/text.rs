@@ -57,7 +57,7 @@ impl Text {
     pub fn decode(file: impl Read + Send + 'static) -> Result<Self, String> {
         let mut decoders = Decoders::default();
         let mut text = Self::look(file)?;
-        if text.head.starts_with(b"\x1f\x8b") {
+        if holdfast_terminal::files::is_gzip(&text.head) {
             text = Self::look(MultiGzDecoder::new(text.into_reader()))?;
             decoders.0.push("gzip -dc");
         }

@@ -48,6 +48,7 @@ pub struct LocalArgs {
     pub nodes: Option<u16>,
     /// Directory of the cluster.
     #[arg(long, default_value = holdfast_local::FOLDER, value_name = "DIR")]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub dir: PathBuf,
     /// Loopback address of a new cluster [default: 127.0.0.1].
     #[arg(long)]

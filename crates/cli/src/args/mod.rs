@@ -427,6 +427,7 @@ pub enum Command {
     Man {
         /// Directory for the pages; it is created if needed.
         #[arg(value_hint = ValueHint::DirPath)]
+        #[arg(value_parser = holdfast_terminal::files::named())]
         dir: PathBuf,
     },
     /// Show the versions of the client, the servers and their data formats.

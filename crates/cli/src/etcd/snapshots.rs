@@ -1,29 +1,29 @@
 //! `holdfast etcd import` and `holdfast etcd export`: their plans and their results.
 
-use std::fs::File;
 use std::path::Path;
 
 use anyhow::Result;
 use holdfast_migrate::{self as migrate, ClusterKeyspace, Contents, ExportOptions, Snapshot};
+use holdfast_terminal::files::{self, Input, Sink, Target};
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::files::{LocalFile, PendingFile, directory_of};
+use super::files::LocalFile;
 use super::progress::Progress;
 use super::{count, existing_words, failure, random, report, with_warnings};
 use crate::args::Cli;
 use crate::confirm::{Confirmation, Plan};
 use crate::exit::refused;
 use crate::lock::Signals;
+use crate::output;
 
 /// Opens a snapshot, and checks its hash.
 pub fn open(path: &Path, may_lack_hash: bool) -> Result<Snapshot> {
     let refuse = |problem: &dyn std::fmt::Display| refused(format!("{path:?}: {problem}"));
-    // Opening a pipe would block.
-    if !path.metadata().map_err(|error| refuse(&error))?.is_file() {
-        return Err(refuse(&"a snapshot must be a regular file, as it is read several times"));
-    }
-    let file = File::open(path).map_err(|error| refuse(&error))?;
+    let input =
+        Input::open(path, "holdfast etcd import - --yes").map_err(|error| refuse(&error))?;
+    Snapshot::recognize(input.head()).map_err(|error| refuse(&error))?;
+    let file = input.into_file().map_err(|error| refuse(&error))?;
     let snapshot = Snapshot::open(LocalFile(file)).map_err(|error| refuse(&error))?;
     if !snapshot.has_hash() && !may_lack_hash {
         return Err(refuse(
@@ -104,14 +104,13 @@ pub async fn export(
     yes: bool,
 ) -> Result<()> {
     let name = &cli.keyspace;
-    let existing = path.symlink_metadata().ok();
-    if existing.as_ref().is_some_and(|existing| !existing.is_file()) {
-        return Err(refused(format!("{path:?} exists, and is not a regular file")));
-    }
-    let replaces = existing.is_some();
-    let spool = LocalFile::unnamed(directory_of(path)).map_err(|e| refused(e.to_string()))?;
+    let is_stdout = files::is_stdout(path);
+    let place = if is_stdout { "standard output".into() } else { format!("{path:?}") };
+    let target = Target::of(path).map_err(|e| refused(format!("cannot write to {place}: {e}")))?;
+    let replaces = matches!(target, Target::File { exists: true, .. });
+    let spool = target.spool().map_err(|error| refused(error.to_string()))?;
     if suspend || replaces {
-        let mut text = format!("Export keyspace {name} to {path:?}.");
+        let mut text = format!("Export keyspace {name} to {place}.");
         if replaces {
             text += "\nThe file exists, and will be replaced.";
         }
@@ -125,14 +124,15 @@ pub async fn export(
         })?;
     }
     let mut signals = Signals::listen()?;
-    let interrupt = async {
-        signals.next().await;
-    };
-    let (files, progress) =
-        ((PendingFile::create(path)?, spool.0), Progress::new(cli.output, false));
-    let commit = |file: PendingFile| file.commit(replaces);
+    // A task of its own sees a signal even while this one waits for the reader of a pipe.
+    let signal = tokio::spawn(async move { signals.next().await });
+    let task = signal.abort_handle();
+    let interrupt = async { drop(signal.await) };
+    let files = (target.create(move || task.is_finished())?, spool);
+    let progress = Progress::new(cli.output, false);
     let options = ExportOptions { suspend, runner: random() };
-    let exported = migrate::export(keyspace, options, files, commit, interrupt, &progress).await;
+    let exported =
+        migrate::export(keyspace, options, files, Sink::commit, interrupt, &progress).await;
     drop(progress);
     let exported = exported.map_err(failure)?;
     let document = json!({
@@ -141,10 +141,16 @@ pub async fn export(
         "bytes": exported.bytes, "replaced": replaces, "suspended": exported.is_suspended,
     });
     let (keys, size) = (count(exported.keys, "key"), HumanBytes(exported.bytes));
-    let mut text =
-        format!("exported {keys} at revision {} to {path:?} ({size})", exported.revision);
+    let mut text = format!("exported {keys} at revision {} to {place} ({size})", exported.revision);
     if exported.is_suspended {
         text += &format!("\n  to serve clients again: holdfast etcd resume --keyspace {name}");
+    }
+    if path.extension().is_some_and(|extension| extension == "gz") {
+        text += "\nwarning: the file is not compressed; use `holdfast etcd export - | gzip`";
+    }
+    if is_stdout {
+        output::verdict(cli.output, &document, &text);
+        return Ok(());
     }
     report(cli, &document, &text)
 }

@@ -20,8 +20,9 @@ const TOUCHES_THE_WORLD: [&str; 12] = [
 
 /// Modules elsewhere that may lift clippy's bans: the adapter between openraft and the runtime,
 /// code that prost generates, the places where a simulation replaces the operating system, and the
-/// writer of man pages.
-const BANS_LIFTED: [&str; 5] = [
+/// files of commands.
+const BANS_LIFTED: [&str; 6] = [
+    "crates/terminal/src/files/mod.rs",
     "crates/terminal/src/man.rs",
     "crates/replica/src/raft/runtime.rs",
     "crates/wire/src/lib.rs",
