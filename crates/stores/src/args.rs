@@ -25,7 +25,7 @@ pub struct StoreArgs {
     #[arg(long, value_enum, value_name = "SOURCE", default_value_t)]
     pub credentials: Credentials,
     /// Read the credentials for an object store from a file: NAME=VALUE lines, an AWS credentials
-    /// file, or a Google Cloud key in JSON.
+    /// file, or a Google Cloud key in JSON. The file is read again if the store refuses a request.
     #[arg(long, value_name = "FILE", conflicts_with = "credentials")]
     pub credentials_file: Option<PathBuf>,
     /// URL of an object store other than the provider's own, such as an S3-compatible server.

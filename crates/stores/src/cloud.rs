@@ -1,6 +1,5 @@
 //! A store in a bucket of an object store: its requests, their time limits and their retries.
 
-use std::error::Error as _;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,12 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
-use object_store::client::HttpError;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio::time::Instant;
 
+use crate::connection::{Client, Connection};
+use crate::failure::{Failure, cause, first_of, may_lack_checksums};
 use crate::location::Bucket;
+use crate::proxy;
 
 /// The time limit of one attempt, besides the time for its bytes.
 const ATTEMPT_TIME: Duration = Duration::from_secs(60);
@@ -23,72 +24,18 @@ const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 const FIRST_CONTACT_TIME: Duration = Duration::from_secs(3);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The length at which the description of a failure is cut. It can contain a page from a proxy.
-const CAUSE_CHARS_MAX: usize = 700;
 
 /// A directory in a bucket.
 pub(crate) struct Cloud {
-    objects: Arc<dyn ObjectStore>,
+    connection: Connection,
     bucket: Bucket,
     retry_for: Duration,
     has_responded: AtomicBool,
 }
 
-/// The kind of a failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Failure {
-    Missing,
-    Full,
-    /// There was no complete response.
-    Unreachable,
-    /// The store responded that it cannot serve the request now.
-    Unavailable,
-    /// Retrying does not help. The text is a remedy, or empty.
-    Permanent(&'static str),
-}
-
-impl Failure {
-    /// The library has types for only a few failures, so others are recognized by their text.
-    fn of(error: &Error, cause: &str) -> Self {
-        const FULL: [&str; 3] = ["status code: 507", "StorageFull", "QuotaExceeded"];
-        const BUSY: [&str; 4] =
-            ["status code: 5", "status code: 408", "status code: 429", "RequestTimeout<"];
-        const NO_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
-        let says = |texts: &[&str]| texts.iter().any(|text| cause.contains(text));
-        let mut sources = std::iter::successors(error.source(), |source| (*source).source());
-        match error {
-            _ if says(&FULL) => Self::Full,
-            _ if says(&NO_BUCKET) => Self::Permanent("create the bucket first"),
-            Error::NotFound { .. } => Self::Missing,
-            _ if says(&BUSY) => Self::Unavailable,
-            _ if says(&["status code: 401", "status code: 403"]) => {
-                Self::Permanent("check the credentials and their permissions")
-            }
-            _ if says(&["invalid peer certificate"]) => {
-                Self::Permanent("check the endpoint, or give the store's CA with --store-ca")
-            }
-            _ if sources.any(|source| source.is::<HttpError>()) => Self::Unreachable,
-            _ => Self::Permanent(""),
-        }
-    }
-}
-
-/// Describes an error with all its sources, in one line of bounded length.
-pub(crate) fn cause(error: &Error) -> String {
-    let mut text = error.to_string();
-    for source in std::iter::successors(error.source(), |source| (*source).source()) {
-        let more = source.to_string();
-        // The text of this one has the URL, with a signature if there is one.
-        if !text.contains(&more) && !source.is::<reqwest::Error>() {
-            text = format!("{text}: {more}");
-        }
-    }
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(CAUSE_CHARS_MAX).collect()
-}
-
 impl Cloud {
-    pub(crate) fn new(objects: Arc<dyn ObjectStore>, bucket: Bucket, retry_for: Duration) -> Self {
-        Self { objects, bucket, retry_for, has_responded: AtomicBool::new(false) }
+    pub(crate) fn new(connection: Connection, bucket: Bucket, retry_for: Duration) -> Self {
+        Self { connection, bucket, retry_for, has_responded: AtomicBool::new(false) }
     }
 
     fn object(&self, name: &str) -> String {
@@ -105,48 +52,73 @@ impl Cloud {
         })
     }
 
-    /// Repeats a request that transfers up to `bytes` until it succeeds or fails for good.
+    /// Repeats a request that transfers up to `bytes` until it succeeds or fails permanently.
     async fn retry<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         action: &'static str,
         name: &str,
         bytes: u64,
-        attempt: impl Fn() -> F,
+        attempt: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, StoreError> {
         let limit = ATTEMPT_TIME + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let mut pause = PAUSE_MIN;
         let mut failing_since = None;
+        let mut may_renew = true;
         loop {
-            let (failure, cause) = match tokio::time::timeout(limit, attempt()).await {
+            let client = self.connection.client();
+            let request = tokio::time::timeout(limit, attempt(client.clone()));
+            let (result, route) = proxy::traced(request).await;
+            let (failure, mut cause) = match result {
                 Ok(Ok(result)) => {
                     self.has_responded.store(true, Ordering::Relaxed);
                     return Ok(result);
                 }
-                Ok(Err(error)) => {
-                    let cause = cause(&error);
-                    (Failure::of(&error, &cause), cause)
-                }
+                Ok(Err(error)) => (Failure::of(&error), cause(&error)),
                 Err(_) => (Failure::Unreachable, format!("no response within {limit:?}")),
             };
             self.has_responded.fetch_or(failure != Failure::Unreachable, Ordering::Relaxed);
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
             let object = self.object(name);
-            let reason = match failure {
+            match failure {
                 Failure::Missing => return Err(StoreError::Missing { object }),
                 Failure::Full => return Err(StoreError::Full { object }),
-                Failure::Permanent("") => cause,
-                Failure::Permanent(remedy) => format!("{cause}; {remedy}"),
-                _ if failing_for >= self.patience() => {
-                    format!("{cause}; gave up after {} s", failing_for.as_secs())
-                }
-                _ => {
+                _ if failure.is_temporary() && failing_for < self.patience() => {
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(PAUSE_MAX);
                     continue;
                 }
-            };
+                _ if failure.is_temporary() => {
+                    cause += &format!("; gave up after {} s", failing_for.as_secs());
+                }
+                // Stores differ in how they refuse outdated credentials.
+                _ if std::mem::take(&mut may_renew) => match self.connection.renew(&client) {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(error) => cause += &format!("; cannot reload the credentials ({error})"),
+                },
+                _ => {}
+            }
+            let reason = failure.explain(&cause, route.as_ref());
             return Err(StoreError::Failed { action, object, reason });
         }
+    }
+
+    /// Uploads an object once, or twice if the server turns out not to know checksums.
+    async fn upload(
+        &self,
+        client: Arc<Client>,
+        path: &Path,
+        content: &Bytes,
+    ) -> object_store::Result<()> {
+        let error = match client.objects.put(path, content.clone().into()).await {
+            Err(error) if may_lack_checksums(&error) => error,
+            result => return result.map(drop),
+        };
+        let Some(plain) = client.without_checksums() else { return Err(error) };
+        let uploaded = plain.objects.put(path, content.clone().into()).await;
+        uploaded.map_err(|second| first_of(error, second))?;
+        self.connection.replace(&client, plain);
+        Ok(())
     }
 
     fn patience(&self) -> Duration {
@@ -160,16 +132,20 @@ impl Store for Cloud {
         self.bucket.to_string()
     }
 
+    fn server(&self) -> Option<String> {
+        self.connection.client().server.clone()
+    }
+
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
         Box::pin(async move {
             let path = self.path("write", name)?;
-            let put = || self.objects.put(&path, content.clone().into());
+            let put = |client| self.upload(client, &path, &content);
             match self.retry("write", name, content.len() as u64, put).await {
                 Err(StoreError::Missing { object }) => {
                     let reason = "the bucket does not exist; create it first".into();
                     Err(StoreError::Failed { action: "write", object, reason })
                 }
-                result => result.map(drop),
+                result => result,
             }
         })
     }
@@ -178,24 +154,16 @@ impl Store for Cloud {
         Box::pin(async move {
             let path = self.path("read", name)?;
             let bytes = range.end.saturating_sub(range.start);
-            let get = || async {
-                match self.objects.get_range(&path, range.clone()).await {
-                    // Stores differ in how they refuse a range that begins after the end.
-                    Err(error) if Failure::of(&error, &cause(&error)) == Failure::Permanent("") => {
-                        let size = self.objects.head(&path).await?.size;
-                        if size <= range.start { Ok(Bytes::new()) } else { Err(error) }
-                    }
-                    result => result,
-                }
-            };
-            self.retry("read", name, bytes, get).await
+            self.retry("read", name, bytes, |client| download(client, &path, &range)).await
         })
     }
 
     fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
         Box::pin(async move {
-            let path = self.path("list", directory)?;
-            let list = || self.objects.list_with_delimiter(Some(&path));
+            let path = &self.path("list", directory)?;
+            let list = |client: Arc<Client>| async move {
+                client.objects.list_with_delimiter(Some(path)).await
+            };
             let found = self.retry("list", directory, 0, list).await?;
             let name = |path: &Path| path.filename().map(String::from);
             let objects = found.objects.iter().filter_map(|object| {
@@ -212,11 +180,29 @@ impl Store for Cloud {
 
     fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
         Box::pin(async move {
-            let path = self.path("delete", name)?;
-            match self.retry("delete", name, 0, || self.objects.delete(&path)).await {
+            let path = &self.path("delete", name)?;
+            let delete = |client: Arc<Client>| async move { client.objects.delete(path).await };
+            match self.retry("delete", name, 0, delete).await {
                 Err(StoreError::Missing { .. }) => Ok(()),
                 result => result,
             }
         })
+    }
+}
+
+async fn download(
+    client: Arc<Client>,
+    path: &Path,
+    range: &Range<u64>,
+) -> object_store::Result<Bytes> {
+    let error = match client.objects.get_range(path, range.clone()).await {
+        Err(error) if Failure::of(&error) == Failure::Other => error,
+        result => return result,
+    };
+    // Stores differ in how they refuse a range that begins after the end.
+    match client.objects.head(path).await {
+        Ok(found) if found.size <= range.start => Ok(Bytes::new()),
+        Ok(_) => Err(error),
+        Err(second) => Err(first_of(error, second)),
     }
 }

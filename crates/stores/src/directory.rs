@@ -1,15 +1,16 @@
-//! A store in a directory. Only the user who writes a file or directory in it can read that.
+//! A store in a directory. Only the owner of a file or directory in it can read that.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
 
+use crate::parents::{Parents, sync};
 use crate::{Access, Error};
 
 /// The end of the name of a file that is being written, or whose writer was killed.
@@ -31,7 +32,7 @@ impl Directory {
             Ok(found) if found.is_dir() => {}
             Ok(_) => return Err(Error(format!("the store {path:?} is a file, not a directory"))),
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-            Err(_) if access == Access::Write => create(Path::new("/"), &root).map_err(failed)?,
+            Err(_) if access == Access::Write => create(&root).map_err(failed)?,
             Err(_) => return Err(Error(format!("the store {path:?} does not exist"))),
         }
         Ok(Self { root })
@@ -59,6 +60,10 @@ impl Directory {
             result.map_err(|error| match error.kind() {
                 ErrorKind::NotFound if action == "read" => StoreError::Missing { object },
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreError::Full { object },
+                ErrorKind::PermissionDenied => {
+                    let remedy = "run as the store's owner, and give it all files with `chown -R`";
+                    StoreError::Failed { action, object, reason: format!("{error}; {remedy}") }
+                }
                 _ => StoreError::Failed { action, object, reason: error.to_string() },
             })
         })
@@ -95,15 +100,11 @@ impl Store for Directory {
 
     fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
         self.run("delete", name, |root, path| {
-            let directory = path.parent().unwrap_or(root);
-            match fs::remove_file(path).and_then(|()| sync(directory)) {
-                Err(error) if !is_absent(root, &error) => return Err(error),
-                _ => {}
+            let name = path.file_name().unwrap_or_default();
+            match Parents::open(root, path, Access::Read).and_then(|parents| parents.delete(name)) {
+                Err(error) if is_absent(root, &error) => Ok(()),
+                result => result,
             }
-            // As in an object store, a directory ends with its last object.
-            let mut directories = directory.ancestors().take_while(|directory| *directory != root);
-            directories.all(|directory| fs::remove_dir(directory).is_ok());
-            Ok(())
         })
     }
 }
@@ -114,45 +115,30 @@ fn is_absent(root: &Path, error: &io::Error) -> bool {
 }
 
 fn put(root: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(root);
+    let name = path.file_name().unwrap_or_default();
     let number = PARTIAL_FILES.fetch_add(1, Ordering::Relaxed);
-    let mut partial = path.as_os_str().to_owned();
+    let mut partial = name.to_owned();
     partial.push(format!(".{}-{number}{PARTIAL_SUFFIX}", std::process::id()));
     let open = || {
-        create(root, directory)?;
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)
+        let parents = Parents::open(root, path, Access::Write)?;
+        parents.create(&partial).map(|file| (parents, file))
     };
     // A concurrent deletion can remove a directory while it is empty.
-    let mut file =
+    let (parents, mut file) =
         open().or_else(|error| if is_absent(root, &error) { open() } else { Err(error) })?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| fs::rename(&partial, path)) {
-        let _ = fs::remove_file(&partial);
-        return Err(error);
-    }
-    sync(directory)
+    written.and_then(|()| parents.rename(&partial, name)).inspect_err(|_| {
+        let _ = parents.delete(&partial);
+    })
 }
 
-/// Creates `directory` and its ancestors below `root`, durably.
-fn create(root: &Path, directory: &Path) -> io::Result<()> {
-    let Some(parent) = directory.parent().filter(|_| directory != root) else { return Ok(()) };
-    if directory.is_dir() {
-        return Ok(());
-    }
-    create(root, parent)?;
+/// Creates `directory` and its ancestors, durably.
+fn create(directory: &Path) -> io::Result<()> {
+    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else { return Ok(()) };
+    create(parent)?;
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => sync(parent),
-    }
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    match File::open(directory)?.sync_all() {
-        // Some network file systems cannot sync a directory. They change it synchronously.
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
-            Ok(())
-        }
-        result => result,
+        _ => sync(&File::open(parent)?),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Directories and object stores that hold backups.
 //!
-//! Owns: the syntax of a store's location, credentials, and the retries of requests to a store.
+//! Owns: the syntax of a store's location, credentials, proxies, and the retries of requests.
 //! Must never know: what an object contains.
 //! Invariants:
 //! * A machine's metadata service is asked for credentials only with `--credentials instance`.
@@ -10,9 +10,15 @@
 
 mod args;
 mod cloud;
+mod connection;
 mod directory;
+mod failure;
 mod location;
+mod no_proxy;
+mod parents;
 mod providers;
+mod proxy;
+mod secrets;
 mod variables;
 
 use std::sync::Arc;
@@ -68,8 +74,8 @@ pub fn open_with(
             Ok(Arc::new(directory::Directory::open(&path, access)?))
         }
         Location::Bucket(bucket) => {
-            let objects = providers::connect(&bucket, args, variables)?;
-            Ok(Arc::new(cloud::Cloud::new(objects, bucket, args.store_retry_for)))
+            let connection = connection::Connection::open(&bucket, args, variables)?;
+            Ok(Arc::new(cloud::Cloud::new(connection, bucket, args.store_retry_for)))
         }
     }
 }

@@ -55,6 +55,9 @@ impl Location {
         if text.trim().is_empty() {
             return Err(Error(format!("the store is empty; {EXPECTED}")));
         }
+        holdfast_terminal::files::check_named(text.as_ref()).map_err(|_| {
+            Error(format!("a store cannot be standard input or output; {EXPECTED}"))
+        })?;
         let is_scheme = |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric());
         let Some((scheme, rest)) = text.trim().split_once(':').filter(|(s, _)| is_scheme(s)) else {
             return Ok(Self::Directory(text.into()));

@@ -3,7 +3,6 @@
 //! The library turns to a metadata service if it finds no other credentials. So each function here
 //! makes sure that it will find some, unless `--credentials instance` was given.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3};
@@ -12,55 +11,66 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Google};
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::location::{Bucket, Provider};
-use crate::variables::{Variables, read_text};
+use crate::proxy::Connector;
+use crate::secrets::{Secrets, Text, google_default_file};
+use crate::variables::Variables;
 use crate::{Credentials, Error, StoreArgs};
 
-/// The file in a home directory that `gcloud auth application-default login` writes.
-const GOOGLE_DEFAULT_FILE: &str = ".config/gcloud/application_default_credentials.json";
+/// The client of a bucket.
+pub(crate) type Objects = Arc<dyn ObjectStore>;
 
-type Objects = Arc<dyn ObjectStore>;
+/// A client, and the URL of its server unless the name of the bucket implies that.
+type Built = (Objects, Option<String>);
 
 /// The inputs of a client.
-struct Setup<'a> {
-    bucket: &'a Bucket,
-    args: &'a StoreArgs,
-    environment: Variables,
+#[derive(Clone)]
+pub(crate) struct Setup {
+    pub(crate) bucket: Bucket,
+    pub(crate) args: StoreArgs,
+    pub(crate) environment: Variables,
+    pub(crate) secrets: Secrets,
+    /// Whether uploads to S3 have a checksum even if `AWS_CHECKSUM_ALGORITHM` is not set.
+    pub(crate) has_checksums: bool,
 }
 
-/// Returns the client for a bucket. It sends no request.
-pub(crate) fn connect(
-    bucket: &Bucket,
-    args: &StoreArgs,
-    environment: Variables,
-) -> Result<Objects, Error> {
-    // An error means that it is installed already. It is deprecated because it lacks post-quantum
-    // algorithms, but the other provider needs cmake.
-    #[allow(deprecated)]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let setup = Setup { bucket, args, environment };
-    match bucket.provider {
-        Provider::S3 => setup.s3(),
-        Provider::Google => setup.google(),
-        Provider::Azure => setup.azure(),
+impl Setup {
+    /// Returns the client for the bucket. It sends no request.
+    pub(crate) fn connect(&self) -> Result<Built, Error> {
+        // An error means that it is installed already. It is deprecated because it lacks
+        // post-quantum algorithms, but the other provider needs cmake.
+        #[allow(deprecated)]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        match self.bucket.provider {
+            Provider::S3 => self.s3(),
+            Provider::Google => self.google(),
+            Provider::Azure => self.azure(),
+        }
     }
-}
 
-impl Setup<'_> {
-    fn s3(&self) -> Result<Objects, Error> {
+    fn s3(&self) -> Result<Built, Error> {
         let file = self.file("AWS_")?;
         let mut builder = AmazonS3Builder::new().with_client_options(self.client_options()?);
         let is_secret = |key: &S3| {
             matches!(key, S3::AccessKeyId | S3::SecretAccessKey | S3::Token | S3::RoleArn)
         };
+        // A bucket with Object Lock refuses uploads without a checksum.
+        let mut checksum = self.has_checksums.then_some("sha256");
         for (key, value) in self.settings(&file, "AWS_", is_secret) {
-            builder = builder.with_config(key, value);
+            match key {
+                S3::Checksum => checksum = Some(value),
+                _ => builder = builder.with_config(key, value),
+            }
+        }
+        if let Some(algorithm) = checksum.filter(|name| !name.eq_ignore_ascii_case("none")) {
+            builder = builder.with_config(S3::Checksum, algorithm);
         }
         let has = |key: S3| builder.get_config_value(&key).is_some();
         let has_keys = has(S3::AccessKeyId) && has(S3::SecretAccessKey);
         let has_identity = has(S3::WebIdentityTokenFile) && has(S3::RoleArn);
         self.require(has_keys || has_identity, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
         let set = [S3::S3Endpoint, S3::Endpoint].map(|key| builder.get_config_value(&key));
-        if let Some((url, is_plain)) = self.endpoint(set.into_iter().flatten().next())? {
+        let endpoint = self.endpoint(set.into_iter().flatten().next())?;
+        if let Some((url, is_plain)) = endpoint.clone() {
             builder = builder.with_config(S3::S3Endpoint, url).with_allow_http(is_plain);
             if is_plain && has_keys {
                 // The machine need not have any.
@@ -70,16 +80,16 @@ impl Setup<'_> {
         }
         // Not every compatible server can delete several objects in one request.
         let builder = builder.with_config(S3::DisableBulkDelete, "true");
-        self.built(builder.with_bucket_name(&self.bucket.name).with_retry(no_retries()).build())
+        let builder = builder.with_http_connector(Connector::new(&self.environment));
+        self.built(
+            endpoint.map(|(url, _)| url),
+            builder.with_bucket_name(&self.bucket.name).with_retry(no_retries()).build(),
+        )
     }
 
-    fn google(&self) -> Result<Objects, Error> {
-        let key_file = self
-            .args
-            .credentials_file
-            .as_deref()
-            .map(|path| read_text("--credentials-file", path).map(|text| (path, text)));
-        let key_file = key_file.transpose()?.filter(|(_, text)| text.trim().starts_with('{'));
+    fn google(&self) -> Result<Built, Error> {
+        let key_file =
+            self.secrets.credentials.as_ref().filter(|file| file.text.trim().starts_with('{'));
         let file = if key_file.is_some() { Variables::default() } else { self.file("GOOGLE_")? };
         let mut builder =
             GoogleCloudStorageBuilder::new().with_client_options(self.client_options()?);
@@ -93,34 +103,40 @@ impl Setup<'_> {
             builder = builder.with_config(key, value);
         }
         match key_file {
-            Some((_, text)) if text.contains("\"private_key\"") => {
-                builder = builder.with_service_account_key(text);
+            Some(file) if file.text.contains("\"private_key\"") => {
+                builder = builder.with_service_account_key(&file.text);
             }
-            Some((path, _)) => {
-                builder = builder.with_application_credentials(path.to_string_lossy())
+            // The library reads this kind itself.
+            Some(file) if file.is_regular => {
+                builder = builder.with_application_credentials(file.path.to_string_lossy())
+            }
+            Some(_) => {
+                let reason = "a pipe must hold the key of a service account; give a regular file";
+                return Err(Error(format!("--credentials-file: {reason}")));
             }
             None => {}
         }
         let mut has_some = secrets.iter().any(|key| builder.get_config_value(key).is_some());
-        if let Some(path) = self.google_default_file().filter(|_| !has_some) {
+        let default_file = google_default_file(&self.environment);
+        if let Some(path) = default_file.filter(|_| !has_some && self.uses_environment()) {
             builder = builder.with_application_credentials(path.to_string_lossy());
             has_some = true;
         }
         self.require(has_some, "GOOGLE_APPLICATION_CREDENTIALS")?;
-        if let Some((url, is_plain)) = self.endpoint(builder.get_config_value(&Google::BaseUrl))? {
+        let endpoint = self.endpoint(builder.get_config_value(&Google::BaseUrl))?;
+        if let Some((url, is_plain)) = endpoint.clone() {
             let key = Google::Client(object_store::ClientConfigKey::AllowHttp);
             builder =
                 builder.with_config(Google::BaseUrl, url).with_config(key, is_plain.to_string());
         }
-        self.built(builder.with_bucket_name(&self.bucket.name).with_retry(no_retries()).build())
+        let builder = builder.with_http_connector(Connector::new(&self.environment));
+        self.built(
+            endpoint.map(|(url, _)| url),
+            builder.with_bucket_name(&self.bucket.name).with_retry(no_retries()).build(),
+        )
     }
 
-    fn google_default_file(&self) -> Option<PathBuf> {
-        let path = Path::new(self.environment.get("HOME")?).join(GOOGLE_DEFAULT_FILE);
-        (self.uses_environment() && path.is_file()).then_some(path)
-    }
-
-    fn azure(&self) -> Result<Objects, Error> {
+    fn azure(&self) -> Result<Built, Error> {
         let file = self.file("AZURE_")?;
         let mut builder = MicrosoftAzureBuilder::new().with_client_options(self.client_options()?);
         let kinds = [
@@ -146,20 +162,27 @@ impl Setup<'_> {
         if let Some(url) = usual("IDENTITY_ENDPOINT") {
             builder = builder.with_msi_endpoint(url);
         }
-        if builder.get_config_value(&Azure::AccountName).is_none() {
-            let bucket = self.bucket;
+        let Some(account) = builder.get_config_value(&Azure::AccountName) else {
+            let bucket = &self.bucket;
             return Err(Error(format!(
                 "{bucket} needs a storage account; set AZURE_STORAGE_ACCOUNT"
             )));
-        }
+        };
         let kind = kinds.iter().find(|(key, _)| builder.get_config_value(key).is_some());
         self.require(kind.is_some(), "AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN")?;
         let kind = kind.map_or("managed_identity", |(_, kind)| kind);
         builder = builder.with_config(Azure::CredentialType, kind);
-        if let Some((url, is_plain)) = self.endpoint(builder.get_config_value(&Azure::Endpoint))? {
+        let endpoint = self.endpoint(builder.get_config_value(&Azure::Endpoint))?;
+        if let Some((url, is_plain)) = endpoint.clone() {
             builder = builder.with_endpoint(url).with_allow_http(is_plain);
         }
-        self.built(builder.with_container_name(&self.bucket.name).with_retry(no_retries()).build())
+        let builder = builder.with_http_connector(Connector::new(&self.environment));
+        // Containers in different accounts can have the same name.
+        let usual = format!("https://{account}.blob.core.windows.net");
+        self.built(
+            Some(endpoint.map_or(usual, |(url, _)| url)),
+            builder.with_container_name(&self.bucket.name).with_retry(no_retries()).build(),
+        )
     }
 
     fn uses_environment(&self) -> bool {
@@ -168,10 +191,11 @@ impl Setup<'_> {
 
     /// Returns the variables of `--credentials-file`.
     fn file(&self, prefix: &str) -> Result<Variables, Error> {
-        let Some(path) = &self.args.credentials_file else { return Ok(Variables::default()) };
-        let text = read_text("--credentials-file", path)?;
+        let Some(Text { path, text, .. }) = &self.secrets.credentials else {
+            return Ok(Variables::default());
+        };
         let profile = self.environment.get("AWS_PROFILE").unwrap_or("default");
-        Variables::parse(&text, profile, prefix)
+        Variables::parse(text, profile, prefix)
             .map_err(|reason| Error(format!("--credentials-file {path:?}: {reason}")))
     }
 
@@ -190,7 +214,7 @@ impl Setup<'_> {
     }
 
     fn require(&self, has_credentials: bool, usual: &str) -> Result<(), Error> {
-        let bucket = self.bucket;
+        let bucket = &self.bucket;
         match &self.args.credentials_file {
             _ if has_credentials || self.args.credentials == Credentials::Instance => Ok(()),
             Some(path) => Err(Error(format!(
@@ -222,8 +246,7 @@ impl Setup<'_> {
     fn client_options(&self) -> Result<ClientOptions, Error> {
         // Each request gets a time limit that suits its size.
         let mut options = ClientOptions::new().with_timeout_disabled();
-        let Some(path) = &self.args.store_ca else { return Ok(options) };
-        let text = read_text("--store-ca", path)?;
+        let Some(Text { path, text, .. }) = &self.secrets.ca else { return Ok(options) };
         let certificates = Certificate::from_pem_bundle(text.as_bytes()).unwrap_or_default();
         if certificates.is_empty() {
             return Err(Error(format!("--store-ca {path:?} has no certificate in PEM format")));
@@ -234,12 +257,18 @@ impl Setup<'_> {
         Ok(options.with_no_system_certificates(true))
     }
 
-    fn built(&self, built: object_store::Result<impl ObjectStore>) -> Result<Objects, Error> {
+    fn built(
+        &self,
+        server: Option<String>,
+        built: object_store::Result<impl ObjectStore>,
+    ) -> Result<Built, Error> {
         match built {
-            Ok(objects) => Ok(Arc::new(objects)),
-            Err(error) => {
-                Err(Error(format!("cannot open {}: {}", self.bucket, crate::cloud::cause(&error))))
-            }
+            Ok(objects) => Ok((Arc::new(objects), server)),
+            Err(error) => Err(Error(format!(
+                "cannot open {}: {}",
+                self.bucket,
+                crate::failure::cause(&error)
+            ))),
         }
     }
 }

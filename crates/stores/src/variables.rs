@@ -1,13 +1,11 @@
 //! The settings of a provider, by the names of its environment variables, and files that set them.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::Path;
 
-use crate::Error;
+use holdfast_terminal::files;
 
-/// The size of the largest file with credentials or certificates.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+use crate::Error;
 
 /// Environment variables. It has no `Debug`, because they contain secrets.
 #[derive(Clone, Default)]
@@ -24,7 +22,7 @@ impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Variables {
 
 impl Variables {
     pub(crate) fn of_environment() -> Self {
-        let all = std::env::vars_os();
+        let all = std::env::vars_os().chain(files::home().map(|home| ("HOME".into(), home.into())));
         all.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .collect()
     }
@@ -80,13 +78,8 @@ fn unquoted(value: &str) -> &str {
 
 /// Reads a small text file in UTF-8 or UTF-16, which `option` names.
 pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, Error> {
-    let failed = |reason: &dyn std::fmt::Display| Error(format!("{option} {path:?}: {reason}"));
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).map_err(|error| failed(&error))?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(&format!("the file is larger than {FILE_BYTES_MAX} bytes")));
-    }
+    let bytes = files::read_settings(path, &format!("holdfast … {option} -"))
+        .map_err(|error| Error(format!("{option} {path:?}: {error}")))?;
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16_lossy(&units)

@@ -10,16 +10,16 @@ use holdfast_stores::{Access, Credentials, Error, StoreArgs};
 use crate::contract;
 use crate::mock::{Fault, INSTANCE_KEY_ID, Mock};
 
-const KEYS: [(&str, &str); 2] =
+pub const KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "static-id"), ("AWS_SECRET_ACCESS_KEY", "very-secret")];
 
-fn open(
+pub fn open(
     mock: &Mock,
     location: &str,
     args: StoreArgs,
     variables: &[(&str, &str)],
 ) -> Result<Arc<dyn Store>, Error> {
-    let args = StoreArgs { store_endpoint: Some(mock.url.clone()), ..args };
+    let args = StoreArgs { store_endpoint: args.store_endpoint.or(Some(mock.url.clone())), ..args };
     let metadata = ["AWS_METADATA_ENDPOINT", "IDENTITY_ENDPOINT"].map(|name| (name, &*mock.url));
     let variables = variables.iter().copied().chain(metadata).collect();
     holdfast_stores::open_with(location, &args, Access::Write, variables)
@@ -82,6 +82,11 @@ async fn a_permanent_failure_is_reported_at_once_with_its_remedy() {
         (Fault::Status(507, "StorageFull"), "no space is left"),
         (Fault::Status(403, "QuotaExceeded"), "no space is left"),
         (Fault::Status(403, "SignatureDoesNotMatch"), "check the credentials"),
+        (Fault::Status(403, "InvalidObjectState"), "is archived; restore it"),
+        (Fault::Status(409, "BlobArchived"), "is archived; restore it"),
+        (Fault::Status(400, "ExpiredToken"), "have expired"),
+        (Fault::Status(400, "BadDigest of x-amz-checksum-sha256"), "BadDigest"),
+        (Fault::Status(403, "RetentionPolicyNotMet"), "is locked"),
         (Fault::Status(404, "NoSuchBucket"), "create the bucket"),
     ] {
         mock.state().faults.push_back(fault);
@@ -160,4 +165,102 @@ async fn an_error_does_not_show_a_signature_of_the_url() {
         let errors = format!("{put} {get} {list}");
         assert!(!errors.contains("very-secret"), "{errors}");
     }
+}
+
+#[tokio::test]
+async fn uploads_have_the_checksum_that_object_lock_requires() {
+    let mock = Mock::start();
+    mock.state().is_locked = true;
+    s3(&mock).put("a", Bytes::from("abc")).await.unwrap();
+    let request = mock.state().requests.pop().unwrap();
+    assert!(request.contains("ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0="), "{request}");
+
+    let variables = [KEYS[0], KEYS[1], ("AWS_CHECKSUM_ALGORITHM", "none")];
+    let store = open(&mock, "s3://bucket", StoreArgs::default(), &variables).unwrap();
+    let error = store.put("a", Bytes::new()).await.unwrap_err().to_string();
+    assert!(error.contains("set AWS_CHECKSUM_ALGORITHM=sha256"), "{error}");
+}
+
+#[tokio::test]
+async fn a_server_that_lacks_checksums_gets_only_one() {
+    for fault in [Fault::Status(501, "NotImplemented"), Fault::Status(400, "InvalidArgument")] {
+        let mock = Mock::start();
+        mock.state().refused = Some(("x-amz-checksum", fault));
+        let store = s3(&mock);
+        store.put("a", Bytes::new()).await.unwrap();
+        store.put("b", Bytes::new()).await.unwrap();
+        assert_eq!(mock.state().requests.len(), 3);
+    }
+}
+
+#[tokio::test]
+async fn a_failed_fallback_does_not_hide_the_first_error() {
+    let mock = Mock::start();
+    let store = s3(&mock);
+    for second in [Fault::Status(400, "Second"), Fault::Status(404, "Second")] {
+        mock.state().faults.extend([Fault::Status(400, "InvalidArgument"), second].repeat(2));
+        let get = store.get("a", 0..1).await.unwrap_err().to_string();
+        let put = store.put("a", Bytes::new()).await.unwrap_err().to_string();
+        assert!(get.contains("InvalidArgument") && put.contains("InvalidArgument"), "{get} {put}");
+    }
+    mock.state().is_locked = true;
+    store.put("a", Bytes::new()).await.unwrap();
+}
+
+#[tokio::test]
+async fn rotated_credentials_are_read_after_a_refusal() {
+    for (location, lines, fault) in [
+        (
+            "s3://bucket",
+            "AWS_SECRET_ACCESS_KEY=s\nAWS_ACCESS_KEY_ID",
+            Fault::Status(400, "ExpiredToken"),
+        ),
+        ("gs://bucket", "GOOGLE_BEARER_TOKEN", Fault::Status(401, "ExpiredKey")),
+        (
+            "az://bucket",
+            "AZURE_STORAGE_ACCOUNT=a\nAZURE_STORAGE_TOKEN",
+            Fault::Status(403, "ExpiredKey"),
+        ),
+    ] {
+        let mock = Mock::start();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let rotate = |secret| std::fs::write(&file, format!("{lines}={secret}")).unwrap();
+        rotate("first-secret");
+        let args = StoreArgs { credentials_file: Some(file.path().into()), ..Default::default() };
+        let store = open(&mock, location, args, &[]).unwrap();
+        store.put("a", Bytes::from("1")).await.unwrap();
+
+        mock.state().refused = Some(("first-secret", fault));
+        let error = store.get("a", 0..1).await.unwrap_err().to_string();
+        assert!(error.contains("Expired"), "{error}");
+        assert_eq!(mock.state().requests.len(), 2);
+
+        rotate("second-secret\nhalf a line");
+        let error = store.get("a", 0..1).await.unwrap_err().to_string();
+        assert!(error.contains("Expired") && error.contains("cannot reload"), "{error}");
+
+        rotate("second-secret");
+        let (read, written) = tokio::join!(store.get("a", 0..1), store.put("b", Bytes::new()));
+        assert_eq!((read, written), (Ok(Bytes::from("1")), Ok(())));
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_does_not_move_a_store_to_another_server() {
+    let (mock, other) = (Mock::start(), Mock::start());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let write = |url: &str| {
+        let text = format!("AWS_ACCESS_KEY_ID=i\nAWS_SECRET_ACCESS_KEY=s\nAWS_ENDPOINT_URL={url}");
+        std::fs::write(&file, text).unwrap();
+    };
+    write(&mock.url);
+    let args = StoreArgs { credentials_file: Some(file.path().into()), ..Default::default() };
+    let variables = ["AWS_METADATA_ENDPOINT", "AWS_ENDPOINT"].map(|name| (name, &*mock.url));
+    let variables = variables.into_iter().collect();
+    let store = holdfast_stores::open_with("s3://bucket", &args, Access::Write, variables).unwrap();
+    write(&other.url);
+    mock.state().faults.push_back(Fault::Status(403, "AccessDenied"));
+    let error = store.put("a", Bytes::new()).await.unwrap_err().to_string();
+    assert!(error.contains("another endpoint"), "{error}");
+    assert_eq!(store.server(), Some(mock.url.clone()));
 }

@@ -1,6 +1,6 @@
 //! A store in a directory.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -55,4 +55,31 @@ async fn a_directory_that_has_disappeared_is_neither_empty_nor_created_again() {
     assert!(matches!(store.get("a/b", 0..1).await, Err(StoreError::Failed { .. })));
     assert!(store.put("a/b", Bytes::new()).await.is_err());
     assert!(!root.exists());
+}
+
+#[tokio::test]
+async fn root_gives_its_files_to_the_owner_of_the_store_and_follows_no_link() {
+    let (root, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (root, outside) = (root.path(), outside.path());
+    let store = open(root, Access::Write).unwrap();
+    symlink(outside, root.join("link")).unwrap();
+    // The owner's own links are followed.
+    store.put("link/kept", Bytes::from("kept")).await.unwrap();
+    if chown(root, Some(4321), Some(8765)).is_err() {
+        eprintln!("SKIPPED: the rest of this test must run as root");
+        return;
+    }
+    let owner = |path: &Path| path.metadata().map(|found| (found.uid(), found.gid())).unwrap();
+    symlink(outside.join("kept"), root.join("file")).unwrap();
+    store.put("a/b/c", Bytes::new()).await.unwrap();
+    store.put("file", Bytes::new()).await.unwrap();
+    for name in ["a", "a/b", "a/b/c", "file"] {
+        assert_eq!(owner(&root.join(name)), (4321, 8765), "{name}");
+    }
+    for result in [store.put("link/a/b", Bytes::new()).await, store.delete("link/kept").await] {
+        assert!(result.unwrap_err().to_string().contains("follows no symbolic link"));
+    }
+    assert_eq!(std::fs::read_dir(outside).unwrap().count(), 1);
+    assert_eq!(std::fs::read(outside.join("kept")).unwrap(), b"kept");
+    assert_eq!((owner(outside).0, owner(&outside.join("kept")).0), (0, 0));
 }

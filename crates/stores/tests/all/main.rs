@@ -5,3 +5,4 @@ mod cloud;
 mod contract;
 mod directory;
 mod mock;
+mod proxy;

@@ -1,4 +1,4 @@
-//! A small S3 server on loopback that injects errors. It is also a metadata service.
+//! A small S3 server on loopback that injects errors. It is also a metadata service and a proxy.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,6 +12,8 @@ pub const INSTANCE_KEY_ID: &str = "instance-id";
 pub enum Fault {
     /// Responds with this status and error code.
     Status(u16, &'static str),
+    /// Responds with this status and a page, as a proxy does.
+    Page(u16),
     /// Executes the request, and closes the connection without a response.
     Hangup,
     /// Sends only half of the response body.
@@ -25,6 +27,10 @@ pub struct State {
     pub faults: VecDeque<Fault>,
     /// The request line and the headers of each request.
     pub requests: Vec<String>,
+    /// Whether uploads need a checksum, as with Object Lock.
+    pub is_locked: bool,
+    /// Requests that contain this text get this fault.
+    pub refused: Option<(&'static str, Fault)>,
     is_stopped: bool,
 }
 
@@ -73,9 +79,11 @@ fn serve(state: &mut State, mut stream: TcpStream) {
     while reader.read_line(&mut head).unwrap() > 2 {}
     let mut body = vec![0; header(&head, "content-length").map_or(0, |n| n.parse().unwrap())];
     reader.read_exact(&mut body).unwrap();
-    let fault = state.faults.pop_front();
+    let refused = state.refused.filter(|(text, _)| head.contains(text));
+    let fault = state.faults.pop_front().or(refused.map(|(_, fault)| fault));
     let (status, headers, body) = match fault {
         Some(Fault::Status(status, code)) => error(status, code),
+        Some(Fault::Page(status)) => (status, String::new(), "<h1>Blocked</h1>".into()),
         _ => execute(state, &head, body),
     };
     let length = body.len();
@@ -103,6 +111,9 @@ fn execute(state: &mut State, head: &str, body: Vec<u8>) -> Response {
     let mut words = head.split(' ');
     let method = words.next().unwrap();
     let target = words.next().unwrap().replace("%2F", "/");
+    // A proxy gets the whole URL.
+    let target =
+        target.strip_prefix("http://").map_or(&*target, |url| &url[url.find('/').unwrap()..]);
     let ok = |text: String| (200, DATES.into(), text.into_bytes());
     if target.starts_with("/latest/") {
         return ok(match target.ends_with("/role") {
@@ -119,6 +130,9 @@ fn execute(state: &mut State, head: &str, body: Vec<u8>) -> Response {
     }
     let Some(name) = target.strip_prefix("/bucket/") else { return error(404, "NoSuchBucket") };
     match (method, state.objects.get(name)) {
+        ("PUT", _) if state.is_locked && header(head, "x-amz-checksum-sha256").is_none() => {
+            return error(400, "A checksum is required for requests with Object Lock parameters");
+        }
         ("PUT", _) => drop(state.objects.insert(name.into(), body)),
         ("DELETE", _) => drop(state.objects.remove(name)),
         (_, None) => return error(404, "NoSuchKey"),
