@@ -34,7 +34,8 @@ async fn fill(client: &Client, keyspace: &str, value: &'static str) -> Result<()
 }
 
 async fn expect(client: &Client, keyspace: &str, value: &str) -> Result<()> {
-    let entries = client.keyspace(keyspace).scan("k").collect().await?;
+    let entries =
+        client.keyspace(keyspace).scan("k").collect().await.context(keyspace.to_owned())?;
     let found = entries.iter().filter(|entry| entry.value == value).count();
     ensure!(found == KEYS, "{keyspace} has {found} of {KEYS} keys with the value {value:?}");
     Ok(())
@@ -52,7 +53,8 @@ async fn first_plan(cli: &Cli) -> Result<Finished> {
 /// Splits the keyspace of `client`, and leaves node 1 stopped with its data from before that. A
 /// split waits for all replicas, so the node has to take part.
 async fn miss_a_split(cluster: &mut Cluster, client: &Client) -> Result<()> {
-    let (data, copy) = (cluster.node(1).data(), cluster.folder().join("copy"));
+    let data = cluster.node(1).data();
+    let copy = cluster.node(1).folder().join("copy");
     cluster.node_mut(1).stop().await?;
     ensure!(
         Command::new("cp").args(["-a", "--sparse=always"]).args([&data, &copy]).status()?.success()

@@ -12,7 +12,7 @@ use holdfast_client::{
     Unrecoverable,
 };
 use holdfast_stores::Access;
-use holdfast_wire::v1::{BackupComparison, FillRequest};
+use holdfast_wire::v1::{BackupComparison, FillRequest, Keyspace};
 
 use self::report::{Report, lost_nodes};
 use crate::args::settings::Unquoted;
@@ -92,8 +92,11 @@ impl Recovery<'_> {
     async fn run(mut self) -> Result<Exit> {
         let lost: Vec<NodeId> = self.arguments.lost.iter().copied().map(NodeId).collect();
         let mut plan = self.client.recovery().plan(&lost).await?;
-        if plan.ranges.is_empty() && !plan.is_unfinished {
-            return self.without_need(&plan).await;
+        if plan.ranges.is_empty()
+            && !plan.is_unfinished
+            && let Some(exit) = self.without_need(&plan).await?
+        {
+            return Ok(exit);
         }
         if let Some(store) = &self.arguments.from {
             let archive = self.arguments.archive.open(store, Access::Read)?;
@@ -134,8 +137,8 @@ impl Recovery<'_> {
         ))
     }
 
-    /// Ends a command for which no range needs recovery.
-    async fn without_need(&self, plan: &RecoveryPlan) -> Result<Exit> {
+    /// Ends a command for which no range needs recovery, unless keyspaces may await their names.
+    async fn without_need(&self, plan: &RecoveryPlan) -> Result<Option<Exit>> {
         let map = self.client.backups().map().await?;
         if let Some(member) = map.nodes.iter().find(|node| plan.lost.contains(&NodeId(node.id))) {
             return Err(refused(format!(
@@ -144,9 +147,14 @@ impl Recovery<'_> {
                 member.id
             )));
         }
+        let has_suffix =
+            |one: &Keyspace| !one.suspended && one.name.ends_with(&format!("-{}", one.id));
+        if self.arguments.from.is_some() && map.keyspaces.iter().any(has_suffix) {
+            return Ok(None);
+        }
         let report = Report { plan: plan.clone().into(), has_store: false, backup_ms: None };
         let sentence = "nothing to do: the nodes are removed, and every range has a majority";
-        say(self.cli, sentence, &report.result_json())
+        say(self.cli, sentence, &report.result_json()).map(Some)
     }
 
     /// Compares `plan` with the store, if there is one.
@@ -246,14 +254,22 @@ impl Recovery<'_> {
         for range in rest.iter().flat_map(|rest| &rest.ranges).filter(|range| is_waiting(range)) {
             plan.sources.extend(self.fill_one(range).await?.map(|source| (range.range, source)));
         }
+        // This only makes the cluster forget that the ranges were waiting. It must not give up
+        // anything that has failed since the confirmation.
+        if let Some(rest) = rest {
+            let is_done = rest.ranges.iter().all(is_waiting)
+                && matches!(
+                    recovery.recover(&rest, Unrecoverable::Refuse).await?,
+                    RecoveryOutcome::Done { .. }
+                );
+            if !is_done {
+                return Err(unfinished("further ranges need recovery"));
+            }
+        }
+        // Not earlier: a replacement does not resume the ranges that count as waiting.
         if let Some(catalog) = &self.catalog {
             let notes = recover::restore_names(self.client, catalog).await;
             plan.warnings.extend(notes.map_err(failure)?);
-        }
-        // This only makes the cluster forget that the ranges were waiting. It must not give up
-        // anything that has failed since the confirmation.
-        if let Some(rest) = rest.filter(|rest| rest.ranges.iter().all(is_waiting)) {
-            recovery.recover(&rest, Unrecoverable::Refuse).await?;
         }
         Ok(())
     }
