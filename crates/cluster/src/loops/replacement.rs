@@ -126,7 +126,7 @@ async fn next_leader_finishes_a_replacement_wherever_the_last_one_stopped() {
         assert_eq!(world.request(COPY, false).await.as_deref(), Ok("copy"));
         assert_eq!((world.named(), world.problems.list()), (COPY, Vec::new()));
         if has_finished {
-            assert_eq!(writes, 14, "six commands to two ranges each, and two transactions");
+            assert_eq!(writes, 16, "seven commands to two ranges each, and two transactions");
             return;
         }
     }
@@ -153,7 +153,7 @@ async fn cancellation_by_a_recovery_suspends_the_successor_and_resumes_no_unfill
     let world = World::new(true).await;
     world.request(COPY, false).await.unwrap_err();
     // All but the swap.
-    *world.range.writes_left.lock() = 13;
+    *world.range.writes_left.lock() = 15;
     world.lead().await.unwrap_err();
     assert_eq!(world.serves(COPY), [true; 2]);
     *world.range.writes_left.lock() = usize::MAX;
