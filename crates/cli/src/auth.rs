@@ -112,7 +112,7 @@ async fn connect(cli: &Cli, limit: Duration) -> Result<AuthClient<Channel>> {
 /// follows gets the same one.
 async fn answering(address: &str, limit: Duration) -> Result<AuthClient<Channel>> {
     let mut client = AuthClient::new(admin::channel(address, limit).await?);
-    let answer = client.whoami(admin::within(limit, v1::WhoamiRequest {})).await;
+    let answer = client.whoami(admin::within(limit, v1::WhoamiRequest::default())).await;
     match answer {
         Err(status) if holdfast_wire::error_info(&status).is_none() => Err(match status.code() {
             // The node runs an earlier release.
@@ -134,9 +134,9 @@ async fn change(cli: &Cli, change: Change) -> Result<String> {
 
 async fn status(cli: &Cli) -> Result<Exit> {
     let mut client = connect(cli, cli.timeout()).await?;
-    let answer = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest {})).await;
+    let answer = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest::default())).await;
     let answer = answer.map_err(|status| failed(&status))?.into_inner();
-    let v1::WhoamiResponse { enabled, user, proof, roles, administers } = answer;
+    let v1::WhoamiResponse { enabled, user, proof, roles, administers, .. } = answer;
     let document = json!({
         "enabled": enabled, "user": user, "proof": proof, "roles": roles,
         "administers": administers,

@@ -2,13 +2,13 @@
 
 use holdfast_gateway::api::Header;
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Mutation};
+use holdfast_model::migration::etcd_cluster_id;
 use holdfast_model::{ClusterId, KeyspaceId, Revision};
 use holdfast_wire::etcd::etcdserverpb::response_op::Response;
 use holdfast_wire::etcd::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
 use holdfast_wire::etcd::mvccpb::KeyValue;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Builds the answers of one keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,12 +19,7 @@ pub struct Answers {
 impl Answers {
     /// Creates the builder for a keyspace, which is an etcd cluster of its own.
     pub fn of(cluster: ClusterId, keyspace: KeyspaceId) -> Self {
-        let mut bytes = [0; 24];
-        let (head, tail) = bytes.split_at_mut(16);
-        head.copy_from_slice(&cluster.to_bytes());
-        tail.copy_from_slice(&keyspace.0.to_be_bytes());
-        // 0 would mean that the header was not filled in.
-        Self { cluster_id: xxh3_64(&bytes).max(1) }
+        Self { cluster_id: etcd_cluster_id(cluster, keyspace) }
     }
 
     /// Returns the header of an answer that was formed at the revision of `header`.

@@ -1,6 +1,7 @@
 //! Errors as etcd's clients know them: a gRPC code and a text, both fixed.
 
 use holdfast_gateway::api::ApiError;
+use holdfast_grpc::Reconnect;
 use holdfast_wire::v1::ErrorCode;
 use tonic::{Code, Status};
 
@@ -172,6 +173,7 @@ impl From<EtcdError> for Status {
 /// into our own text under the matching code. Errors about users have etcd's texts already.
 pub fn error_of(error: &ApiError) -> Status {
     let info = error.info();
+    let own = || Status::new(error.grpc_code(), format!("etcdserver: {}", info.message));
     let known = match info.code() {
         ErrorCode::Compacted => EtcdError::Compacted,
         ErrorCode::FutureRevision => EtcdError::FutureRevision,
@@ -185,11 +187,13 @@ pub fn error_of(error: &ApiError) -> Status {
         ErrorCode::PermissionDenied => EtcdError::PermissionDenied,
         ErrorCode::Unauthenticated => EtcdError::InvalidAuthToken,
         ErrorCode::NotLeader | ErrorCode::NoQuorum | ErrorCode::NotHere => EtcdError::NoLeader,
-        ErrorCode::NotReady if !info.suspended => EtcdError::Stopped,
+        // The address that the client has dialed may lead to etcd by now.
+        ErrorCode::NotReady if info.suspended => return Reconnect::after(own()),
+        ErrorCode::NotReady => EtcdError::Stopped,
         ErrorCode::Deadline => EtcdError::Timeout,
         // The caller cannot know whether it was executed; nor could a client of etcd.
         ErrorCode::OutcomeUnknown => EtcdError::TimeoutDueToLeaderFailure,
-        _ => return Status::new(error.grpc_code(), format!("etcdserver: {}", info.message)),
+        _ => return own(),
     };
     known.into()
 }

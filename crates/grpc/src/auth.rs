@@ -27,7 +27,8 @@ impl v1::auth_server::Auth for Service {
         request: Request<v1::WhoamiRequest>,
     ) -> Result<Response<v1::WhoamiResponse>, Status> {
         let started = self.gateway.now();
-        let result = self.call(&request, false).map(|call| self.gateway.whoami(&call));
+        let keyspace = &request.get_ref().keyspace;
+        let result = self.call(&request, false).map(|call| self.gateway.whoami(&call, keyspace));
         self.done(Operation::Cluster, None, started, result)
     }
 

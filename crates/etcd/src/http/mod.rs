@@ -76,6 +76,10 @@ impl Translator {
     }
 }
 
+/// The extension of a request that was translated from JSON.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Translated;
+
 /// A JSON request in progress; it ends when this is dropped.
 struct Serving(JoinHandle<Result<Response, Panicked>>);
 
@@ -248,13 +252,14 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     let routes = node.routes.clone();
     let asked = async move {
         let request = json::request_of(method, &head.headers, &body).map(|mut request| {
+            request.extensions_mut().insert(Translated);
             if let Some(ends) = head.extensions.get::<Ends>() {
                 request.extensions_mut().insert(ends.clone());
             }
             request
         });
         drop((body, arrival));
-        json::ask(routes, method, request).await
+        json::ask(routes, method, request, head.extensions.get().cloned()).await
     };
     let thread = pages.translator.thread().handle(0);
     let mut serving = Serving(spawn_on(thread, contain(Box::pin(asked))));

@@ -33,6 +33,7 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use crate::Answers;
 use crate::call::{Failure, KeyspaceCall, Service};
+use crate::http::Translated;
 use answer::{ended, fragments, happened, refused};
 use open::{Given, OpenWatch, Opened, RequestedWatch, open};
 use progress::Round;
@@ -59,6 +60,7 @@ impl watch_server::Watch for Service {
         let multiplexer = Box::new(Multiplexer {
             service: self.clone(),
             asked: asked.clone(),
+            is_json: request.extensions().get::<Translated>().is_some(),
             requests: Some(SelectAll::from_iter([request.into_inner()])),
             opening: None,
             said: VecDeque::new(),
@@ -66,6 +68,7 @@ impl watch_server::Watch for Service {
             splice: splice.clone(),
             watches: BTreeMap::new(),
             has_begun: false,
+            ending: None,
             items: SelectAll::new(),
             next_id: 0,
             round: None,
@@ -85,6 +88,7 @@ impl watch_server::Watch for Service {
 struct Multiplexer {
     service: Service,
     asked: KeyspaceCall,
+    is_json: bool,
     /// The client's requests; `None` once it only listens. In a set, because that polls only what
     /// was woken: each event has the whole stream polled three times.
     requests: Option<SelectAll<Streaming<WatchRequest>>>,
@@ -98,6 +102,8 @@ struct Multiplexer {
     watches: BTreeMap<i64, OpenWatch>,
     /// Whether a watch was allowed, so that the caller knows of the keyspace.
     has_begun: bool,
+    /// The error with which the stream ends when it has nothing left to send.
+    ending: Option<Status>,
     items: SelectAll<BoxStream<'static, Given>>,
     /// The next id for a watch whose id the server chooses, unless it is taken.
     next_id: i64,
@@ -115,13 +121,13 @@ impl Multiplexer {
                 return Some(answer);
             }
             if self.requests.is_none() && self.opening.is_none() && self.watches.is_empty() {
-                return None;
+                return self.ending.take().map(Err);
             }
             match self.step().await {
                 Ok(answers) => self.said.extend(answers.into_iter().map(Ok)),
                 Err(status) => {
                     // The last item of the stream.
-                    (self.requests, self.opening) = (None, None);
+                    (self.requests, self.opening, self.ending) = (None, None, None);
                     self.watches.clear();
                     return Some(Err(status));
                 }
@@ -213,6 +219,12 @@ impl Multiplexer {
                 let status = crate::error_of(&error);
                 if is_of_this_node(&status) {
                     return Err(status);
+                }
+                let has_token = self.asked.call.identity.token().is_some();
+                if has_token && !self.is_json && status.code() == Code::Unauthenticated {
+                    // jetcd now closes its side and logs in again. If the stream then succeeded,
+                    // it would tell the application that the watch has completed.
+                    self.ending = Some(Status::unavailable(status.message()));
                 }
                 let reason = reason_of(&error, &status);
                 if error.is_about_caller() && requested.is_numbered_here {

@@ -97,13 +97,21 @@ impl AdminService {
                 .keyspace_of_range(RangeId(wait.range_id))
                 .is_none_or(|name| self.authorizer.sees(who, &name))
         });
+        for port in &mut status.etcd_ports {
+            if !self.authorizer.sees(who, &port.keyspace) {
+                port.keyspace.clear();
+            }
+        }
         status
     }
 
     /// Serves [`crate::api::Gateway::known_status`].
     pub(crate) fn known_status(&self) -> v1::StatusResponse {
         let figures = self.observer.figures();
-        v1::StatusResponse { figures, ..self.cluster.status() }
+        let ports = self.topology.local.ports(self.topology.local.node()).into_iter().flatten();
+        let ports =
+            ports.map(|port| v1::EtcdPort { address: port.address, keyspace: port.keyspace });
+        v1::StatusResponse { figures, etcd_ports: ports.collect(), ..self.cluster.status() }
     }
 
     /// Serves [`crate::api::Gateway::moves`].

@@ -12,7 +12,7 @@ use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
 
 use super::epochs::{await_epoch, check_epoch};
-use super::{Executor, JUDGED_MAX, no_leader, stopped};
+use super::{Executor, JUDGED_MAX, no_leader, stopped, switch};
 use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
@@ -42,6 +42,9 @@ impl Executor {
         deadline: Deadline,
         gives_up: impl Future<Output = ApiError>,
     ) -> Result<ReadAnswer, ApiError> {
+        if switch::refuses(replica, query) {
+            Box::pin(switch::wait(replica, deadline, || false)).await;
+        }
         let request = ReadRequest {
             level: spec.level,
             max_staleness: spec.max_staleness,
@@ -244,7 +247,7 @@ impl Executor {
 
 /// Refuses a query of a client while the range is suspended.
 fn check_served(replica: &Replica, query: &Query) -> Result<(), ApiError> {
-    match replica.reader().is_suspended() && !query.ignores_suspension() {
+    match switch::refuses(replica, query) {
         true => Err(ApiError::Suspended),
         false => Ok(()),
     }

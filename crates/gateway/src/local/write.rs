@@ -32,8 +32,12 @@ impl Executor {
             return Box::pin(self.fill(replica, who, command, deadline)).await;
         }
         // Apply would refuse it too, but every attempt of every client would grow the log.
-        if replica.reader().is_suspended() && replica.is_leader() {
-            return Err(ApiError::Suspended);
+        if replica.reader().is_suspended()
+            && replica.is_leader()
+            && let Some(renewed) =
+                Box::pin(self.while_suspended(replica, who, command, deadline)).await?
+        {
+            return Ok(renewed);
         }
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
             command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
@@ -185,7 +189,7 @@ impl Executor {
 }
 
 /// The leases of a command that only renews.
-fn renewals_of(command: &kv::Command) -> Option<Vec<LeaseId>> {
+pub(super) fn renewals_of(command: &kv::Command) -> Option<Vec<LeaseId>> {
     match (&command.session, command.items.as_slice()) {
         (None, [kv::Item { operation: Some(kv::Operation::Renew(renew)), .. }]) => {
             Some(renew.leases.iter().copied().map(LeaseId).collect())

@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::contained::{Answered, Serving};
 use super::port::{Port, Router};
+use super::reconnect::Reconnect;
 use crate::call::time_limit;
 
 /// HTTP/2 window of one stream, bytes; that of a connection is twice as large.
@@ -32,8 +33,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Time for the answer to that ping.
 const PING_MAX: Duration = Duration::from_secs(20);
 
-/// Serves the requests of `stream` until the client closes it, or until `closing` has ended and
-/// the calls in progress are answered.
+/// Serves the requests of `stream` until the client closes it, or until `closing` has ended or
+/// the client is to reconnect, and the calls in progress are answered.
 pub(super) async fn serve(
     port: Port,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -41,14 +42,15 @@ pub(super) async fn serve(
     closing: impl Future,
 ) {
     let builder = builder(port.has_pages());
+    let reconnect = Reconnect::default();
     // No lock: a panic while one is held would end the node, not only the request.
-    let router = RefCell::new(Router::new(port, ends));
+    let router = RefCell::new(Router::new(port, ends, reconnect.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
         let limit = time_limit(request.headers());
         in_time(router.borrow_mut().answer(request), limit)
     });
     let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let served = match select(pin!(closing), connection).await {
+    let served = match select(select(pin!(closing), pin!(reconnect.due())), connection).await {
         Either::Left((_, mut connection)) => {
             connection.as_mut().graceful_shutdown();
             connection.await

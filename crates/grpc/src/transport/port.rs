@@ -28,6 +28,7 @@ use tower_service::Service as Tower;
 use super::contained::{Answer, Serving};
 use super::ending::Ending;
 use super::guard::Guard;
+use super::reconnect::Reconnect;
 use crate::Service;
 
 type Kv = Guard<KvServer<Service>>;
@@ -151,29 +152,31 @@ pub(super) struct Router {
     ends: Ends,
     /// It knows the connection, so its requests need no extension and no box around their body.
     kv: Kv,
+    reconnect: Reconnect,
 }
 
 impl Router {
     /// Returns the services of `port` for the connection with these `ends`.
-    pub(super) fn new(port: Port, ends: Ends) -> Self {
+    pub(super) fn new(port: Port, ends: Ends, reconnect: Reconnect) -> Self {
         let limit = port.gateway.limits().request_bytes_max;
         let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
         let kv = KvServer::new(service).max_decoding_message_size(limit);
         let kv = Guard::new(kv, limit, port.gateway.arrivals());
-        Self { port, ends, kv }
+        Self { port, ends, kv, reconnect }
     }
 
     /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
     pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
         match is_grpc(&request) || is_probe(&request) {
-            true => Serving::begin(|| self.route(request)),
+            true => Serving::begin(|| self.route(request)).on(self.reconnect.clone()),
             false => Serving::begin(|| self.page(request)).of_page(),
         }
     }
 
     /// Answers a request that is not gRPC.
-    fn page(&mut self, request: Request<Incoming>) -> Answer {
+    fn page(&mut self, mut request: Request<Incoming>) -> Answer {
         if let Some(pages) = &mut self.port.pages {
+            request.extensions_mut().insert(self.reconnect.clone());
             let answer = pages.call(with_ends(Lingering::wrap(request), &self.ends));
             return self.port.until_stop(answer);
         }
@@ -184,7 +187,7 @@ impl Router {
 
     /// Calls the service that a request names.
     fn route(&mut self, request: Request<Incoming>) -> Answer {
-        let Self { port, ends, kv } = self;
+        let Self { port, ends, kv, .. } = self;
         if let Some(refusal) = crate::addressed::refusal(&port.gateway, request.headers()) {
             return Box::pin(ready(Ok(refusal.into_http())));
         }

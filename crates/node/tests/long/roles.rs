@@ -354,7 +354,7 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
     }
     let token = gateway.login(&nobody, "anna", Password::new("anna")).await.unwrap().token;
     let anna = showing(&node, &token);
-    let told = gateway.whoami(&anna);
+    let told = gateway.whoami(&anna, "");
     assert_eq!((told.user.as_str(), told.proof.as_str()), ("anna", "token"));
     assert_eq!(get(&node, &anna, "a/1").await, None);
     // Clients of etcd get the same kind of token if the keyspace has no users of its own.
@@ -366,7 +366,7 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
     );
     let node = node.restarted().await;
     eventually("nobody has to log in again", || async {
-        node.node.gateway().whoami(&showing(&node, &token)).user == "anna"
+        node.node.gateway().whoami(&showing(&node, &token), "").user == "anna"
     })
     .await;
     assert_eq!(get(&node, &showing(&node, &token), "a/1").await, None);

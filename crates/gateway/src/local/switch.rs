@@ -1,0 +1,91 @@
+//! Requests to the copy of a migration while a cut-over switches clients to it.
+//!
+//! Clients arrive before the copy is resumed, and some give up at the first error. So they can log
+//! in, and their reads and writes wait. While etcd is shutting down, they can also renew leases.
+
+use std::time::Duration;
+
+use holdfast_kv as kv;
+use holdfast_model::LeaseId;
+use holdfast_model::migration::Switch;
+use holdfast_replica::Replica;
+use holdfast_runtime::{Deadline, sleep};
+
+use super::Executor;
+use super::write::renewals_of;
+use crate::api::{ApiError, Header};
+use crate::auth::Identity;
+use crate::disk::Effort;
+use crate::query::{Proposed, Query};
+
+/// The pause between two checks of a waiting request.
+const RECHECK_PAUSE: Duration = Duration::from_millis(20);
+
+impl Executor {
+    /// Handles a command at the leader of a suspended range. Returns `None` if the range has been
+    /// resumed, so that the command can be proposed.
+    pub(super) async fn while_suspended(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &mut kv::Command,
+        deadline: Deadline,
+    ) -> Result<Option<Proposed>, ApiError> {
+        let leases = renewals_of(command);
+        wait(replica, deadline, || leases.is_some() && renews(replica)).await;
+        if let Some(leases) = leases.filter(|_| renews(replica)) {
+            self.authorizer.allow_command(replica, who, command, deadline).await?;
+            // Another leader may have resumed the range, and started the TTLs.
+            self.catch_up(replica, deadline).await?;
+            if renews(replica) {
+                return self.confirm(replica, leases, deadline).await.map(Some);
+            }
+        }
+        if replica.reader().is_suspended() { Err(ApiError::Suspended) } else { Ok(None) }
+    }
+
+    /// Confirms renewals without storing them: the resume gives every lease a full TTL.
+    async fn confirm(
+        &self,
+        replica: &Replica,
+        leases: Vec<LeaseId>,
+        deadline: Deadline,
+    ) -> Result<Proposed, ApiError> {
+        let clock_ms = replica.range_time_ms();
+        let read = move |reader: &kv::Reader| {
+            let renewal = |id: &LeaseId| {
+                let ttl_ms = reader.lease(*id)?.map_or(0, |lease| lease.ttl_ms);
+                let expires_at_ms = if ttl_ms == 0 { 0 } else { clock_ms.saturating_add(ttl_ms) };
+                Ok(kv::Renewal { id: *id, ttl_ms, expires_at_ms, is_foreign: false })
+            };
+            leases.iter().map(renewal).collect()
+        };
+        let renewals =
+            self.disk.read_disk(Effort::Lookup, deadline, replica.reader(), read).await?;
+        let header = Header { clock_ms, ..self.topology.header_of(replica) };
+        Ok(Proposed { header, items: vec![Ok(kv::Outcome::Renewed(renewals))] })
+    }
+}
+
+/// Whether the range is suspended for `query`.
+pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
+    let may_log_in = || matches!(query, Query::Authenticate { .. }) && switch(replica).is_some();
+    replica.reader().is_suspended() && !query.ignores_suspension() && !may_log_in()
+}
+
+/// Waits while a cut-over switches, unless `is_served`. It leaves time to return a refusal, without
+/// which the caller would not know the outcome.
+pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl Fn() -> bool) {
+    let until = Deadline::after(deadline.remaining() / 4 * 3);
+    while switch(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
+        sleep(RECHECK_PAUSE).await;
+    }
+}
+
+fn renews(replica: &Replica) -> bool {
+    switch(replica).is_some_and(|switch| replica.range_time_ms() < switch.renews_until_ms)
+}
+
+fn switch(replica: &Replica) -> Option<Switch> {
+    Switch::of(&replica.reader().import_cursor())
+}
