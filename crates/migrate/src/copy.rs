@@ -142,8 +142,12 @@ impl<'a, D: Destination> State<'a, D> {
         if let Self::Copy(copy) = self {
             copy.check_origin(origin)?;
         }
+        let is_exported = |status: &FillResponse| status.suspended && status.cursor.is_empty();
         match self.existing(destination).await? {
-            Existing::Data => Err(not_empty(destination.name())),
+            Existing::Data => Err(match self {
+                Self::Other(_, status) if is_exported(status) => left_behind(destination.name()),
+                _ => not_empty(destination.name()),
+            }),
             existing => Ok(existing),
         }
     }
@@ -360,6 +364,15 @@ fn may_be_recreated(place: &Place, status: &FillResponse) -> bool {
     let is_advanced =
         status.compact_revision > 1 && status.compact_revision + 1 >= revision_of(status);
     status.suspended && !place.keyspace.suspended && is_advanced
+}
+
+/// Refuses a suspended keyspace with data, which clients cannot delete.
+fn left_behind(name: &str) -> Error {
+    Error::Invalid(format!(
+        "keyspace {name:?} is suspended and not empty, as after going back to etcd, and was left \
+         unchanged; to set its data aside, run `holdfast keyspace create {name}-old --kind etcd` \
+         and `holdfast keyspace replace {name} --with {name}-old`"
+    ))
 }
 
 fn not_empty(name: &str) -> Error {

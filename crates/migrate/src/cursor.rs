@@ -11,12 +11,11 @@
 //! members   client URLs, separated by newlines      the rest
 //! ```
 //! Numbers are big-endian, because a range requires its cursors to ascend. The cursor needs no
-//! checksum, as the range stores it with one.
+//! checksum, as the range stores it with one. The server reads the magic, stage and position.
 
 use bytes::{Buf, BufMut, Bytes};
+use holdfast_model::migration::CURSOR_MAGIC as MAGIC;
 
-/// `Backup.Suspend` recognizes a copy by the first four bytes.
-const MAGIC: &[u8] = b"etcd\x01";
 /// The space for member URLs in a cursor, which has at most 8 KiB.
 pub const MEMBERS_BYTES_MAX: usize = 8_000;
 /// The owner of a copy that any process may take over.
@@ -58,7 +57,8 @@ pub struct Cursor {
     pub owner: u64,
     /// The last revision that is stored completely.
     pub revision: u64,
-    /// The number of processed versions of the snapshot, or of the revision after `revision`.
+    /// The number of processed versions of the snapshot, or of the revision after `revision`. At
+    /// [`Stage::Switched`], the range time until which the copy confirms lease renewals.
     pub position: u64,
     /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
     pub check: u64,
@@ -141,7 +141,17 @@ impl Cursor {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_model::migration::Switch;
+
     use super::*;
+
+    #[test]
+    fn server_confirms_renewals_only_after_the_switch() {
+        let cursor = Cursor { position: 77, ..Cursor::new(Origin::Etcd(7), 9, true) };
+        let until = |stage| Switch::of(&cursor.at(stage).encode()).map(|one| one.renews_until_ms);
+        let stages = [Stage::Following, Stage::Switching, Stage::Switched, Stage::Discarded];
+        assert_eq!(stages.map(until), [None, Some(0), Some(77), None]);
+    }
 
     #[test]
     fn cursor_survives_encoding_and_ascends_with_its_sequence() {

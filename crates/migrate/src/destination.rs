@@ -76,6 +76,8 @@ pub trait Destination {
     /// Returns the free disk space of each node, if it is known. Returns [`Error::Invalid`] if the
     /// cluster version is too low for a migration.
     async fn free_bytes(&self) -> Result<Vec<Option<u64>>>;
+    /// Returns the client ports of each node that responds.
+    async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>>;
 }
 
 /// A keyspace name in a running cluster.
@@ -237,6 +239,13 @@ impl Destination for ClusterKeyspace {
         let nodes = self.backups.current_map().await?.nodes;
         let statuses = nodes.iter().map(|node| self.backups.status(NodeId(node.id)));
         Ok(join_all(statuses.map(free_bytes_of)).await)
+    }
+
+    async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>> {
+        let nodes = self.backups.current_map().await?.nodes;
+        let statuses = nodes.iter().map(|node| self.backups.status(NodeId(node.id)));
+        let statuses = join_all(statuses.map(|status| timeout(STATUS_MAX, status))).await;
+        Ok(statuses.into_iter().flatten().flatten().map(|status| status.etcd_ports).collect())
     }
 }
 

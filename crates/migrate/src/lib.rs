@@ -7,6 +7,7 @@
 //! * A keyspace that holds data of its own is never changed, and a partial copy is never served.
 //! * Every change of a copy is a compare-and-swap on its cursor, so any process can continue.
 //! * A copy is resumed only while etcd's alarm blocks writes, and after no member responds.
+//! * A copy with leases is resumed only after etcd has exited, as far as that can be observed.
 //! * Only alarms that a cut-over to the same keyspace has raised are disarmed.
 //! Source: `docs/internals/migration.md`.
 
@@ -37,7 +38,8 @@ pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_
 pub use destination::{ClusterFacts, ClusterKeyspace, Destination, Place};
 pub use error::{Error, ErrorKind, Result};
 pub use etcd::{
-    AuthState, Credentials, Etcd, EtcdClient, Identity, Networks, Presence, WatchStream,
+    AuthState, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks, Presence, Reception,
+    WatchStream,
 };
 pub use export::{ExportOptions, Exported, export};
 pub use follow::{FollowPlan, Followed, Migration, follow, plan_follow};

@@ -29,6 +29,8 @@ pub enum Step {
     Freeze,
     /// Waiting for the switch, and for etcd to stop.
     Switch,
+    /// Waiting for members that refuse connections to exit.
+    Drain,
     /// Reading the keyspace for an export.
     Read,
     /// Writing the snapshot.

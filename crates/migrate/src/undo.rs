@@ -1,4 +1,4 @@
-//! The ways out: abandoning a migration, and resuming a keyspace after an export.
+//! The ways out: abandoning a migration, and resuming a keyspace after that or an export.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use holdfast_runtime::sleep;
 use crate::copy::{ATTEMPT_MAX, Copy, State, occupy};
 use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::cut_over::alarm::{self, Tag};
-use crate::destination::Destination;
+use crate::destination::{Destination, Place};
 use crate::{Error, Etcd, Result};
 
 /// The time for which a cut-over's request to resume the keyspace may still be applied.
@@ -18,6 +18,8 @@ const RESUME_IN_FLIGHT_MAX: Duration = ATTEMPT_MAX.saturating_mul(3);
 pub struct Aborted {
     /// Whether a copy was discarded.
     pub has_discarded: bool,
+    /// Whether the keyspace is empty, and stays suspended until [`resume`].
+    pub is_suspended: bool,
     /// The number of alarms that were disarmed.
     pub alarms: usize,
     /// The number of alarms that were kept, because they belong to another keyspace or cluster.
@@ -26,6 +28,9 @@ pub struct Aborted {
 
 /// Replaces an unfinished copy with an empty keyspace that has the same settings. If `etcd` is
 /// given, also disarms the alarms that cut-overs to this keyspace have left there.
+///
+/// The keyspace stays suspended, because clients of etcd may have its addresses too. Only the
+/// import of a file, which involves no running etcd, leaves it in service.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the keyspace has replaced etcd, or is about to, or if a switch is in
@@ -65,13 +70,19 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     }
     // An earlier run may have stopped after its exchange.
     let unused = State::of(destination).await?.unused(destination).await?;
-    let has_discarded = copy.is_some() || unused.is_some();
-    if let Some(place) = unused {
-        // With a cursor in place, a migration that starts now cannot fill this keyspace.
-        let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
-        occupy(destination, place, true, &cursor).await?.0.resume("abort").await?;
+    let has_discarded = copy.is_some();
+    let is_import = copy.is_some_and(|copy| matches!(copy.cursor.origin, Origin::File(_)));
+    let is_suspended = unused.is_some() && !is_import;
+    if let Some(place) = unused.filter(|_| is_import) {
+        resume_unused(destination, place).await?;
     }
-    Ok(Aborted { has_discarded, alarms: alarms.len(), foreign_alarms: foreign.len() })
+    Ok(Aborted { has_discarded, is_suspended, alarms: alarms.len(), foreign_alarms: foreign.len() })
+}
+
+async fn resume_unused(destination: &impl Destination, place: Place) -> Result<()> {
+    // With a cursor in place, a migration that starts now cannot fill this keyspace.
+    let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
+    occupy(destination, place, true, &cursor).await?.0.resume("abort").await
 }
 
 /// Moves the copy to [`Stage::Discarded`], unless it is about to be put into service.
@@ -113,12 +124,16 @@ async fn discard<D: Destination>(
     Err(Error::Invalid(refusal.into()))
 }
 
-/// Makes a keyspace that an export has suspended serve clients again. Returns whether it was
-/// suspended.
+/// Makes a keyspace that an export or an abort has left suspended serve clients again. Returns
+/// whether it was suspended.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the keyspace is missing, or belongs to a migration or a restore.
 pub async fn resume(destination: &impl Destination) -> Result<bool> {
+    if let Some(place) = State::of(destination).await?.unused(destination).await? {
+        return resume_unused(destination, place).await.map(|()| true);
+    }
+    // A migration may have started meanwhile, so the state is read again.
     let (place, status) = State::of(destination).await?.complete(destination).await?;
     destination.resume(&place).await?;
     Ok(status.suspended || place.keyspace.suspended)

@@ -19,7 +19,8 @@ pub enum Etcd {
     ///
     /// If the command is interrupted, run it again to continue.
     Import {
-        /// Snapshot file of etcd 3.4 or later.
+        /// Snapshot file of etcd 3.4 or later, optionally compressed with gzip; `-` is standard
+        /// input.
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
         /// Keep the history, and continue at the revision of the snapshot. Use this only if etcd
@@ -56,10 +57,10 @@ pub enum Etcd {
     },
     /// Replace a running etcd with its copy, without losing a write.
     ///
-    /// Brings the copy up to date and compares it, blocks etcd's writers with a CORRUPT alarm,
-    /// copies the last changes, runs the switch, waits until no member of etcd responds, and
-    /// resumes the keyspace at etcd's revision. If a step fails while etcd is running, the alarm is
-    /// disarmed.
+    /// Checks that etcd's clients can use the keyspace, brings the copy up to date and compares it,
+    /// blocks etcd's writers with a CORRUPT alarm, copies the last changes, runs the switch, waits
+    /// until etcd has stopped, and resumes the keyspace at etcd's revision. If a step fails while
+    /// etcd is running, the alarm is disarmed.
     ///
     /// If the command is killed, run it again to continue.
     CutOver(CutOverArgs),
@@ -68,7 +69,7 @@ pub enum Etcd {
     /// The file has the live keys with their revisions, the leases, and the users with their
     /// password hashes. Its directory temporarily needs twice the size of the data.
     Export {
-        /// File to write, with mode 0600.
+        /// File to write, with mode 0600; `-` is standard output.
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
         /// Suspend the keyspace first, so that the file has every write. It stays suspended until
@@ -80,6 +81,9 @@ pub enum Etcd {
         yes: bool,
     },
     /// Abandon a migration, and replace the unfinished copy with an empty keyspace.
+    ///
+    /// After `follow` or `cut-over`, the keyspace stays suspended until `holdfast etcd resume`, so
+    /// that clients with the addresses of both systems use only etcd.
     Abort {
         /// Comma-separated client URLs of etcd, to also disarm the alarm of a cut-over that was
         /// killed.
@@ -92,7 +96,7 @@ pub enum Etcd {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Make a keyspace serve clients again after `holdfast etcd export --suspend`.
+    /// Make a keyspace serve clients again after `holdfast etcd export --suspend` or `abort`.
     Resume {
         /// The confirmation.
         #[command(flatten)]
@@ -117,6 +121,14 @@ pub struct CutOverArgs {
     /// runs there would serve stale reads and renew leases.
     #[arg(long)]
     pub assume_stopped: bool,
+    /// Comma-separated URLs that etcd's clients dial, such as that of a load balancer. The node
+    /// certificates must be valid for them, and they must lead to the keyspace after the switch.
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    pub client_urls: Vec<String>,
+    /// Do not check that a client with --etcd-ca and --etcd-cert can use the keyspace, or where
+    /// etcd's addresses lead after the switch.
+    #[arg(long, conflicts_with = "client_urls")]
+    pub skip_client_check: bool,
     /// The access to etcd.
     #[command(flatten)]
     pub access: Access,
@@ -130,13 +142,16 @@ pub struct CutOverArgs {
 pub struct Access {
     /// Connect to etcd with TLS, and verify it against the CA certificates in this file.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub etcd_ca: Option<PathBuf>,
     /// Client certificate for etcd.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(requires_all = ["etcd_ca", "etcd_key"])]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub etcd_cert: Option<PathBuf>,
     /// Private key of the client certificate for etcd.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "etcd_cert")]
+    #[arg(value_parser = holdfast_terminal::files::named())]
     pub etcd_key: Option<PathBuf>,
     /// User of etcd, who needs the role root. The password is read from --etcd-password-file, else
     /// from HOLDFAST_ETCD_PASSWORD, else from standard input.

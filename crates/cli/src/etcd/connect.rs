@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use holdfast_migrate::{Credentials, EtcdClient, Networks};
-use holdfast_runtime::net::{Net, RealNet};
+use holdfast_migrate::{Credentials, Encrypt, EtcdClient, Networks};
+use holdfast_model::setting;
+use holdfast_runtime::net::RealNet;
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
+use holdfast_terminal::files::read_settings;
 
 use super::args::Access;
 use super::failure;
@@ -25,14 +27,14 @@ pub fn etcd(urls: &str, access: &Access) -> Result<EtcdClient<LocalFile>> {
     EtcdClient::new(&urls, networks, credentials(access)?, temporary_file).map_err(failure)
 }
 
-fn encrypted(access: &Access) -> Result<Option<Arc<dyn Net>>> {
+fn encrypted(access: &Access) -> Result<Option<Encrypt>> {
     if access.etcd_ca.is_none() {
         return Ok(None);
     }
     let (certificate, key) = (access.etcd_cert.clone(), access.etcd_key.clone());
     let files = Files { ca: access.etcd_ca.clone(), certificate, key, revoked: None };
     let tls = ClientTls::load(&files).map_err(|error| refused(error.to_string()))?;
-    Ok(Some(Arc::new(ClientNet::new(Arc::new(RealNet), tls))))
+    Ok(Some(Arc::new(move |net| Arc::new(ClientNet::new(net, tls.clone())))))
 }
 
 fn credentials(access: &Access) -> Result<Option<Credentials>> {
@@ -46,7 +48,8 @@ fn credentials(access: &Access) -> Result<Option<Credentials>> {
     let variable = std::env::var(PASSWORD_VARIABLE).ok().filter(|value| !value.is_empty());
     let password = match (&access.etcd_password_file, variable) {
         (Some(path), _) => {
-            let text = std::fs::read_to_string(path)
+            let text = read_settings(path, "holdfast … --etcd-password-file -")
+                .and_then(|bytes| setting::decode(&bytes).map_err(std::io::Error::other))
                 .map_err(|error| refused(format!("cannot read {path:?}: {error}")))?;
             auth::of_line(text.lines().next().unwrap_or_default()).to_owned()
         }

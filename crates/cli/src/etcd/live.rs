@@ -35,7 +35,7 @@ pub async fn follow(
     });
     let text = format!(
         "Copy etcd cluster {id}, now at revision {}, into keyspace {name}, which {state}.\n\
-         The keyspace rejects clients until `holdfast etcd cut-over` or `holdfast etcd abort`.",
+         The keyspace rejects clients until `holdfast etcd cut-over`.",
         plan.revision
     );
     let text = with_warnings(text, &plan.warnings);
@@ -67,12 +67,14 @@ pub async fn cut_over(
     let progress = Progress::new(cli.output, arguments.switch.is_none());
     let migration = Migration { etcd, destination, observer: &progress, runner: random() };
     let options = CutOverOptions { switch_timeout, assume_stopped };
-    let plan = migrate::plan_cut_over(migration, options).await.map_err(failure)?;
+    let clients = (!arguments.skip_client_check).then_some(&arguments.client_urls[..]);
+    let plan = migrate::plan_cut_over(migration, options, clients).await.map_err(failure)?;
     let name = &cli.keyspace;
     let mut document = json!({
         "keyspace": name, "existing": existing_words(plan.existing).0,
         "etcd_cluster_id": cluster_id(&plan.identity), "urls": plan.identity.urls,
         "revision": plan.revision, "continued": plan.is_continued, "warnings": plan.warnings,
+        "ports": plan.ports(),
     });
     let shown = Plan { text: plan_text(name, &plan, arguments), document: document.clone() };
     if !arguments.confirmation.ask(cli.output, &shown)? {
@@ -121,7 +123,10 @@ fn plan_text(name: &str, plan: &CutOverPlan, arguments: &CutOverArgs) -> String 
         None => "* ask you to stop etcd, and to point its addresses at Holdfast".into(),
     });
     lines.push(format!("* wait until etcd responds at none of {}", plan.identity.urls.join(", ")));
-    lines.push("* resume the keyspace".into());
+    lines.push(match plan.ports() {
+        [] => "* resume the keyspace".into(),
+        ports => format!("* resume the keyspace, which is served at {}", ports.join(", ")),
+    });
     with_warnings(lines.join("\n"), &plan.warnings)
 }
 

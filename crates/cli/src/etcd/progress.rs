@@ -92,6 +92,7 @@ fn text(step: Step) -> String {
         Step::Standby => "waiting while another command maintains the copy".into(),
         Step::Freeze => "blocking etcd's writers, and copying the last changes".into(),
         Step::Switch => "switching, and waiting until no member of etcd responds".into(),
+        Step::Drain => "waiting until etcd has exited, because it may still renew leases".into(),
         Step::Read => "reading the keyspace".into(),
         Step::Write => "writing the snapshot".into(),
     }

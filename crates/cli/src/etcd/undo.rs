@@ -19,9 +19,6 @@ pub async fn abort(
     let existing = migrate::existing(keyspace).await.map_err(failure)?;
     let mut text = match existing {
         Existing::Copy => format!("Delete the unfinished copy in keyspace {name}."),
-        Existing::Empty => {
-            format!("Resume the empty keyspace {name} if it is suspended and unused.")
-        }
         _ => format!("Keyspace {name} has no unfinished copy, and stays as it is."),
     };
     text += match etcd {
@@ -41,6 +38,11 @@ pub async fn abort(
     };
     if etcd.is_some() {
         text += &format!("; disarmed {}", count(aborted.alarms as u64, "alarm"));
+    }
+    document["suspended"] = aborted.is_suspended.into();
+    if aborted.is_suspended {
+        text += "\nThe keyspace stays suspended. To use it without a migration, make sure that no \
+                 client of etcd has its addresses, and run `holdfast etcd resume`.";
     }
     document["foreign_alarms"] = aborted.foreign_alarms.into();
     let warning = (aborted.foreign_alarms > 0).then(|| {
@@ -62,7 +64,7 @@ pub async fn resume(
     let name = &cli.keyspace;
     let text = format!(
         "Make keyspace {name} serve clients again. It lacks all writes that an etcd has accepted \
-         since the export."
+         while it was suspended, so no client must use both."
     );
     let mut document = json!({"keyspace": name});
     if !confirmation.ask(cli.output, &Plan { text, document: document.clone() })? {

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use holdfast_runtime::{sleep, timeout};
 
-use super::alarm::{self, Alarm, Tag};
+use super::CutOverPlan;
+use super::alarm::{self, Alarm};
 use crate::compare::Sides;
 use crate::copy::Copy;
 use crate::cursor::{Cursor, Stage};
-use crate::destination::Destination;
+use crate::destination::{self, Destination};
 use crate::follow::{Follower, STANDBY_PAUSE, Session, Turn};
 use crate::limits::{Offenders, Usage};
 use crate::retry::{PATIENCE, Stopwatch, persist};
-use crate::{AuthState, Error, Etcd, Identity, Migration, Result, Step};
+use crate::{Error, Etcd, Migration, Result, Step};
 
 /// The time that catching up may take in the last round before the alarm.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -30,10 +31,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// canceling this function.
 pub async fn freeze<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
-    identity: &Identity,
+    plan: &CutOverPlan,
     alarm: &Alarm,
 ) -> Result<Copy<'a, D>> {
-    let (mut follower, compared) = Box::pin(prepare(migration, identity, alarm.tag())).await?;
+    let identity = &plan.identity;
+    let (mut follower, compared) = Box::pin(prepare(migration, plan)).await?;
     // Members may have been added since the plan was made.
     let mut members = persist(PATIENCE, async || migration.etcd.identify().await).await?.urls;
     members.extend(identity.urls.iter().cloned());
@@ -50,18 +52,20 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
 /// Returns a follower that is close behind etcd, and the revision up to which it was compared.
 async fn prepare<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
-    identity: &Identity,
-    tag: Tag,
+    plan: &CutOverPlan,
 ) -> Result<(Box<Follower<'a, E, D>>, u64)> {
     // They are listed before the copy is taken over, so no cut-over can still rely on them.
     let mut stale = alarm::of_cut_overs(migration.etcd).await?;
-    tag.check(&stale)?;
-    let mut session = Session::new(migration, identity.cluster_id, true);
+    plan.tag.check(&stale)?;
+    let mut session = Session::new(migration, plan.identity.cluster_id, true);
     loop {
         let error = match session.look().await {
             Ok(Turn::Own(mut follower)) => {
-                alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
-                match Box::pin(converge(&mut follower, migration)).await {
+                if !stale.is_empty() {
+                    alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
+                    follower.check_users().await?;
+                }
+                match Box::pin(converge(&mut follower, migration, plan)).await {
                     Ok(compared) => return Ok((follower, compared)),
                     Err(error) => error,
                 }
@@ -81,18 +85,26 @@ async fn prepare<'a, E: Etcd, D: Destination>(
 async fn converge<E: Etcd, D: Destination>(
     follower: &mut Follower<'_, E, D>,
     migration: Migration<'_, E, D>,
+    plan: &CutOverPlan,
 ) -> Result<u64> {
     let sides = sides(follower);
-    // Users that only a snapshot reveals have to be copied under the alarm anyway.
-    if persist(PATIENCE, async || sides.etcd.auth_state().await).await? != AuthState::Opaque {
-        follower.copy_users().await?;
-    }
     migration.observer.step(Step::Verify);
     let (mut compared, usage) = compare_all(follower, &sides).await?;
     let mut offenders = Offenders::default();
     offenders.quota(usage, &sides.place.keyspace);
     offenders.verdict("raise them with `holdfast keyspace alter`")?;
     follower.copy_leases(true).await?;
+    follower.copy_users().await?;
+    if let Some(route) = &plan.route {
+        // The plan may be old, and only a snapshot shows whether etcd 3.4 enforces its users.
+        let has_auth = destination::auth(sides.destination, &sides.place).await?.enabled;
+        let warnings = follower.alongside(route.check(sides.etcd, has_auth)).await?;
+        let added = warnings.iter().filter(|text| !plan.warnings.contains(text));
+        added.for_each(|text| migration.observer.warn(text));
+    }
+    if follower.has_leases() {
+        sides.etcd.monitor(&plan.identity.urls).await;
+    }
     for round in 1..=ROUNDS_MAX {
         let started = Stopwatch::start();
         follower.catch_up().await?;
@@ -153,7 +165,10 @@ async fn finish<E: Etcd, D: Destination>(
     let unversioned = async {
         let listed = follower.copy_leases(false).await?;
         follower.check_leases(&listed)?;
-        follower.copy_users().await
+        if follower.has_leases() {
+            etcd.monitor(&members).await;
+        }
+        follower.check_users().await
     };
     futures_util::try_join!(sides.compare_changes(compared, revision), unversioned)?;
     follower.compact().await?;

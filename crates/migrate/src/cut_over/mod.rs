@@ -5,6 +5,8 @@
 //! moved back, or if Holdfast cannot be reached. So at most one side accepts writes.
 
 pub(crate) mod alarm;
+mod clients;
+mod drain;
 mod freeze;
 mod switch;
 
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
-use holdfast_runtime::timeout;
+use holdfast_runtime::{Deadline, timeout};
 
 use crate::copy::{Copy, Existing, State, revision_of};
 use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, Stage};
@@ -23,6 +25,8 @@ use crate::retry::{Stopwatch, persist};
 use crate::{AuthState, Error, Etcd, Identity, Migration, Presence, Result, Step};
 
 use alarm::{Alarm, Tag};
+use clients::Route;
+use drain::{SHUTDOWN_MAX, drain};
 use switch::{Census, Verdict, switch_over, unclear};
 
 /// The time for which a rollback waits for Holdfast, while etcd's writers are still blocked.
@@ -65,6 +69,15 @@ pub struct CutOverPlan {
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
     tag: Tag,
+    /// `None` if the clients' access is not checked.
+    route: Option<Route>,
+}
+
+impl CutOverPlan {
+    /// Returns the addresses at which Holdfast serves the keyspace, if they were checked.
+    pub fn ports(&self) -> &[String] {
+        self.route.as_ref().map_or(&[], |route| &route.ports)
+    }
 }
 
 /// The result of a cut-over.
@@ -74,18 +87,88 @@ pub struct CutOver {
     pub revision: u64,
     /// The time from raising the alarm to resuming the keyspace, without the switch.
     pub pause: Duration,
-    /// The time from the start of the switch until no member responded.
+    /// The time from the start of the switch until etcd had stopped.
     pub switch: Duration,
     /// Problems of the switch that did not prevent the cut-over.
     pub warnings: Vec<String>,
 }
 
-/// Checks both sides, and changes nothing.
+/// A complete copy of an etcd that rejects writes.
+struct Frozen<'a, D> {
+    copy: Copy<'a, D>,
+    alarm: Alarm,
+    /// The time for which members that this process has not observed may still renew leases.
+    unobserved: Duration,
+}
+
+/// Checks both sides, and changes nothing. `client_urls` has the URLs that etcd's clients dial, as
+/// far as they are known. With `None`, their access to the keyspace is not checked.
 ///
 /// # Errors
-/// A side is unavailable, the keyspace has other data, etcd is corrupt, or it would be impossible
-/// to tell whether a member has stopped.
+/// A side is unavailable, the keyspace has other data, etcd is corrupt, clients would not reach
+/// their data, or it would be impossible to tell whether a member has stopped.
 pub async fn plan_cut_over<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    options: CutOverOptions,
+    client_urls: Option<&[String]>,
+) -> Result<CutOverPlan> {
+    let Migration { etcd, destination, .. } = migration;
+    let mut plan = Box::pin(plan_switch(migration, options)).await?;
+    if let Some(urls) = client_urls {
+        plan.route = Route::find(destination, urls, &mut plan.warnings).await?;
+    }
+    if plan.is_continued {
+        return Ok(plan);
+    }
+    let auth = etcd.auth_state().await?;
+    plan.warnings.extend(warnings_of(&etcd.version().await?, auth));
+    if let Some(route) = &plan.route {
+        plan.warnings.extend(route.check(etcd, auth.may_be_enabled()).await?);
+        plan.warnings.extend(route.check_names(etcd, &plan.identity.urls).await);
+    }
+    for url in client_urls.unwrap_or_default() {
+        if !plan.identity.urls.contains(url) {
+            if let Presence::Unclear(why) = etcd.probe(url).await {
+                let text = format!("{}; omit it from --client-urls", unclear(url, &why));
+                return Err(Error::Invalid(text));
+            }
+            plan.identity.urls.push(url.clone());
+        }
+    }
+    check_size(&plan.identity.urls)?;
+    Ok(plan)
+}
+
+/// Returns the warnings that follow from the version of etcd and its users.
+fn warnings_of(version: &str, auth: AuthState) -> impl Iterator<Item = String> {
+    let has_weak_alarm = version.starts_with("3.4.") || version.starts_with("3.5.");
+    let all = [
+        (
+            auth == AuthState::Opaque,
+            "etcd 3.4 reveals changed passwords only in a snapshot, so writers also wait while one \
+             is downloaded",
+        ),
+        (
+            has_weak_alarm && auth.may_be_enabled(),
+            "under the alarm, etcd 3.4 and 3.5 let any client change users and roles; review them \
+             if the cut-over does not complete",
+        ),
+        (
+            has_weak_alarm,
+            "etcd 3.4 and 3.5 accept writes again if a NOSPACE alarm is raised or disarmed; make \
+             sure that etcd is well below its quota, and that no job disarms alarms",
+        ),
+        (
+            auth.may_be_enabled(),
+            "etcd's tokens become invalid; afterwards, restart clients whose watches do not log in \
+             again, such as those of Node's etcd3",
+        ),
+    ];
+    all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+}
+
+/// Checks that etcd can be copied, and that it will be known when it has stopped.
+async fn plan_switch<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
     options: CutOverOptions,
 ) -> Result<CutOverPlan> {
@@ -98,7 +181,15 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
         );
         let warnings = Vec::from_iter((!is_running).then_some(warning));
         let (existing, tag) = (Existing::Copy, Alarm::adopt(copy.cursor.alarm).tag());
-        return Ok(CutOverPlan { identity, revision, existing, is_continued: true, warnings, tag });
+        return Ok(CutOverPlan {
+            identity,
+            revision,
+            existing,
+            is_continued: true,
+            warnings,
+            tag,
+            route: None,
+        });
     }
     let plan = plan_follow(migration).await.map_err(|error| match error {
         Error::Unavailable(_) => error.leaving("nothing was changed, as a cut-over needs etcd"),
@@ -122,13 +213,22 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
             )),
         }
     }
-    if etcd.auth_state().await? == AuthState::Opaque {
-        let text = "etcd 3.4 reveals changed passwords only in a snapshot, so writers also wait \
-                    while one is downloaded";
+    if !etcd.reaches_peers().await {
+        let text = "not all peer ports of etcd are reachable, so a member that renews leases at an \
+                    unadvertised address would go unnoticed; the switch must kill the members, or \
+                    wait until they have exited";
         warnings.push(text.into());
     }
     let (identity, revision, existing) = (plan.identity, plan.revision, plan.existing);
-    Ok(CutOverPlan { identity, revision, existing, is_continued: false, warnings, tag: plan.tag })
+    Ok(CutOverPlan {
+        identity,
+        revision,
+        existing,
+        is_continued: false,
+        warnings,
+        tag: plan.tag,
+        route: None,
+    })
 }
 
 /// Carries out the cut-over. Without `switch`, it waits for the operator to stop etcd. When
@@ -146,16 +246,19 @@ pub async fn cut_over<E: Etcd, D: Destination>(
 ) -> Result<CutOver> {
     let mut interrupt = pin!(interrupt.fuse());
     if plan.is_continued {
-        return Box::pin(continue_switch(migration, options, switch, interrupt)).await;
+        return Box::pin(continue_switch(migration, plan, options, switch, interrupt)).await;
     }
     let alarm = Alarm::of_runner(plan.tag, migration.runner);
     let frozen = tokio::select! {
         biased;
         () = &mut interrupt => Err(Error::Interrupted),
-        frozen = Box::pin(freeze::freeze(migration, &plan.identity, &alarm)) => frozen,
+        frozen = Box::pin(freeze::freeze(migration, plan, &alarm)) => frozen,
     };
     match frozen {
-        Ok(copy) => complete(migration, copy, &alarm, options, switch, interrupt).await,
+        Ok(copy) => {
+            let frozen = Frozen { copy, alarm, unobserved: Duration::ZERO };
+            complete(migration, plan, frozen, options, switch, interrupt).await
+        }
         Err(cause) => Err(roll_back(migration, &alarm, cause).await),
     }
 }
@@ -199,6 +302,7 @@ async fn interrupted<'a, E: Etcd, D: Destination>(
 
 async fn continue_switch<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
+    plan: &CutOverPlan,
     options: CutOverOptions,
     switch: Option<&impl Switch>,
     interrupt: impl FusedFuture<Output = ()> + Unpin,
@@ -211,17 +315,25 @@ async fn continue_switch<E: Etcd, D: Destination>(
     }
     let alarm = Alarm::adopt(copy.cursor.alarm);
     copy.set(Cursor { owner: runner, ..copy.cursor.clone() }).await?;
-    if is_running && etcd.revision().await.is_ok() {
-        // The alarm does not block changes of users.
-        let mut follower = Follower::new(etcd, copy, observer).await?;
-        if let Err(cause) = follower.copy_users().await {
-            return Err(roll_back(migration, &alarm, cause).await);
-        }
-        copy = follower.copy;
+    let follower = Follower::new(etcd, copy, observer).await?;
+    if is_running
+        && etcd.identify().await.is_ok()
+        && let Err(cause) = follower.check_users().await
+    {
+        return Err(roll_back(migration, &alarm, cause).await);
     }
+    let mut unobserved = Duration::ZERO;
+    if follower.has_leases() {
+        let members = &follower.copy.cursor.members;
+        etcd.monitor(members).await;
+        if !options.assume_stopped && !Census::take(etcd, members).await.has_only_members() {
+            unobserved = SHUTDOWN_MAX;
+        }
+    }
+    let frozen = Frozen { copy: follower.copy, alarm, unobserved };
     let is_skipped = switch.is_some() && !is_running;
     let switch = switch.filter(|_| is_running);
-    let mut done = complete(migration, copy, &alarm, options, switch, interrupt).await?;
+    let mut done = complete(migration, plan, frozen, options, switch, interrupt).await?;
     if is_skipped {
         let text = "etcd had stopped, so the switch command was not run again; make sure that its \
                     addresses lead to Holdfast";
@@ -233,26 +345,28 @@ async fn continue_switch<E: Etcd, D: Destination>(
 /// Runs the switch, then resumes the keyspace or rolls back.
 async fn complete<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
-    mut copy: Copy<'_, D>,
-    alarm: &Alarm,
+    plan: &CutOverPlan,
+    Frozen { mut copy, ref alarm, unobserved }: Frozen<'_, D>,
     options: CutOverOptions,
     switch: Option<&impl Switch>,
-    interrupt: impl FusedFuture<Output = ()> + Unpin,
+    mut interrupt: impl FusedFuture<Output = ()> + Unpin,
 ) -> Result<CutOver> {
     let etcd = migration.etcd;
+    let earliest = Deadline::after(unobserved);
+    let target = plan.route.as_ref().map(|route| route.cluster_id(&copy.place));
     migration.observer.step(Step::Switch);
     let started = Stopwatch::start();
     let verdict = match copy.cursor.stage {
         Stage::Switched => Verdict::Stopped(None),
-        _ => switch_over(etcd, &copy.cursor, options, switch, interrupt).await,
+        _ => switch_over(etcd, &copy.cursor, target, options, switch, &mut interrupt).await,
     };
-    let switch = started.elapsed();
     let problem = match verdict {
         Verdict::Stopped(problem) => problem,
         Verdict::Changed => {
             let cause = "etcd has accepted a write, so something else has disarmed the alarm";
             return Err(roll_back(migration, alarm, Error::Failed(cause.into())).await);
         }
+        Verdict::Misdirected(url) => return Err(misdirected(&url, plan)),
         Verdict::Running(cause) => {
             return Err(match persist(QUORUM_MAX, async || etcd.revision().await).await {
                 Ok(_) => roll_back(migration, alarm, cause).await,
@@ -263,18 +377,35 @@ async fn complete<E: Etcd, D: Destination>(
             });
         }
     };
-    copy.set(copy.cursor.at(Stage::Switched)).await.map_err(|error| {
+    let drained = async {
+        copy.set(copy.cursor.at(Stage::Switched)).await?;
+        drain(migration, &mut copy, options, earliest, interrupt).await
+    };
+    Box::pin(drained).await.map_err(|error| {
         Error::Unknown(format!(
-            "etcd has stopped, but the keyspace may still be suspended; run `holdfast etcd \
-             cut-over` again. The cause: {error}"
+            "etcd refuses connections, but the keyspace may still be suspended; make sure that \
+             all members have exited, and run `holdfast etcd cut-over` again. The cause: {error}"
         ))
     })?;
+    let switch = started.elapsed();
     copy.resume("cut-over").await?;
     let warning = problem.map(|problem| {
         format!("{problem}, but etcd has stopped; make sure that its addresses lead to Holdfast")
     });
     let (revision, pause) = (copy.cursor.revision, alarm.age().saturating_sub(switch));
+    if let Some(route) = &plan.route {
+        route.check_arrival(etcd, &copy.place).await?;
+    }
     Ok(CutOver { revision, pause, switch, warnings: Vec::from_iter(warning) })
+}
+
+fn misdirected(url: &str, plan: &CutOverPlan) -> Error {
+    Error::Unknown(format!(
+        "etcd has stopped, but {url} leads to another keyspace or cluster, which clients may be \
+         writing to. The keyspace stays suspended; point the address at {}, and run `holdfast etcd \
+         cut-over` again",
+        plan.ports().join(", ")
+    ))
 }
 
 /// Gives up the copy and disarms the alarm. Returns `cause` with the state that is left.

@@ -12,8 +12,9 @@ use crate::{Error, Etcd, Presence};
 
 /// The pause between two rounds of probes, during and after the switch command.
 const PAUSE_DURING: Duration = Duration::from_millis(250);
-const PAUSE_AFTER: Duration = Duration::from_millis(50);
-/// The time that members get to finish stopping after the switch command has failed.
+pub const PAUSE_AFTER: Duration = Duration::from_millis(50);
+/// The time that members get to finish stopping after the switch command has failed, and that
+/// an address gets to stop leading to another keyspace.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The responses at all addresses of etcd.
@@ -27,6 +28,8 @@ pub enum Verdict {
     Running(Error),
     /// etcd has accepted a write, which the copy lacks.
     Changed,
+    /// No member responds, but this URL leads to another keyspace or cluster.
+    Misdirected(String),
 }
 
 impl Census {
@@ -39,12 +42,16 @@ impl Census {
         self.0.iter().any(|(_, presence)| matches!(presence, Presence::Member(_)))
     }
 
+    pub fn has_only_members(&self) -> bool {
+        self.0.iter().all(|(_, presence)| matches!(presence, Presence::Member(_)))
+    }
+
     /// Describes the addresses at which a member responds or may be running.
     pub fn obstacles(&self, assume_stopped: bool) -> Vec<String> {
         let obstacle = |(url, presence): &(String, Presence)| match presence {
             Presence::Member(_) => Some(format!("etcd still responds at {url}")),
             Presence::Unclear(why) if !assume_stopped => Some(unclear(url, why)),
-            Presence::Unclear(_) | Presence::Other | Presence::Closed => None,
+            Presence::Unclear(_) | Presence::Other(_) | Presence::Closed => None,
         };
         self.0.iter().filter_map(obstacle).collect()
     }
@@ -69,6 +76,13 @@ impl Census {
         Err(Error::Invalid(text))
     }
 
+    /// Returns a URL at which neither etcd nor the cluster with the ID `target` responds.
+    fn misdirected(&self, target: u64) -> Option<&String> {
+        let is_wrong =
+            |found: &Presence| matches!(found, Presence::Other(id) if ![0, target].contains(id));
+        self.0.iter().find(|(_, found)| is_wrong(found)).map(|(url, _)| url)
+    }
+
     fn is_beyond(&self, revision: u64) -> bool {
         self.0
             .iter()
@@ -81,9 +95,11 @@ pub fn unclear(url: &str, why: &str) -> String {
 }
 
 /// Runs the switch, and judges by what responds afterwards, however the command has ended.
+/// `target` is the cluster ID of the keyspace, if the addresses are to be checked.
 pub async fn switch_over(
     etcd: &impl Etcd,
     cursor: &Cursor,
+    target: Option<u64>,
     options: CutOverOptions,
     switch: Option<&impl Switch>,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
@@ -111,6 +127,7 @@ pub async fn switch_over(
         Some(Error::Interrupted) => Deadline::after(Duration::ZERO),
         Some(_) => Deadline::after(GRACE),
     };
+    let mut grace = None;
     loop {
         let census = Census::take(etcd, &cursor.members).await;
         if census.is_beyond(cursor.revision) {
@@ -118,7 +135,14 @@ pub async fn switch_over(
         }
         let obstacles = census.obstacles(options.assume_stopped);
         if obstacles.is_empty() {
-            return Verdict::Stopped(problem);
+            let Some(url) = target.and_then(|target| census.misdirected(target)) else {
+                return Verdict::Stopped(problem);
+            };
+            if grace.get_or_insert_with(|| Deadline::after(GRACE)).has_passed() {
+                return Verdict::Misdirected(url.clone());
+            }
+            sleep(PAUSE_AFTER).await;
+            continue;
         }
         let mut pause = pin!(sleep(PAUSE_AFTER));
         let cause = tokio::select! {

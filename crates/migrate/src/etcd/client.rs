@@ -1,11 +1,12 @@
 //! The client of a real etcd cluster: failover between members, and authentication.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use holdfast_etcdfile::{Snapshot, Source};
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
@@ -22,7 +23,11 @@ use tonic::{Code, Status};
 use super::link::{
     self, Address, Link, Networks, REQUEST_MAX, RESPONSE_BYTES_MAX, TRANSFER_MAX, describe, within,
 };
-use super::{ALL_KEYS, AuthState, Etcd, Identity, Presence, WatchStream, probe, version_of};
+use super::shutdown::{Monitor, listening};
+use super::{
+    ALL_KEYS, AuthState, Etcd, Identity, Presence, Reception, WatchStream, probe, rehearsal,
+    version_of,
+};
 use crate::{Error, Result};
 
 /// The time limit of a whole snapshot. Each of its parts has a shorter one.
@@ -48,6 +53,9 @@ pub struct EtcdClient<F> {
     token: RefCell<Option<MetadataValue<Ascii>>>,
     /// Held during a login, so that concurrent requests share one: etcd hashes slowly.
     login: Mutex<()>,
+    /// The peer URLs in the last member list.
+    peers: RefCell<Vec<String>>,
+    monitor: OnceCell<Monitor>,
     temporary_file: fn() -> io::Result<F>,
 }
 
@@ -81,6 +89,8 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
             credentials,
             token: RefCell::new(None),
             login: Mutex::new(()),
+            peers: RefCell::default(),
+            monitor: OnceCell::new(),
             temporary_file,
         })
     }
@@ -179,6 +189,11 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
                 Ok((header.cluster_id, listed.into_inner().members))
             })
             .await?;
+        // The loopback address of a remote member would lead to something else here.
+        let is_local = self.given.iter().any(|url| is_loopback(url));
+        let peers = members.iter().flat_map(|member| &member.peer_ur_ls);
+        let peers = peers.filter(|url| url.starts_with("http") && (is_local || !is_loopback(url)));
+        self.peers.replace(peers.cloned().collect());
         let mut urls = self.given.clone();
         for url in members.into_iter().flat_map(|member| member.client_ur_ls) {
             let is_network = url.starts_with("http://") || url.starts_with("https://");
@@ -334,10 +349,50 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
 
     async fn probe(&self, url: &str) -> Presence {
         match self.networks.address(url) {
-            Ok(address) => Box::pin(probe::probe(&address, self.cluster_id.get())).await,
+            Ok(address) => {
+                Box::pin(probe::probe(&address, self.cluster_id.get(), self.monitor.get())).await
+            }
             Err(error) => Presence::Unclear(error.to_string()),
         }
     }
+
+    async fn version(&self) -> Result<String> {
+        self.call(REQUEST_MAX, async |link| {
+            let mut client = MaintenanceClient::new(link.channel.clone());
+            let status = client.status(link.request(pb::StatusRequest {})).await?.into_inner();
+            link.check(status.header.as_ref()).map(|_| status.version)
+        })
+        .await
+    }
+
+    async fn reaches_peers(&self) -> bool {
+        let peers = self.peers.borrow().clone();
+        !peers.is_empty() && listening(&*self.networks.plain, &peers).await == peers
+    }
+
+    async fn monitor(&self, urls: &[String]) {
+        if self.monitor.get().is_none() {
+            let peers = self.peers.borrow().clone();
+            let monitor = Monitor::new(&*self.networks.plain, &peers).await;
+            self.monitor.get_or_init(|| monitor);
+            join_all(urls.iter().map(|url| self.probe(url))).await;
+        }
+    }
+
+    async fn running(&self) -> Vec<String> {
+        match self.monitor.get() {
+            Some(monitor) => monitor.running(&*self.networks.plain).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception> {
+        Box::pin(rehearsal::rehearse(&self.networks, url, port, keyspace)).await
+    }
+}
+
+fn is_loopback(url: &str) -> bool {
+    ["//localhost:", "//127.", "//[::1]:", "//0.0.0.0:"].iter().any(|host| url.contains(host))
 }
 
 async fn alarm(

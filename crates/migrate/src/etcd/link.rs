@@ -4,20 +4,22 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use holdfast_runtime::net::{self, Net};
-use holdfast_runtime::timeout;
+use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
-    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, WatchCancelRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use tokio::sync::oneshot;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
 use super::ALL_KEYS;
 use crate::error::quoted;
@@ -33,14 +35,21 @@ pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The window of the connection is larger, so that a watch that is not read blocks nothing else.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+/// The period of the requests that keep a watch from idling, and reveal a dead connection.
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
+
+/// A function that adds TLS to a network.
+pub type Encrypt = Arc<dyn Fn(Arc<dyn Net>) -> Arc<dyn Net> + Send + Sync>;
+/// The responses of a watch stream. Dropping them closes the stream.
+pub type Responses = BoxStream<'static, Result<WatchResponse, Status>>;
 
 /// The networks through which etcd is reached.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Networks {
     /// The network for `http://` URLs.
     pub plain: Arc<dyn Net>,
-    /// The network for `https://` URLs, if a CA is configured.
-    pub encrypted: Option<Arc<dyn Net>>,
+    /// The TLS for `https://` URLs, if a CA is configured.
+    pub encrypted: Option<Encrypt>,
 }
 
 /// A client URL of etcd.
@@ -82,7 +91,11 @@ impl Networks {
         }
         let net = match scheme {
             "http" => self.plain.clone(),
-            "https" => self.encrypted.clone().ok_or_else(|| invalid("requires --etcd-ca"))?,
+            "https" => {
+                let encrypt =
+                    self.encrypted.as_ref().ok_or_else(|| invalid("requires --etcd-ca"))?;
+                encrypt(self.plain.clone())
+            }
             _ => return Err(malformed()),
         };
         Ok(Address { url: format!("{scheme}://{authority}"), authority, net })
@@ -157,11 +170,23 @@ pub async fn watch(
     channel: Channel,
     create: WatchCreateRequest,
     envelope: Request<()>,
-) -> Result<Streaming<WatchResponse>, Status> {
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = stream::iter([create]).chain(stream::pending());
+) -> Result<Responses, Status> {
+    // etcd ignores the cancellation of a watch that does not exist.
+    let heartbeats = stream::repeat(()).then(|()| async {
+        sleep(HEARTBEAT_PERIOD).await;
+        RequestUnion::CancelRequest(WatchCancelRequest { watch_id: i64::MAX })
+    });
+    // The stream stays open for as long as its requests do, and would delay etcd's shutdown.
+    let (guard, dropped) = oneshot::channel::<()>();
+    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(heartbeats);
+    let requests =
+        requests.take_until(dropped).map(|one| WatchRequest { request_union: Some(one) });
     let mut client = WatchClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    Ok(client.watch(envelope.map(|()| requests)).await?.into_inner())
+    let responses = client.watch(envelope.map(|()| requests)).await?.into_inner();
+    let guarded = responses.inspect(move |_| {
+        let _kept = (&guard, &client);
+    });
+    Ok(guarded.boxed())
 }
 
 pub async fn within<T>(
@@ -189,7 +214,7 @@ mod tests {
     #[test]
     fn only_urls_with_a_host_and_a_port_are_accepted() {
         let plain = Networks { plain: Arc::new(RealNet), encrypted: None };
-        let both = Networks { encrypted: Some(Arc::new(RealNet)), ..plain.clone() };
+        let both = Networks { encrypted: Some(Arc::new(|net| net)), ..plain.clone() };
         assert_eq!(plain.address("a:1").unwrap().url, "http://a:1");
         assert_eq!(both.address("a:1").unwrap().url, "https://a:1");
         assert_eq!(plain.address("http://[::1]:2379/").unwrap().authority, "[::1]:2379");

@@ -3,18 +3,20 @@
 mod client;
 mod link;
 mod probe;
+mod rehearsal;
+mod shutdown;
 
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
 use holdfast_etcdfile::Snapshot;
 use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::KeyValue;
-use holdfast_wire::v1::KeyVersion;
+use holdfast_wire::v1::{KeyVersion, WhoamiResponse};
 
 use crate::Result;
 
 pub use client::{Credentials, EtcdClient};
-pub use link::Networks;
+pub use link::{Encrypt, Networks};
 
 /// The lowest key. As the end of an interval, it means that there is no end.
 pub const ALL_KEYS: Bytes = Bytes::from_static(&[0]);
@@ -49,17 +51,35 @@ pub enum AuthState {
     Opaque,
 }
 
+impl AuthState {
+    /// Whether clients may have to authenticate. etcd 3.4 does not reveal that.
+    pub(crate) fn may_be_enabled(self) -> bool {
+        matches!(self, Self::Opaque | Self::Counted { is_enabled: true, .. })
+    }
+}
+
 /// The result of contacting one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// A member of the cluster responds, and has this revision, or 0 if it is not known.
     Member(u64),
-    /// Another cluster responds, such as Holdfast.
-    Other,
+    /// Another cluster responds, such as Holdfast. It has this ID, or 0 if that is not known.
+    Other(u64),
     /// The connection is refused or closed.
     Closed,
     /// The given failure proves nothing: a member may still serve other clients.
     Unclear(String),
+}
+
+/// The result of contacting a port of Holdfast as a client of etcd.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reception {
+    /// This machine cannot open a TCP connection, although clients may be able to.
+    Unreachable,
+    /// The handshake or the request fails for the given reason.
+    Rejected(String),
+    /// The port takes the client for this caller.
+    Accepted(WhoamiResponse),
 }
 
 /// The requests that a migration sends to etcd. All are safe to repeat.
@@ -101,6 +121,17 @@ pub trait Etcd {
     async fn set_alarm(&self, member_id: u64, is_raised: bool) -> Result<()>;
     /// Finds out what responds at `url`. It needs neither a leader nor a token.
     async fn probe(&self, url: &str) -> Presence;
+    /// Returns the version of one member, such as `3.5.16`.
+    async fn version(&self) -> Result<String>;
+    /// Returns whether the peer ports of all members accept connections from this machine.
+    async fn reaches_peers(&self) -> bool;
+    /// Starts to observe the members at `urls`, unless it has already. It needs no leader.
+    async fn monitor(&self, urls: &[String]);
+    /// Returns the URLs at which an observed member has not exited, even if it refuses connections.
+    async fn running(&self) -> Vec<String>;
+    /// Dials `url` with the certificates for etcd, but reaches `port` of Holdfast. Returns
+    /// [`crate::Error::Invalid`] if the URL is malformed.
+    async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception>;
 }
 
 /// Converts a key of etcd. Lease IDs keep their bits, and a deletion has version 0.

@@ -2,11 +2,12 @@
 //!
 //! Each probe opens new connections, because an old one would not follow a change of DNS or of a
 //! forwarder. Only a refused or closed connection, or the response of another cluster, counts as
-//! proof that no member is there.
+//! proof that no member accepts new clients there.
 
 use std::io;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use holdfast_runtime::timeout;
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, WatchCreateRequest};
@@ -15,15 +16,17 @@ use tonic::{Request, Status};
 
 use super::Presence;
 use super::link::{self, Address, describe};
+use super::shutdown::Monitor;
 
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// The preface of an HTTP/2 client with empty settings, to which every server responds.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-pub async fn probe(address: &Address, cluster_id: u64) -> Presence {
+/// Probes `address`. If a member responds, its stream is offered to `monitor`.
+pub async fn probe(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
     let probe = async {
         match greet(address).await {
-            Ok(()) => ask(address, cluster_id).await,
+            Ok(()) => ask(address, cluster_id, monitor).await,
             Err(error) if is_closed(&error) => Presence::Closed,
             Err(error) => Presence::Unclear(error.to_string()),
         }
@@ -47,11 +50,11 @@ fn is_closed(error: &io::Error) -> bool {
 
 /// Asks for the cluster ID. The response to a watch has it even if the caller has no token. If the
 /// stream fails, as it does at a learner or a node without a leader, the member list is tried.
-async fn ask(address: &Address, cluster_id: u64) -> Presence {
+async fn ask(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
     let judge = |header: Option<ResponseHeader>| {
         header.filter(|header| header.cluster_id != 0).map(|header| match header.cluster_id {
             id if id == cluster_id => Presence::Member(header.revision.cast_unsigned()),
-            _ => Presence::Other,
+            id => Presence::Other(id),
         })
     };
     let channel = address.channel();
@@ -59,19 +62,21 @@ async fn ask(address: &Address, cluster_id: u64) -> Presence {
         // Both servers reject an empty interval at once, without reading anything.
         let (key, range_end) = ("b".into(), "a".into());
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        link::watch(channel.clone(), create, Request::new(())).await?.message().await
+        let mut stream = link::watch(channel.clone(), create, Request::new(())).await?;
+        let presence = judge(stream.next().await.transpose()?.and_then(|first| first.header));
+        if let (Some(Presence::Member(_)), Some(monitor)) = (&presence, monitor) {
+            monitor.offer(&address.url, stream);
+        }
+        presence.ok_or_else(|| Status::unknown("the response has no cluster ID"))
     };
     let failure = match watched.await {
-        Ok(first) => match judge(first.and_then(|first| first.header)) {
-            Some(presence) => return presence,
-            None => Status::unknown("the response has no cluster ID"),
-        },
-        Err(status) if is_of_suspended_keyspace(&status) => return Presence::Other,
+        Ok(presence) => return presence,
+        Err(status) if is_of_suspended_keyspace(&status) => return Presence::Other(0),
         Err(status) => status,
     };
     match ClusterClient::new(channel).member_list(MemberListRequest::default()).await {
         Ok(listed) => judge(listed.into_inner().header),
-        Err(status) => is_of_suspended_keyspace(&status).then_some(Presence::Other),
+        Err(status) => is_of_suspended_keyspace(&status).then_some(Presence::Other(0)),
     }
     .unwrap_or_else(|| match failure.message().contains("learner") {
         true => Presence::Member(0),

@@ -14,7 +14,7 @@ use crate::cursor::Origin;
 use crate::cut_over::alarm::Tag;
 use crate::destination::Destination;
 use crate::retry::PATIENCE;
-use crate::{AuthState, Error, Etcd, Identity, Observer, Result, Step};
+use crate::{Error, Etcd, Identity, Observer, Result, Step};
 
 pub(crate) use follower::Follower;
 use follower::LINGER;
@@ -81,12 +81,7 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     etcd.pin(&identity);
     let existing = state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
     let cluster = destination.cluster().await?;
-    // etcd 3.4 does not reveal whether its users are enforced.
-    let is_exposed = !cluster.has_users
-        && matches!(
-            etcd.auth_state().await?,
-            AuthState::Opaque | AuthState::Counted { is_enabled: true, .. }
-        );
+    let is_exposed = !cluster.has_users && etcd.auth_state().await?.may_be_enabled();
     let warning = "etcd has users, but the Holdfast cluster has none, so until the cut-over anyone \
                    who can connect to it can read the copy and etcd's password hashes; enable \
                    authentication for the cluster first";

@@ -85,6 +85,24 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
         Ok(())
     }
 
+    pub fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
+    /// Requires that the users and roles have not changed under an alarm. etcd 3.4 and 3.5 accept
+    /// such changes from any client, so they must not be copied unnoticed.
+    pub async fn check_users(&self) -> Result<()> {
+        match changed_users(self.etcd, self.copy.destination, &self.copy.place).await? {
+            None => Ok(()),
+            Some(_) => Err(Error::Invalid(
+                "etcd's users or roles have changed during the cut-over, and etcd 3.4 and 3.5 \
+                 accept that from any client under the alarm; review them before you run the \
+                 command again, which copies them"
+                    .into(),
+            )),
+        }
+    }
+
     /// Copies the users and roles if they differ.
     pub async fn copy_users(&mut self) -> Result<()> {
         let (destination, place) = (self.copy.destination, self.copy.place.clone());

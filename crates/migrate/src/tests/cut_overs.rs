@@ -11,10 +11,10 @@ use crate::{
     CutOver, CutOverOptions, ErrorKind, Presence, Result, Switch, abort, cut_over, plan_cut_over,
 };
 
-const OPTIONS: CutOverOptions =
+pub const OPTIONS: CutOverOptions =
     CutOverOptions { switch_timeout: Duration::from_secs(20), assume_stopped: false };
 /// More requests to either side, and more milliseconds, than a cut-over takes.
-const REQUESTS: usize = 99;
+const REQUESTS: usize = 108;
 const MILLISECONDS: u64 = 300;
 
 impl<F: AsyncFn() -> Result<(), String>> Switch for F {
@@ -24,21 +24,21 @@ impl<F: AsyncFn() -> Result<(), String>> Switch for F {
 }
 
 impl World {
-    async fn stop_etcd(&self, presence: Presence) -> Result<(), String> {
+    pub async fn stop_etcd(&self, presence: Presence) -> Result<(), String> {
         sleep(Duration::from_millis(10)).await;
         self.etcd.state.borrow_mut().down = Some(presence);
         sleep(Duration::from_millis(10)).await;
         Ok(())
     }
 
-    async fn cut_over_with(
+    pub async fn cut_over_with(
         &self,
         runner: u64,
         options: CutOverOptions,
         switch: impl AsyncFn() -> Result<(), String>,
         interrupt: impl Future<Output = ()>,
     ) -> Result<CutOver> {
-        let plan = plan_cut_over(self.migration(runner), options).await?;
+        let plan = plan_cut_over(self.migration(runner), options, Some(&[])).await?;
         cut_over(self.migration(runner), &plan, options, Some(&switch), interrupt).await
     }
 
@@ -47,7 +47,7 @@ impl World {
         runner: u64,
         interrupt: impl Future<Output = ()>,
     ) -> Result<CutOver> {
-        let switch = async || self.stop_etcd(Presence::Other).await;
+        let switch = async || self.stop_etcd(Presence::Other(0)).await;
         self.cut_over_with(runner, OPTIONS, switch, interrupt).await
     }
 
@@ -66,12 +66,12 @@ impl World {
         tokio::select! { biased; () = load => unreachable!(), result = work => result }
     }
 
-    fn assert_moved(&self) {
+    pub fn assert_moved(&self) {
         assert!(self.keyspace.is_serving() && self.etcd.state.borrow().down.is_some());
         self.assert_equal();
     }
 
-    fn assert_rolled_back(&self) {
+    pub fn assert_rolled_back(&self) {
         assert!(self.etcd.accepts_writes() && !self.keyspace.is_serving());
     }
 }
@@ -241,7 +241,7 @@ async fn stalled_abort_does_not_disarm_a_later_cut_over_behind_its_back() {
     let switch = async || {
         sleep(10 * SECOND).await;
         world.etcd.write(&[("late", Some("x"))], 0);
-        world.stop_etcd(Presence::Other).await
+        world.stop_etcd(Presence::Other(0)).await
     };
     let later = async {
         sleep(STALL - 5 * SECOND).await;

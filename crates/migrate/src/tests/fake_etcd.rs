@@ -11,11 +11,11 @@ use holdfast_etcdfile::{Batch, Index, Snapshot, Step};
 use holdfast_runtime::sleep;
 use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::{Event, KeyValue};
-use holdfast_wire::v1::{EtcdAuth, KeyVersion};
+use holdfast_wire::v1::{EtcdAuth, KeyVersion, Permission, WhoamiResponse};
 
 use super::{Wire, live};
 use crate::load::lease;
-use crate::{AuthState, Error, Etcd, Identity, Presence, Result, WatchStream};
+use crate::{AuthState, Error, Etcd, Identity, Presence, Reception, Result, WatchStream};
 
 /// The number of events in a fragment.
 const FRAGMENT: usize = 2;
@@ -39,6 +39,11 @@ pub struct State {
     /// A revision that watches leave out.
     pub hidden: u64,
     pub snapshots: usize,
+    /// Whether it is down, but has not exited.
+    pub is_draining: bool,
+    pub is_monitored: bool,
+    /// The result of rehearsals, unless everything is allowed.
+    pub reception: Option<Reception>,
 }
 
 impl State {
@@ -236,4 +241,32 @@ impl Etcd for FakeEtcd {
         let state = self.state.borrow();
         state.down.clone().unwrap_or(Presence::Member(state.revision()))
     }
+
+    async fn version(&self) -> Result<String> {
+        self.serve(|_| "3.6.0".into()).await
+    }
+
+    async fn reaches_peers(&self) -> bool {
+        true
+    }
+
+    async fn monitor(&self, _: &[String]) {
+        let mut state = self.state.borrow_mut();
+        state.is_monitored = state.down.is_none();
+    }
+
+    async fn running(&self) -> Vec<String> {
+        let state = self.state.borrow();
+        Vec::from_iter((state.is_monitored && state.is_draining).then(|| "http://one:2379".into()))
+    }
+
+    async fn rehearse(&self, _: &str, _: &str, _: &str) -> Result<Reception> {
+        Ok(self.state.borrow().reception.clone().unwrap_or_else(|| accepted(true, true)))
+    }
+}
+
+/// Returns the reception of a user who may read and watch.
+pub fn accepted(write: bool, admin: bool) -> Reception {
+    let permission = Some(Permission { read: true, watch: true, write, admin, ..<_>::default() });
+    Reception::Accepted(WhoamiResponse { user: "app".into(), permission, ..<_>::default() })
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use holdfast_client::Error as ClusterError;
 use holdfast_wire::v1::{
-    BackupPart, BackupReadRequest, BackupReadResponse, EtcdAuth, FillResponse, Header,
+    BackupPart, BackupReadRequest, BackupReadResponse, EtcdAuth, EtcdPort, FillResponse, Header,
     ImportRequest, KeyVersion, Keyspace,
 };
 
@@ -24,6 +24,8 @@ pub struct FakeKeyspace {
     pub state: RefCell<Option<Range>>,
     pub wire: Wire,
     pub cluster: RefCell<ClusterFacts>,
+    /// The keyspace of the only port, if it is another one.
+    pub served: Cell<Option<&'static str>>,
     created: Cell<u64>,
 }
 
@@ -231,6 +233,11 @@ impl Destination for FakeKeyspace {
             Ok(())
         })
         .await
+    }
+
+    async fn ports(&self) -> Result<Vec<Vec<EtcdPort>>> {
+        let keyspace = self.served.get().unwrap_or(self.name()).to_owned();
+        Ok(vec![vec![EtcdPort { address: "node:7401".into(), keyspace }]])
     }
 
     async fn free_bytes(&self) -> Result<Vec<Option<u64>>> {

@@ -98,7 +98,7 @@ async fn restored_or_different_etcd_is_refused_until_the_copy_is_discarded() {
     world.etcd.state.borrow_mut().cluster_id = 5;
     assert_says(world.follow(5, true).await, "another source");
     assert!(abort(&world.keyspace, None::<&FakeEtcd>).await.unwrap().has_discarded);
-    assert!(world.keyspace.is_serving() && world.keyspace.range().versions.is_empty());
+    assert!(!world.keyspace.is_serving() && world.keyspace.range().versions.is_empty());
     world.follow(6, true).await.unwrap();
     world.assert_equal();
 }
@@ -127,5 +127,5 @@ async fn standby_takes_over_from_a_dead_follower_and_exits_after_an_abort() {
         abort(&world.keyspace, Some(&world.etcd)).await.unwrap();
     };
     assert_says(tokio::join!(world.follow(2, false), others).0, "discarded");
-    assert!(world.keyspace.is_serving());
+    assert!(!world.keyspace.is_serving());
 }

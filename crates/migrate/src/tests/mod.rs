@@ -1,5 +1,6 @@
 //! Migrations between an etcd and a keyspace in memory, with failures injected at every request.
 
+mod clients;
 mod cut_overs;
 mod fake_etcd;
 mod fake_keyspace;

@@ -53,16 +53,18 @@ async fn abort_completes_after_an_outage_at_any_request() {
         world.keyspace.wire.fail_after(at, Fault::Outage);
         if abort(&world.keyspace, NO_ETCD).await.is_err() {
             world.keyspace.wire.fault.set(None);
-            assert!(abort(&world.keyspace, NO_ETCD).await.unwrap().has_discarded);
+            assert!(abort(&world.keyspace, NO_ETCD).await.unwrap().is_suspended);
         }
         let range = world.keyspace.range();
-        assert!(!range.is_suspended && range.versions.is_empty(), "{at}");
+        assert!(range.is_suspended && range.versions.is_empty(), "{at}");
         assert_eq!(range.settings.quota_bytes, 1 << 20);
+        world.keyspace.wire.fault.set(None);
+        assert!(resume(&world.keyspace).await.unwrap() && world.keyspace.is_serving());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn abort_that_retries_never_resumes_the_copy_of_a_later_follow() {
+async fn resume_after_abort_never_resumes_the_copy_of_a_later_follow() {
     for at in 0..30 {
         let world = World::new();
         world.follow(1, true).await.unwrap();
@@ -72,7 +74,11 @@ async fn abort_that_retries_never_resumes_the_copy_of_a_later_follow() {
             world.keyspace.wire.fault.set(None);
             world.follow(2, true).await
         };
-        let _ = tokio::join!(abort(&world.keyspace, NO_ETCD), later);
+        let first = async {
+            abort(&world.keyspace, NO_ETCD).await?;
+            resume(&world.keyspace).await
+        };
+        let _ = tokio::join!(first, later);
         assert!(!world.keyspace.is_serving() || world.keyspace.range().versions.is_empty(), "{at}");
     }
 }

@@ -1,0 +1,182 @@
+//! The checks that etcd's clients will reach their data in Holdfast, and that they do.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use holdfast_model::migration::etcd_cluster_id;
+use holdfast_model::{ClusterId, KeyspaceId};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::v1::{EtcdPort, WhoamiResponse};
+
+use super::switch::Census;
+use crate::retry::RETRY_PAUSE;
+use crate::{Destination, Error, Etcd, Place, Presence, Reception, Result};
+
+/// The time that the clients' URLs get to lead to the keyspace once it is in service. A load
+/// balancer may need some health checks.
+const ARRIVAL_MAX: Duration = Duration::from_secs(30);
+
+/// The way of etcd's clients to the keyspace.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The URLs that the clients dial, if the operator has given them.
+    pub urls: Vec<String>,
+    /// The addresses of the ports that serve the keyspace.
+    pub ports: Vec<String>,
+    keyspace: String,
+    cluster: ClusterId,
+}
+
+impl Route {
+    /// Finds the ports of the keyspace. Returns `None` if the nodes do not report theirs.
+    pub async fn find(
+        destination: &impl Destination,
+        urls: &[String],
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Self>> {
+        let keyspace = destination.name().to_owned();
+        let nodes = destination.ports().await?;
+        if nodes.is_empty() || nodes.iter().any(Vec::is_empty) {
+            let text = "not all nodes report their ports, as version 0.2.0 does not; check \
+                        yourself that clients will reach the keyspace";
+            warnings.push(text.into());
+            return Ok(None);
+        }
+        let serves = |port: &&EtcdPort| port.keyspace == keyspace;
+        let ports = nodes.iter().flatten().filter(serves).map(|port| port.address.clone());
+        let ports: Vec<String> = ports.collect();
+        if ports.is_empty() {
+            return Err(refusal(&format!(
+                "no port serves keyspace {keyspace:?}, so clients would use another keyspace; add \
+                 a port for it to etcd.listen on the nodes"
+            )));
+        }
+        if nodes.iter().any(|node| !node.iter().any(|port| serves(&port))) {
+            let ports = ports.join(", ");
+            warnings.push(format!("not all nodes have a port for the keyspace; use only {ports}"));
+        }
+        let cluster = ClusterId::from_bytes(&destination.cluster().await?.id).unwrap_or_default();
+        Ok(Some(Self { urls: urls.to_vec(), ports, keyspace, cluster }))
+    }
+
+    /// Returns the cluster ID that clients must see.
+    pub fn cluster_id(&self, place: &Place) -> u64 {
+        etcd_cluster_id(self.cluster, KeyspaceId(place.keyspace.id))
+    }
+
+    /// Connects to every port as a client, and returns warnings. If etcd `has_auth`, its users will
+    /// decide instead of the cluster's.
+    pub async fn check(&self, etcd: &impl Etcd, has_auth: bool) -> Result<BTreeSet<String>> {
+        let mut warnings = BTreeSet::new();
+        let own = self.urls.is_empty().then_some(None);
+        for url in self.urls.iter().map(Some).chain(own) {
+            let dialed = url.map_or_else(String::new, |url| format!(" as {url}"));
+            let mut rejections = Vec::new();
+            let mut is_accepted = false;
+            for (port, reception) in self.ports.iter().zip(self.rehearse(etcd, url).await?) {
+                match reception {
+                    Reception::Unreachable => {
+                        warnings.insert(format!("{port} is unreachable, and was not checked"));
+                    }
+                    Reception::Rejected(why) => rejections
+                        .push(format!("a client of etcd cannot connect to {port}{dialed} ({why})")),
+                    Reception::Accepted(caller) => {
+                        is_accepted = true;
+                        if !has_auth {
+                            warnings.extend(check_permission(&caller, &self.keyspace)?);
+                        }
+                    }
+                }
+            }
+            if let Some(first) = rejections.first().filter(|_| !is_accepted) {
+                return Err(refusal(&format!(
+                    "{first}; the nodes need the same use of TLS as etcd, its CA, and the names \
+                     that clients dial"
+                )));
+            }
+            warnings.extend(rejections);
+        }
+        Ok(warnings)
+    }
+
+    /// Warns of those URLs of etcd for which no port has a certificate, unless it is known which
+    /// ones the clients dial.
+    pub async fn check_names(&self, etcd: &impl Etcd, urls: &[String]) -> Option<String> {
+        let urls = urls.iter().filter(|url| self.urls.is_empty() && url.starts_with("https://"));
+        let rejected = urls.map(async |url| {
+            let all = self.rehearse(etcd, Some(url)).await.ok()?;
+            let is_rejected = all.iter().any(|one| matches!(one, Reception::Rejected(_)))
+                && !all.iter().any(|one| matches!(one, Reception::Accepted(_)));
+            is_rejected.then_some(url.as_str())
+        });
+        let rejected: Vec<&str> = join_all(rejected).await.into_iter().flatten().collect();
+        (!rejected.is_empty()).then(|| {
+            format!(
+                "no node certificate is valid for {}, so clients that dial that will fail; pass \
+                 the URLs that they dial as --client-urls",
+                rejected.join(", ")
+            )
+        })
+    }
+
+    /// Waits until the clients' URLs lead to the keyspace, which is in service.
+    pub async fn check_arrival(&self, etcd: &impl Etcd, place: &Place) -> Result<()> {
+        // If the cluster has users, strangers see only the ID of a suspended keyspace.
+        let ids = [self.cluster_id(place), etcd_cluster_id(self.cluster, KeyspaceId(0))];
+        let deadline = Deadline::after(ARRIVAL_MAX);
+        loop {
+            let mut census = Census::take(etcd, &self.urls).await.0;
+            census.retain(|(_, found)| !ids.map(Presence::Other).contains(found));
+            let Some((url, _)) = census.first() else { return Ok(()) };
+            if deadline.has_passed() {
+                return Err(Error::Unknown(format!(
+                    "etcd has stopped and keyspace {:?} is in service, but {url} does not lead to \
+                     it; point it at {}, and do not start etcd again",
+                    self.keyspace,
+                    self.ports.join(", ")
+                )));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn rehearse(&self, etcd: &impl Etcd, url: Option<&String>) -> Result<Vec<Reception>> {
+        let ports = self.ports.iter();
+        try_join_all(ports.map(|port| etcd.rehearse(url.unwrap_or(port), port, &self.keyspace)))
+            .await
+    }
+}
+
+/// Compares the permission of a client with that in etcd, which has allowed it everything. Returns
+/// a warning if only maintenance is denied.
+fn check_permission(caller: &WhoamiResponse, keyspace: &str) -> Result<Option<String>> {
+    let may = caller.permission.clone().unwrap_or_default();
+    let user = &caller.user;
+    let remedy =
+        format!("give it a role with `holdfast auth role grant ROLE all,admin {keyspace}`");
+    if may.read && may.write && may.watch {
+        return Ok((!may.admin).then(|| {
+            format!(
+                "user {user:?} lacks the permission admin, which compaction (as by Kubernetes), \
+                 defragmentation and snapshots need; {remedy}"
+            )
+        }));
+    }
+    Err(refusal(&match user.as_str() {
+        "" => format!(
+            "the cluster has users, and would reject etcd's clients; pass their certificate as \
+             --etcd-cert, add its common name with `holdfast auth user add`, and {remedy}"
+        ),
+        _ => format!(
+            "user {user:?} may not read, write and watch all keys; add it with `holdfast auth user \
+             add` if necessary, and {remedy}"
+        ),
+    }))
+}
+
+fn refusal(problem: &str) -> Error {
+    Error::Invalid(format!(
+        "{problem}. If clients will connect in another way, add --skip-client-check"
+    ))
+}

@@ -1,0 +1,66 @@
+//! The wait until etcd can renew no more leases.
+//!
+//! The resume starts the TTLs. If etcd renewed a lease after that, the lease would expire in
+//! Holdfast while its client still relied on it, and a lock would have two holders.
+
+use std::time::Duration;
+
+use futures_util::future::FusedFuture;
+use holdfast_runtime::{Deadline, sleep};
+
+use super::CutOverOptions;
+use super::switch::{Census, PAUSE_AFTER};
+use crate::copy::{Copy, probe};
+use crate::cursor::Cursor;
+use crate::{Destination, Error, Etcd, Migration, Result, Step};
+
+/// The time that is allowed for a shutdown which cannot be observed. With the default election
+/// timeout, etcd takes 7 s for each client port, and usually has two.
+pub const SHUTDOWN_MAX: Duration = Duration::from_secs(15);
+/// The time for which the copy confirms renewals, and the period at which that is extended. It must
+/// stop if this process dies, because the operator may then go back to etcd.
+const RENEWALS_MS: u64 = 5_000;
+const EXTENSION_PERIOD: Duration = Duration::from_secs(1);
+
+/// Waits until etcd has exited, and at least until `earliest`. The copy must be switched. Clients
+/// that have moved to it can renew their leases meanwhile.
+pub async fn drain<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    copy: &mut Copy<'_, D>,
+    options: CutOverOptions,
+    earliest: Deadline,
+    mut interrupt: impl FusedFuture<Output = ()> + Unpin,
+) -> Result<()> {
+    let CutOverOptions { switch_timeout, assume_stopped } = options;
+    let limit = if assume_stopped { SHUTDOWN_MAX } else { switch_timeout.max(SHUTDOWN_MAX) };
+    let deadline = Deadline::after(limit);
+    let mut extension = Deadline::after(Duration::ZERO);
+    loop {
+        let running = migration.etcd.running().await;
+        if running.is_empty() && earliest.has_passed() || assume_stopped && deadline.has_passed() {
+            break;
+        }
+        if deadline.has_passed() {
+            return Err(Error::Failed(format!("etcd is still running at {}", running.join(", "))));
+        }
+        if extension.has_passed() {
+            migration.observer.step(Step::Drain);
+            let now = probe(copy.destination, &copy.place).await?.header.unwrap_or_default();
+            copy.set(Cursor { position: now.clock_ms + RENEWALS_MS, ..copy.cursor.clone() })
+                .await?;
+            extension = Deadline::after(EXTENSION_PERIOD);
+        }
+        tokio::select! {
+            () = &mut interrupt => return Err(Error::Interrupted),
+            () = sleep(PAUSE_AFTER) => {}
+        }
+    }
+    if copy.cursor.position == 0 {
+        return Ok(());
+    }
+    // A supervisor may have restarted a member meanwhile.
+    let census = Census::take(migration.etcd, &copy.cursor.members).await;
+    census.check_still_stopped(copy.cursor.revision, true)?;
+    // No renewal may be confirmed after the time that the resume is stamped with.
+    copy.set(Cursor { position: 0, ..copy.cursor.clone() }).await
+}

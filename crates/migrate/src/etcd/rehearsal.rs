@@ -1,0 +1,55 @@
+//! A request to a port of Holdfast, made as a client of etcd will make it after the switch.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use holdfast_runtime::net::{Listener, Net, Stream};
+use holdfast_runtime::timeout;
+use holdfast_wire::v1::WhoamiRequest;
+use holdfast_wire::v1::auth_client::AuthClient;
+
+use super::Reception;
+use super::link::{CONNECT_MAX, Networks, REQUEST_MAX, describe, within};
+use crate::Result;
+
+/// A network in which every address leads to one port.
+#[derive(Debug)]
+struct Redirected {
+    net: Arc<dyn Net>,
+    port: String,
+}
+
+impl Net for Redirected {
+    fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        self.net.bind(address)
+    }
+
+    fn connect<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.net.connect(&self.port)
+    }
+}
+
+/// Serves [`crate::Etcd::rehearse`].
+pub async fn rehearse(
+    networks: &Networks,
+    url: &str,
+    port: &str,
+    keyspace: &str,
+) -> Result<Reception> {
+    let plain = Arc::new(Redirected { net: networks.plain.clone(), port: port.to_owned() });
+    let address = Networks { plain, ..networks.clone() }.address(url)?;
+    if !matches!(timeout(CONNECT_MAX, networks.plain.connect(port)).await, Ok(Ok(_))) {
+        return Ok(Reception::Unreachable);
+    }
+    let mut client = AuthClient::new(address.channel());
+    let request = client.whoami(WhoamiRequest { keyspace: keyspace.to_owned() });
+    Ok(match within(REQUEST_MAX, request).await {
+        Ok(response) => Reception::Accepted(response.into_inner()),
+        Err(status) if address.url.starts_with("http://") => {
+            Reception::Rejected(format!("{}; the port may require TLS", describe(&status)))
+        }
+        Err(status) => Reception::Rejected(describe(&status)),
+    })
+}
