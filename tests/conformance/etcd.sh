@@ -25,21 +25,31 @@ build_old_etcdctl() {
     { echo "etcdctl 3.4 cannot be built here: see $work/etcdctl-3.4.log" >&2; return 1; }
 }
 
-# Prints the path of an etcd 3.4 with its etcdctl beside it: $OLD_ETCD, the one on the PATH, or
-# conda-forge's, which is installed into $work if necessary.
+# Prints the path of an etcd of the given minor version, with its tools beside it: one in $OLD_ETCD,
+# which is a list like $PATH, the one on the PATH, or one that is installed into $work.
 find_old_etcd() {
-  local prefix=$work/etcd-3.4 etcd
-  for etcd in "${OLD_ETCD:-}" "$(command -v etcd)" "$prefix/bin/etcd"; do
-    if [ -x "$etcd" ] && [ -x "$(dirname "$etcd")/etcdctl" ] &&
-      [[ $("$etcd" --version) == "etcd Version: 3.4."* ]]; then
+  local version=$1 prefix=$work/etcd-$1 tool=etcdutl given etcd
+  [ "$version" != 3.4 ] || tool=etcdctl
+  IFS=: read -ra given <<<"${OLD_ETCD:-}"
+  for etcd in "${given[@]}" "$(command -v etcd)" "$prefix/bin/etcd"; do
+    if [ -x "$etcd" ] && [ -x "$(dirname "$etcd")/$tool" ] &&
+      [[ $("$etcd" --version) == "etcd Version: $version."* ]]; then
       echo "$etcd"
       return
-    elif [ -n "${OLD_ETCD:-}" ]; then
-      echo "OLD_ETCD must be the path of etcd 3.4, with etcdctl beside it: $OLD_ETCD" >&2
-      return 1
     fi
   done
-  command -v micromamba >/dev/null &&
-    micromamba create --yes --quiet -p "$prefix" -c conda-forge 'etcd=3.4' >&2 &&
-    echo "$prefix/bin/etcd"
+  # conda-forge has no later version than 3.4.
+  case $version in
+  3.4) command -v micromamba && micromamba create --yes --quiet -p "$prefix" -c conda-forge etcd=3.4 ;;
+  3.5) build_old_etcd "$prefix" v3.5.33 ;;
+  3.6) build_old_etcd "$prefix" v3.6.5 ;;
+  esac >&2 && echo "$prefix/bin/etcd"
 }
+
+# Builds the server and etcdutl of release $2 into $1/bin, with the dependencies of that release.
+build_old_etcd() (
+  mkdir -p "$1/source" && cd "$1/source" && cp "$modules/etcd/main.go" . &&
+    printf 'module etcd\ngo 1.26\n' >go.mod &&
+    printf "require go.etcd.io/etcd/%s/v3 $2\n" server etcdutl >>go.mod &&
+    go build -mod=mod -o "$1/bin/" . go.etcd.io/etcd/etcdutl/v3
+)

@@ -39,7 +39,8 @@ type options struct {
 	etcd, etcdctl, etcdctlOld, holdfast string
 	scripts, session, clients, folder   string
 	python, node, java, rust            string
-	etcdutl, etcdOld                    string
+	etcdutl                             string
+	etcdOld                             [len(oldVersions)]string
 	seeds, steps                        int
 	only                                string
 	isEncrypted                         bool
@@ -57,7 +58,9 @@ func main() {
 	flag.StringVar(&o.etcdctl, "etcdctl", "", "etcdctl of the same version")
 	flag.StringVar(&o.etcdctlOld, "etcdctl-old", "", "etcdctl of version 3.4; may be missing")
 	flag.StringVar(&o.etcdutl, "etcdutl", "", "etcdutl of the same version as the server")
-	flag.StringVar(&o.etcdOld, "etcd-old", "", "etcd 3.4, with etcdctl beside it; may be missing")
+	for i, version := range oldVersions {
+		flag.StringVar(&o.etcdOld[i], "etcd-"+version, "", "that etcd, beside its tools; may be missing")
+	}
 	flag.StringVar(&o.holdfast, "holdfast", "", "the holdfast command, with holdfastd beside it")
 	flag.StringVar(&o.scripts, "scripts", "scripts", "folder of scripts")
 	flag.StringVar(&o.session, "session", "ctl/session.jsonl", "session of etcdctl")

@@ -12,19 +12,34 @@ import (
 // migrationPrefix begins the names of the suites of package migration, and of no others.
 const migrationPrefix = "migration"
 
+// oldVersions are the further versions of etcd that migrations are tested with.
+var oldVersions = [...]string{"3.6", "3.5", "3.4"}
+
 // runMigrations runs the selected suites of package migration, which start their own servers.
 func runMigrations(o *options, r *report) {
-	current := migration.Release{
-		Version: "3.7", Server: o.etcd, Etcdctl: o.etcdctl, Restorer: o.etcdutl}
-	oldEtcdctl := filepath.Join(filepath.Dir(o.etcdOld), "etcdctl")
-	old := migration.Release{
-		Version: "3.4", Server: o.etcdOld, Etcdctl: oldEtcdctl, Restorer: oldEtcdctl}
-	for _, c := range migration.Cases(o.holdfast, o.folder, current, old) {
+	releases := []migration.Release{
+		{Version: "3.7", Server: o.etcd, Etcdctl: o.etcdctl, Restorer: o.etcdutl}}
+	for i, version := range oldVersions {
+		tools := filepath.Dir(o.etcdOld[i])
+		release := migration.Release{Version: version, Server: o.etcdOld[i], Etcdctl: o.etcdctl,
+			Restorer: filepath.Join(tools, "etcdutl")}
+		if version == "3.4" {
+			release.Etcdctl = filepath.Join(tools, "etcdctl")
+			release.Restorer = release.Etcdctl
+		}
+		releases = append(releases, release)
+	}
+	var java []string
+	if o.java != "" {
+		java = []string{
+			"-cp", filepath.Join(o.java, "*"), filepath.Join(o.clients, "java", "Watching.java")}
+	}
+	for _, c := range migration.Cases(o.holdfast, o.folder, releases, java) {
 		if !strings.Contains(c.Name, o.only) {
 			continue
 		}
-		if c.Release.Server == "" {
-			r.add(c.Name, result{skipped: "needs etcd 3.4: set OLD_ETCD, or install micromamba"}, 0)
+		if c.Missing != "" {
+			r.add(c.Name, result{skipped: c.Missing}, 0)
 			continue
 		}
 		begun := time.Now()

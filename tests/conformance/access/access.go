@@ -17,6 +17,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
+// User is the common name of the certificate of UserFlags.
+const User = "kube-apiserver-etcd-client"
+
 // keys are what a run encrypts with; nil: it does not. They are made before the first server starts.
 var keys *material
 
@@ -27,6 +30,8 @@ type material struct {
 	server    pair
 	client    pair
 	config    *tls.Config
+	// named is a client certificate for User.
+	named pair
 }
 
 // Encrypt makes certificates below a folder; from then on servers and clients use them.
@@ -40,6 +45,9 @@ func Encrypt(folder string) error {
 		return err
 	}
 	if err := made.write(folder, "node", made.server); err != nil {
+		return err
+	}
+	if err := made.write(folder, User, made.named); err != nil {
 		return err
 	}
 	own, err := tls.X509KeyPair(made.client.certificate, made.client.key)
@@ -109,6 +117,12 @@ func Flags(prefix, authority string) []string {
 	prefix = "--" + prefix
 	return []string{prefix + authority, file("ca.crt"),
 		prefix + "cert", file("client.crt"), prefix + "key", file("client.key")}
+}
+
+// UserFlags make `holdfast etcd` present a certificate for User to etcd. The run must use TLS.
+func UserFlags() []string {
+	return []string{"--etcd-ca", file("ca.crt"),
+		"--etcd-cert", file(User + ".crt"), "--etcd-key", file(User + ".key")}
 }
 
 // Variables tell the client programs of other languages with which files to encrypt.

@@ -49,6 +49,11 @@ func create() (*material, error) {
 	if made.server, err = sign(server, authority, key); err != nil {
 		return nil, err
 	}
+	named := certificate(4)
+	named.Subject.CommonName, named.ExtKeyUsage = User, client.ExtKeyUsage
+	if made.named, err = sign(named, authority, key); err != nil {
+		return nil, err
+	}
 	made.client, err = sign(client, authority, key)
 	return made, err
 }

@@ -71,7 +71,8 @@ func (s setup) abortAndContinue(t *rig.T) {
 	empty := stateOf(t, target)
 	c.holdfast.Migrate("follow", c.etcd.Endpoints, c.login, "--once").Succeeds()
 	c.holdfast.Start("etcd", "abort", "--yes").Succeeds()
-	t.Await("the keyspace serves after abort", func() error {
+	c.holdfast.Start("etcd", "resume", "--yes").Succeeds()
+	t.Await("the keyspace serves after abort and resume", func() error {
 		ctx, cancel := rig.Attempt(t.Ctx)
 		defer cancel()
 		return errorOf(target.Get(ctx, "any"))

@@ -37,8 +37,8 @@ type Release struct {
 type Case struct {
 	// Name begins with "migration".
 	Name string
-	// Release is the etcd that it needs.
-	Release Release
+	// Missing is the reason why it cannot run, or empty.
+	Missing string
 	// Run runs it.
 	Run func() rig.Outcome
 }
@@ -49,32 +49,54 @@ type setup struct {
 	holdfast string
 }
 
-// Cases lists all cases. They keep their files below directory.
-func Cases(holdfast, directory string, current, old Release) []Case {
+// Cases lists all cases. They keep their files below directory. The first release is the newest.
+// java has the arguments that run Watching.java, if it can be run.
+func Cases(holdfast, directory string, releases []Release, java []string) []Case {
 	of := func(name string, release Release, body func(setup, *rig.T)) Case {
-		return Case{"migration " + name + " " + release.Version, release, func() rig.Outcome {
+		c := Case{Name: "migration " + name + " " + release.Version, Run: func() rig.Outcome {
 			return rig.Run(filepath.Join(directory, "migration"), func(t *rig.T) {
 				body(setup{release, holdfast}, t)
 			})
 		}}
+		if release.Server == "" {
+			c.Missing = "needs etcd " + release.Version + ": add its path to OLD_ETCD"
+		}
+		return c
+	}
+	secured := func(c Case) Case {
+		run := c.Run
+		c.Run = func() (outcome rig.Outcome) {
+			err := access.During(filepath.Join(directory, "certs"), func() { outcome = run() })
+			if err != nil {
+				outcome.Failures = append(outcome.Failures, err.Error())
+			}
+			return outcome
+		}
+		return c
 	}
 	var all []Case
-	for _, release := range []Release{current, old} {
+	for _, release := range releases {
 		all = append(all,
 			of("round trip", release, setup.roundTrip),
 			of("import", release, setup.refusalsAndPlainImport),
 			of("live", release, func(s setup, t *rig.T) { s.live(t, rig.Login{}) }),
-			of("failures", release, setup.failures))
+			of("failures", release, setup.failures),
+			of("alarm", release, setup.changesUnderAlarm),
+			of("holders", release, setup.holdersOnTwoPorts),
+			secured(of("holders TLS", release, setup.holdersOnThreeMembers)))
 	}
-	secured := of("live TLS", current, func(s setup, t *rig.T) { s.live(t, root) })
-	run := secured.Run
-	secured.Run = func() (outcome rig.Outcome) {
-		err := access.During(filepath.Join(directory, "certs"), func() { outcome = run() })
-		if err != nil {
-			outcome.Failures = append(outcome.Failures, err.Error())
-		}
-		return outcome
+	current := releases[0]
+	jetcd := of("jetcd", current, func(s setup, t *rig.T) { s.jetcd(t, java) })
+	if java == nil || access.IsEncrypted() {
+		jetcd.Missing = "needs a JDK with Maven, and a run without TLS"
 	}
-	return append(all, secured,
-		of("repeat", current, setup.abortAndContinue), of("pause", current, setup.pause))
+	return append(all, jetcd,
+		secured(of("live TLS", current, func(s setup, t *rig.T) { s.live(t, root) })),
+		secured(of("access", current, setup.certificatesAndRoles)),
+		of("ports", current, setup.portsOfKeyspace),
+		of("logins", current, setup.requestsDuringSwitch),
+		of("abort", current, setup.abortWithBothAddresses),
+		of("way back", current, setup.thereAndBackAndThere),
+		of("repeat", current, setup.abortAndContinue),
+		of("pause", current, setup.pause))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -43,6 +44,35 @@ func (s setup) newScene(t *rig.T, login rig.Login) *scene {
 	}
 	c.direct, c.application = t.Client(c.etcd.Endpoints, login), t.Client(c.address.Endpoints, login)
 	return c
+}
+
+// newSmallScene starts one member and one node. Its link is unused.
+func (s setup) newSmallScene(t *rig.T, login rig.Login) *scene {
+	c := &scene{t: t, login: login, etcd: t.Etcd(s.Server, 1, etcdPorts),
+		holdfast: t.Holdfast(s.holdfast, 1, holdfastPorts)}
+	c.address = t.Forward(c.etcd.Endpoints)
+	first := t.Client(c.etcd.Endpoints, rig.Login{})
+	t.Must("put", errorOf(first.Put(t.Ctx, "held", "by the first client")))
+	if login.Name != "" {
+		enableUsers(t, first)
+	}
+	c.direct, c.application = t.Client(c.etcd.Endpoints, login), t.Client(c.address.Endpoints, login)
+	return c
+}
+
+// says checks that the output of a command contains a text.
+func (c *scene) says(output, text string) {
+	c.t.Check(strings.Contains(output, text), "want %q in: %s", text, output)
+}
+
+// awaitKey waits until the application reads a key.
+func (c *scene) awaitKey(key string) {
+	c.t.Until("the application reads "+key, func() bool {
+		ctx, cancel := rig.Attempt(c.t.Ctx)
+		defer cancel()
+		response, err := c.application.Get(ctx, key)
+		return err == nil && response.Count == 1
+	})
 }
 
 // startTraffic starts the application's watch and writers. Each write creates a key, and also

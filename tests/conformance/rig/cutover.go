@@ -25,14 +25,15 @@ type Report struct {
 }
 
 // CutOver starts a cut-over from the etcd at the given endpoints.
-func (h *Holdfast) CutOver(etcd []string, login Login) *CutOver {
+func (h *Holdfast) CutOver(etcd []string, login Login, flags ...string) *CutOver {
 	gate, err := os.MkdirTemp(h.t.Directory, "gate")
 	h.t.Must("create a directory", err)
 	h.t.Must("create a file", os.WriteFile(filepath.Join(gate, "hold"), nil, 0o600))
 	// The loop also ends when the directory of the case is deleted.
 	command := "cd '" + strings.ReplaceAll(gate, "'", `'\''`) + "' && touch reached && " +
 		"while [ -e hold ]; do sleep 0.02; done && [ -e switched ]"
-	return &CutOver{h.Migrate("cut-over", etcd, login, "--switch", command, "-o", "json"), gate}
+	flags = append(flags, "--switch", command, "-o", "json")
+	return &CutOver{h.Migrate("cut-over", etcd, login, flags...), gate}
 }
 
 // AwaitSwitch returns when the switch command runs. etcd refuses writes then.
@@ -55,8 +56,18 @@ func (c *CutOver) Switch(etcd *Etcd, address *Forwarder, holdfast *Holdfast) Rep
 	c.AwaitSwitch()
 	etcd.KillAll()
 	address.PointAt(holdfast.Endpoints)
+	return c.Finish()
+}
+
+// PassSwitch makes the switch command succeed.
+func (c *CutOver) PassSwitch() {
 	c.t.Must("release the switch command",
 		os.Rename(filepath.Join(c.gate, "hold"), filepath.Join(c.gate, "switched")))
+}
+
+// Finish makes the switch command succeed, and waits for the cut-over to succeed.
+func (c *CutOver) Finish() Report {
+	c.PassSwitch()
 	lines := strings.TrimSpace(c.Succeeds())
 	var report Report
 	c.t.Must("parse "+lines, json.Unmarshal([]byte(lines), &report))

@@ -51,6 +51,13 @@ func (f *Forwarder) PointAt(targets []string) {
 	clear(f.open)
 }
 
+// Redirect passes only new connections to other targets, as a change of DNS does.
+func (f *Forwarder) Redirect(targets []string) {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	f.targets = targets
+}
+
 // Break closes all connections, and new ones too until PointAt is called.
 func (f *Forwarder) Break() { f.PointAt(nil) }
 
