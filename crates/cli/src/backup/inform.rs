@@ -13,6 +13,8 @@ use crate::{output, profile, session};
 
 /// The time for which each endpoint is waited for.
 const ENDPOINT_LIMIT: Duration = Duration::from_secs(2);
+/// The time for which a cluster without a quorum is waited for.
+const QUORUM_LIMIT: Duration = Duration::from_secs(3);
 
 /// Reports the damage and the verifications that the store of `catalog` records now. It does
 /// nothing unless the endpoints belong to the cluster of these backups.
@@ -46,5 +48,6 @@ async fn is_reachable(cli: &Cli, cluster: &str) -> bool {
 
 async fn report(cli: &Cli, catalog: &Catalog) -> Result<()> {
     let catalog = Catalog::load(catalog.archive(), catalog.cluster()).await?;
-    Ok(report_store(&session::client(cli)?.backups(), &catalog).await?)
+    let client = session::client(cli)?.with_deadline(QUORUM_LIMIT)?;
+    Ok(report_store(&client.backups(), &catalog).await?)
 }
