@@ -151,11 +151,11 @@ groups:
           summary: "Schedule {{ $labels.schedule }} has a damaged backup; `holdfast backup list` shows which ones can be restored."
 
       - alert: HoldfastBackupUnverified
-        # A single backup becomes too old for this rule before it fires.
+        # Each backup resets the age. Verifications are recorded from cluster version 6 on.
         expr: >-
-          min by (job, schedule) (holdfast_backup_age_seconds) < 2 * 86400
+          min by (job, schedule) (resets(holdfast_backup_age_seconds[14d])) > 1
           unless min by (job, schedule) (holdfast_backup_verified_age_seconds) < 14 * 86400
-        for: 3d
+        for: 1h
         labels: { severity: warning }
         annotations:
           summary: "No backup of schedule {{ $labels.schedule }} from the last 14 days is verified; run `holdfast backup verify`."

@@ -297,13 +297,13 @@ tests:
   - name: only regular backups must be verified
     interval: 4m
     input_series:
-      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="once"}', values: 0+240x1100 }
-      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="never"}', values: 60x1100 }
-      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="main"}', values: 60x1100 }
-      - { series: 'holdfast_backup_verified_age_seconds{instance="a",schedule="main"}', values: 0+240x1100 }
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="once"}', values: 0+240x20 }
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="never"}', values: 300 60 300 60+240x17 }
+      - { series: 'holdfast_backup_age_seconds{instance="a",schedule="main"}', values: 300 60 300 60+240x17 }
+      - { series: 'holdfast_backup_verified_age_seconds{instance="a",schedule="main"}', values: 0+240x20 }
     promql_expr_test:
       - expr: *firing
-        eval_time: 73h
+        eval_time: 75m
         exp_samples:
           - { labels: '{alertname="HoldfastBackupUnverified"}', value: 1 }
 
