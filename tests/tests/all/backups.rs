@@ -113,7 +113,7 @@ fn encrypted_backup_needs_its_key_and_shows_damage(cli: &Cli, directory: &Path) 
     backup(cli, &format!("verify {store} --quick"), 0)?;
     let report = backup(cli, &format!("verify {store}"), 1)?;
     ensure!(report["faults"].to_string().contains("000001.data is corrupt"), "{report}");
-    ensure!(backup(cli, &format!("list {store}"), 0)?["backups"][0]["verified"] == false);
+    ensure!(backup(cli, &format!("list {store}"), 1)?["backups"][0]["verified"] == false);
     Ok(())
 }
 

@@ -14,6 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Starts a command in the directory of the stores.
 fn start(cluster: &Cluster, line: &str) -> Result<Running> {
+    fs::create_dir_all(cluster.folder())?;
     let mut command = cluster.cli().command(line.split(' '));
     command.args(["-o", "json"]).env("HOLDFAST_TIMEOUT", "30s").current_dir(cluster.folder());
     Running::start(command, b"")
@@ -84,25 +85,32 @@ fn dated_directories_never_exhaust_the_schedules() {
 fn daily_job_that_is_late_stores_only_changes_and_begins_a_chain_each_week() {
     scenario(Options::single(), async |cluster| {
         let advance_to = async |cluster: &mut Cluster, hours: i64| {
-            run(cluster, "--keyspace shop incr changing")?;
             cluster.node_mut(1).stop().await?;
             let clock = WrongClock { rate_permille: 1_000, wall_ahead_ms: hours * 3_600_000 };
             cluster.node_mut(1).set_wrong_clock(Some(clock));
             cluster.node_mut(1).start()?;
             cluster.healthy().await?;
-            // Marks expire together with keys.
-            run(cluster, "--keyspace shop put brief 1 --ttl 1s")?;
-            eventually(PATIENCE, async || exits(cluster, "--keyspace shop get brief", 1)).await
+            run(cluster, "--keyspace shop incr changing")
         };
         let is_complete = |created: Value| created["warnings"] == Value::Array(Vec::new());
         run(cluster, "keyspace create shop --ranges 1 --history latest")?;
-        create(cluster, "once", "full")?;
-        create(cluster, "rare", "full")?;
-        create(cluster, "daily", "full")?;
+        for job in ["once", "rare", "daily", "weekly --expect-every 7d"] {
+            create(cluster, job, "full")?;
+        }
+        // After a compaction, only marks retain this change.
+        let revision = run(cluster, "--keyspace shop incr changing")?["revision"].take();
+        run(cluster, "--keyspace shop incr changing")?;
+        eventually(PATIENCE, async || {
+            let line = format!("--keyspace shop get changing --revision {revision}");
+            let read = start(cluster, &line)?.finish()?;
+            ensure!(read.stderr.to_lowercase().contains("compacted"), "{read:?}");
+            Ok(())
+        })
+        .await?;
         advance_to(cluster, 26).await?;
-        ensure!(is_complete(create(cluster, "daily --expect-every 7d", "incremental")?));
-        advance_to(cluster, 26 + 7 * 24 + 2).await?;
-        ensure!(is_complete(create(cluster, "daily --full-every 30d", "incremental")?));
+        ensure!(is_complete(create(cluster, "daily", "incremental")?));
+        advance_to(cluster, 7 * 24 + 2).await?;
+        ensure!(is_complete(create(cluster, "weekly --full-every 30d", "incremental")?));
         ensure!(!is_complete(create(cluster, "rare --full-every 0", "incremental")?));
         create(cluster, "daily", "full")?;
         create(cluster, "other", "full")?;
@@ -244,6 +252,7 @@ fn restored_cluster_expects_the_backups_of_the_previous_one() {
         other.answers(1).await?;
         other.found().await?;
         other.healthy().await?;
+        ensure!(schedules(&other)?.is_empty());
         fs::rename(cluster.folder().join("store"), other.folder().join("moved"))?;
         exits(&other, "restore moved --yes", 0)?;
         shows(&other, |one| one["interval_ms"] == 3_600_000 && one["last"].is_null()).await?;
