@@ -32,7 +32,9 @@ type server struct {
 	t       *rig.T
 	process *rig.Process
 	client  *http.Client
-	token   string
+	url     string
+	// token is empty if the client has a certificate.
+	token string
 }
 
 // statusError is a response that reports a failure.
@@ -51,7 +53,7 @@ func hasStatus(err error, code int) bool {
 
 // startServer starts kube-apiserver on a store, and waits until it is ready.
 func (b binaries) startServer(t *rig.T, store []string, flags ...string) *server {
-	s := &server{t: t, token: rand.Text()}
+	s := &server{t: t, url: fmt.Sprint("https://127.0.0.1:", apiPort), token: rand.Text()}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	t.Must("generate a key", err)
 	encoded, err := x509.MarshalECPrivateKey(key)
@@ -119,12 +121,13 @@ func (s *server) open(ctx context.Context, method, path string, body any) (io.Re
 			return nil, err
 		}
 	}
-	url := fmt.Sprintf("https://127.0.0.1:%d%s", apiPort, path)
-	request, err := http.NewRequestWithContext(ctx, method, url, &content)
+	request, err := http.NewRequestWithContext(ctx, method, s.url+path, &content)
 	if err != nil {
 		return nil, err
 	}
-	request.Header.Set("Authorization", "Bearer "+s.token)
+	if s.token != "" {
+		request.Header.Set("Authorization", "Bearer "+s.token)
+	}
 	request.Header.Set("Content-Type", "application/json")
 	if method == http.MethodPatch {
 		request.Header.Set("Content-Type", "application/merge-patch+json")

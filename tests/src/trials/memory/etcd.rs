@@ -22,9 +22,9 @@ use crate::trials::patient;
 
 /// Length of a value; a write request of this API has at most 1.5 MiB.
 pub(super) const VALUE_BYTES: usize = 1 << 20;
-/// Number of values that reads encounter: nearly as many as fit into the largest answer.
+/// Number of values that reads encounter: nearly as many as an answer may keep in memory.
 pub(super) const VALUES: usize = 120;
-/// Number of values in the answer of a transaction or a removal, which has at most 16 MiB.
+/// Number of values in the answer of a transaction or a removal that fits into one result.
 const FEW: usize = 15;
 /// Number of changes that a watch reports.
 const CHANGES: usize = 30;
