@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::format::{
     Key, KeyId, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Objects, Opened, Summary, VERIFIED_SUFFIX,
-    format_time, is_cluster_name,
+    backup_time_ms, format_time, is_cluster_name,
 };
 use crate::store::Store;
 use crate::{Error, Result};
@@ -63,13 +63,31 @@ impl Archive {
         let (store, all) = (self.store.location(), clusters.join(", "));
         Err(Error::Invalid(match found.as_slice() {
             [one] => return Ok((*one).clone()),
-            [] if clusters.is_empty() => format!(
-                "{store} has no backups; give the location that was given to `holdfast backup \
-                 create`"
-            ),
+            [] if clusters.is_empty() => self.without_backups().await?,
             [] => format!("{store} has no backups of cluster {start}; it has those of {all}"),
             _ => format!("{store} has backups of clusters {all}; choose one with --cluster"),
         }))
+    }
+
+    /// Explains a location without clusters, which is often a directory inside a store.
+    async fn without_backups(&self) -> Result<String> {
+        let (store, listing) = (self.store.location(), self.store.list("").await?);
+        let (what, levels) = if listing.objects.iter().any(|object| object.name == MANIFEST) {
+            ("backup", 2)
+        } else if listing.directories.iter().any(|name| backup_time_ms(name).is_some()) {
+            ("cluster", 1)
+        } else {
+            return Ok(format!(
+                "{store} has no backups; give the location that was given to `holdfast backup \
+                 create`"
+            ));
+        };
+        let mut parts = store.trim_end_matches('/').rsplitn(levels + 1, '/').skip(levels - 1);
+        let remedy = match (parts.next().is_some_and(is_cluster_name), parts.next()) {
+            (true, Some(parent)) => format!("give the store, {parent}"),
+            _ => "a store has its backups in STORE/CLUSTER-ID/BACKUP-ID".to_owned(),
+        };
+        Ok(format!("{store} is the directory of one {what}; {remedy}"))
     }
 
     /// Reads the manifest of a backup.

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::format::{
-    CutSummary, KeyId, KeyspaceSummary, MANIFEST, Manifest, Objects, SpanBackup, SpanPoint,
-    Summary, VERIFIED_SUFFIX, backup_time_ms, format_time,
+    CutSummary, DAMAGED_SUFFIX, KeyId, KeyspaceSummary, MANIFEST, Manifest, Objects, SpanBackup,
+    SpanPoint, Summary, VERIFIED_SUFFIX, backup_time_ms, format_time,
 };
 use crate::store::StoreError;
 use crate::{Archive, Error, Result};
@@ -32,6 +32,8 @@ pub struct Catalog {
     unreadable: Vec<Unreadable>,
     incomplete: Vec<String>,
     vanished: Vec<String>,
+    damaged: BTreeSet<String>,
+    allows_partial: bool,
     /// Manifests by ID, and their size. Locked because manifests are loaded concurrently.
     cache: Mutex<(BTreeMap<String, Arc<Manifest>>, usize)>,
 }
@@ -43,11 +45,12 @@ pub struct Backup {
     pub summary: Summary,
     /// Its key, if it is encrypted.
     pub key_id: Option<KeyId>,
-    /// Whether the store records that it was read back, with the backups that it needs.
+    /// Whether the store records that it was read back, with the backups that it needs, and no
+    /// damage since.
     pub is_verified: bool,
 }
 
-/// A backup whose manifest is corrupt, is too new or needs another key.
+/// A backup whose manifest is corrupt, is too new, needs another key or is refused by the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable {
     /// The ID of the backup.
@@ -95,7 +98,7 @@ impl Catalog {
     /// Lists the backups of `cluster`. Cost: one small request for each.
     ///
     /// # Errors
-    /// A request to the store failed. A bad manifest is no error; see [`Catalog::unreadable`].
+    /// The store cannot be listed. A bad manifest is no error; see [`Catalog::unreadable`].
     pub async fn load(archive: &Archive, cluster: &str) -> Result<Self> {
         Self::load_from(archive, cluster, "").await
     }
@@ -106,9 +109,11 @@ impl Catalog {
     /// As for [`Catalog::load`].
     pub async fn load_from(archive: &Archive, cluster: &str, first: &str) -> Result<Self> {
         let listing = archive.store().list(cluster).await?;
-        let names = listing.objects.iter().map(|object| object.name.as_str());
-        let verified: BTreeSet<&str> =
-            names.filter_map(|name| name.strip_suffix(VERIFIED_SUFFIX)).collect();
+        let records = |suffix: &str| -> BTreeSet<String> {
+            let ids = listing.objects.iter().filter_map(|object| object.name.strip_suffix(suffix));
+            ids.filter(|id| *id >= first && backup_time_ms(id).is_some()).map(Into::into).collect()
+        };
+        let (verified, damaged) = (records(VERIFIED_SUFFIX), records(DAMAGED_SUFFIX));
         let mut ids = listing.directories;
         ids.retain(|id| id.as_str() >= first && backup_time_ms(id).is_some());
         let read = |id: String| async move { (archive.summary(cluster, &id).await, id) };
@@ -120,28 +125,45 @@ impl Catalog {
             unreadable: Vec::new(),
             incomplete: Vec::new(),
             vanished: Vec::new(),
+            damaged,
+            allows_partial: false,
             cache: Mutex::default(),
         };
         while let Some((found, id)) = summaries.next().await {
             match found {
                 Ok((summary, key_id)) => {
-                    let is_verified = verified.contains(id.as_str());
+                    let is_verified = verified.contains(&id)
+                        && !catalog.damaged.contains(&id)
+                        && catalog.damage(&summary.previous).is_none();
                     catalog.backups.push(Backup { summary, key_id, is_verified });
                 }
                 Err(Error::Store(StoreError::Missing { .. })) => catalog.incomplete.push(id),
-                Err(error @ Error::Store(_)) => return Err(error),
                 Err(error) => {
+                    // One backup can be archived or another user's. An outage affects them all.
+                    if matches!(error, Error::Store(_)) {
+                        archive.store().list(&format!("{cluster}/{MANIFEST}")).await?;
+                    }
                     let wall_ms = backup_time_ms(&id).unwrap_or_default();
                     catalog.unreadable.push(Unreadable { id, wall_ms, error });
                 }
             }
         }
-        let is_missing = |id: &&str| {
-            let is_unreadable = catalog.unreadable.iter().any(|one| one.id == *id);
-            *id >= first && !is_unreadable && catalog.backup(id).is_err()
+        let is_missing = |id: &&String| {
+            catalog.backup(id).is_err() && catalog.unreadable.iter().all(|one| one.id != **id)
         };
-        catalog.vanished = verified.into_iter().filter(is_missing).map(String::from).collect();
+        catalog.vanished = verified.union(&catalog.damaged).filter(is_missing).cloned().collect();
         Ok(catalog)
+    }
+
+    /// Lets ranges be filled from an older backup if the newest one is damaged or unreadable.
+    #[must_use]
+    pub fn allowing_partial(self) -> Self {
+        Self { allows_partial: true, ..self }
+    }
+
+    /// Returns whether [`Catalog::allowing_partial`] was called.
+    pub fn allows_partial(&self) -> bool {
+        self.allows_partial
     }
 
     /// Returns the archive.
@@ -169,9 +191,14 @@ impl Catalog {
         &self.incomplete
     }
 
-    /// Returns the IDs of backups that were verified once, and have no manifest now.
+    /// Returns the IDs of backups that were checked once, and have no manifest now.
     pub fn vanished(&self) -> &[String] {
         &self.vanished
+    }
+
+    /// Returns the IDs of the backups in which a check has found damage.
+    pub fn damaged(&self) -> &BTreeSet<String> {
+        &self.damaged
     }
 
     /// Returns the backups by the ID of their chain, oldest first. A chain can be broken; see
@@ -214,26 +241,6 @@ impl Catalog {
         }
         moments.sort_by_key(|moment| (moment.cut.wall_ms, moment.backup.summary.is_full()));
         moments
-    }
-
-    /// Returns the last cut at or before `at_ms` that `is_suitable` accepts.
-    ///
-    /// # Errors
-    /// A later backup at or before `at_ms` cannot be read, so the result might be older than what
-    /// was asked for. An earlier `at_ms` avoids that backup.
-    pub fn last_moment(
-        &self,
-        at_ms: u64,
-        is_suitable: impl Fn(&Moment<'_>) -> bool,
-    ) -> Result<Option<Moment<'_>>> {
-        let mut moments = self.moments().into_iter().rev();
-        let found = moments.find(|moment| moment.cut.wall_ms <= at_ms && is_suitable(moment));
-        let found_ms = found.map_or(0, |found| found.cut.wall_ms);
-        // If nothing was found, the cut may be in a later backup.
-        let hides = |other: &&Unreadable| {
-            found.is_none() || (found_ms < other.wall_ms && other.wall_ms <= at_ms)
-        };
-        self.unreadable.iter().rfind(hides).map_or(Ok(found), |other| Err(other.error.clone()))
     }
 
     /// Returns the whole manifest of a backup.
@@ -335,6 +342,12 @@ impl<'a> Moment<'a> {
     /// Returns whether this is the backup's own cut, and not one between two backups.
     pub fn is_backup(&self) -> bool {
         self.cut.wall_ms == self.backup.summary.wall_ms()
+    }
+
+    /// Returns whether two backups record the same cut here.
+    pub fn is_same_cut(&self, other: &Moment<'_>) -> bool {
+        let id = self.backup.summary.cut_id;
+        id != 0 && id == other.backup.summary.cut_id && self.cut.wall_ms == other.cut.wall_ms
     }
 
     /// Returns whether all keyspaces of the backup's scope can be restored to this cut.

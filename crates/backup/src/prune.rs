@@ -1,23 +1,27 @@
 //! Deletes the chains that no time within the retention period needs, and leftover objects.
 //!
-//! Each schedule and scope is pruned by itself. Its newest chain and its newest verified chain
-//! always stay, as do salvages and everything that cannot be read or has an unknown name.
+//! Each schedule and scope is pruned by itself. A chain is deleted only after a newer full backup
+//! has been read back, however often that was verified before. Salvages always stay, as does
+//! everything that cannot be read or has an unknown name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_env::defect;
 
-use crate::Result;
 use crate::catalog::{Backup, Catalog};
+pub use crate::damage::record_verdicts;
 use crate::format::{MANIFEST, backup_time_ms, is_object_name};
 use crate::store::ObjectInfo;
-use crate::verify::Report;
+use crate::verify::{Depth, Fault, verify};
+use crate::{Error, Result};
 
-/// The age from which a directory without a manifest cannot be a backup in progress: the marks of
-/// its cut have expired.
+/// The age from which a directory without a manifest counts as a failed backup. One that is
+/// still in progress then fails its check of the objects.
 const LEFTOVER_AGE_MS: u64 = 24 * 3600 * 1000;
 const DELETES_IN_FLIGHT: usize = 16;
+const HELD_BACK: &str = "no sound successor";
 
 /// The chains and objects that [`carry_out`] deletes, and the chains that it keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +30,8 @@ pub struct Plan {
     pub chains: Vec<Chain>,
     /// The backups without a manifest whose remains are deleted, with the size of these.
     pub leftovers: Vec<(String, u64)>,
+    /// The faults of backups that should have replaced older ones.
+    pub faults: Vec<Fault>,
 }
 
 /// A chain in a [`Plan`].
@@ -53,6 +59,11 @@ impl Plan {
         self.chains.iter().filter(|chain| chain.kept_because.is_none())
     }
 
+    /// Returns whether an expired chain is kept, because no newer backup could be read back.
+    pub fn is_held_back(&self) -> bool {
+        self.chains.iter().any(|chain| chain.kept_because == Some(HELD_BACK))
+    }
+
     /// Returns whether nothing is deleted.
     pub fn is_empty(&self) -> bool {
         self.leftovers.is_empty() && self.expired().next().is_none()
@@ -70,6 +81,8 @@ impl Plan {
 ///
 /// The period is counted back from the last cut of each schedule if that is before `now_ms`. So
 /// neither a clock that is ahead nor a schedule that has stopped shortens it.
+///
+/// It reads the full backups back that replace older ones, and records the result in the store.
 ///
 /// # Errors
 /// The store cannot be listed.
@@ -89,11 +102,14 @@ pub async fn plan(
             series.entry(key).or_default().push(backups);
         }
     }
-    for chains in series.values() {
+    let mut checks = Checks { catalog, now_ms, states: BTreeMap::new(), faults: Vec::new() };
+    for chains in series.values_mut() {
+        chains.sort_by_key(|backups| backups[0].summary.rank());
         let last_ms = chains.iter().flatten().map(|backup| backup.summary.wall_ms()).max();
         let horizon_ms = now_ms.min(last_ms.unwrap_or(0)).saturating_sub(keep_ms);
-        plan.chains.extend(judge(catalog, chains, horizon_ms).await?);
+        plan.chains.extend(checks.judge(chains, horizon_ms).await?);
     }
+    plan.faults = checks.faults;
     plan.chains.sort_by(|a, b| a.id.cmp(&b.id));
     let ids = catalog.incomplete().iter().chain(catalog.vanished());
     for id in ids.collect::<BTreeSet<_>>() {
@@ -122,9 +138,10 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
             continue;
         }
         for id in chain.backups.iter().rev() {
-            if catalog.backup(id)?.is_verified {
+            if catalog.backup(id)?.is_verified || catalog.damage(id).is_some() {
                 archive.forget_verified(cluster, id).await?;
             }
+            catalog.forget_damage(id).await?;
             archive.store().delete(&format!("{cluster}/{id}/{MANIFEST}")).await?;
         }
         for id in &chain.backups {
@@ -135,69 +152,92 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
         delete_objects(catalog, id).await?;
         if catalog.vanished().contains(id) {
             archive.forget_verified(cluster, id).await?;
+            catalog.forget_damage(id).await?;
         }
     }
     Ok(())
 }
 
-/// Withdraws the records of the backups that `report` has found faulty. With the time of a complete
-/// verification, it also records the backups whose digests were computed.
-///
-/// # Errors
-/// The store cannot be written.
-pub async fn record_verdicts(
-    catalog: &Catalog,
-    report: &Report,
-    complete_at_ms: Option<u64>,
-) -> Result<()> {
-    for fault in report.faults.iter().filter(|fault| fault.error.is_damage()) {
-        for id in &fault.backups {
-            if catalog.backup(id).is_ok_and(|backup| backup.is_verified) {
-                catalog.archive().forget_verified(catalog.cluster(), id).await?;
+/// The full backups that one plan has read back.
+struct Checks<'a> {
+    catalog: &'a Catalog,
+    now_ms: u64,
+    states: BTreeMap<&'a str, State>,
+    faults: Vec<Fault>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Sound,
+    Damaged,
+    /// Its objects exist, but the store refuses to read them, as after a lifecycle rule.
+    Archived,
+}
+
+impl<'a> Checks<'a> {
+    /// Judges the chains of one schedule and scope, which are given oldest first.
+    async fn judge(&mut self, chains: &[Vec<&'a Backup>], horizon_ms: u64) -> Result<Vec<Chain>> {
+        let mut judged = Vec::new();
+        for backups in chains {
+            let mut chain = describe(backups);
+            let end = backups.iter().map(|backup| backup.summary.rank()).max();
+            let mut newer: Vec<&Backup> = chains.iter().rev().map(|backups| backups[0]).collect();
+            newer.retain(|one| one.summary.is_full() && Some(one.summary.rank()) > end);
+            // These can serve the start of the retention period in place of the chain.
+            let mut successors = newer.clone();
+            successors.retain(|one| (chain.last_ms..=horizon_ms).contains(&one.summary.wall_ms()));
+            chain.kept_because = if backups[0].summary.is_salvage {
+                Some("salvage")
+            } else if newer.is_empty() {
+                Some("newest chain")
+            } else if successors.is_empty() {
+                Some("within the retention period")
+            } else {
+                (!self.is_replaced(&successors, &newer).await?).then_some(HELD_BACK)
+            };
+            judged.push(chain);
+        }
+        Ok(judged)
+    }
+
+    async fn is_replaced(
+        &mut self,
+        successors: &[&'a Backup],
+        newer: &[&'a Backup],
+    ) -> Result<bool> {
+        Ok(self.any(successors, State::Sound).await?
+            || (self.any(successors, State::Archived).await?
+                && self.any(newer, State::Sound).await?))
+    }
+
+    async fn any(&mut self, backups: &[&'a Backup], wanted: State) -> Result<bool> {
+        for backup in backups {
+            let id = backup.summary.id.as_str();
+            if !self.states.contains_key(id) {
+                let state = self.read_back(id).await?;
+                self.states.insert(id, state);
+            }
+            if self.states[id] == wanted {
+                return Ok(true);
             }
         }
+        Ok(false)
     }
-    let Some(wall_ms) = complete_at_ms else { return Ok(()) };
-    for verdict in &report.backups {
-        if verdict.is_sound && verdict.digest.is_some() {
-            let backup = catalog.backup(&verdict.id)?;
-            catalog.archive().record_verified(&backup.summary, wall_ms).await?;
-        }
-    }
-    Ok(())
-}
 
-/// Judges the chains of one schedule and scope, which are given oldest first.
-async fn judge(catalog: &Catalog, chains: &[Vec<&Backup>], horizon_ms: u64) -> Result<Vec<Chain>> {
-    let mut judged = Vec::new();
-    // The time of the full backup that serves the start of the retention period, or a later time.
-    let mut successor_ms = None;
-    let mut has_verified = false;
-    for backups in chains.iter().rev() {
-        let first = &backups[0].summary;
-        let mut chain = describe(backups);
-        let is_verified =
-            backups.iter().any(|one| one.is_verified && catalog.lineage(&one.summary.id).is_ok());
-        let is_superseded = successor_ms.is_some_and(|time_ms| chain.last_ms <= time_ms);
-        chain.kept_because = [
-            (first.is_salvage, "salvage"),
-            (judged.is_empty(), "newest chain"),
-            (!is_superseded, "within the retention period"),
-            (is_verified && !has_verified, "newest verified chain"),
-        ]
-        .into_iter()
-        .find_map(|(applies, reason)| applies.then_some(reason));
-        has_verified |= is_verified;
-        if successor_ms.is_none()
-            && chain.first_ms <= horizon_ms
-            && first.is_full()
-            && has_its_objects(catalog, &first.id).await?
-        {
-            successor_ms = Some(chain.first_ms);
+    async fn read_back(&mut self, id: &str) -> Result<State> {
+        let mut report = verify(self.catalog, &[id], Depth::Quick, &()).await?;
+        if report.faults.is_empty() && !defect!(DAMAGE_FORGOTTEN) {
+            report = match verify(self.catalog, &[id], Depth::Complete, &()).await {
+                Err(Error::Store(_)) => return Ok(State::Archived),
+                report => report?,
+            };
         }
-        judged.push(chain);
+        // A store that is full must still be pruned.
+        let _ = record_verdicts(self.catalog, &report, Some(self.now_ms)).await;
+        let state = if report.faults.is_empty() { State::Sound } else { State::Damaged };
+        self.faults.extend(report.faults);
+        Ok(state)
     }
-    Ok(judged)
 }
 
 fn describe(backups: &[&Backup]) -> Chain {
@@ -211,15 +251,6 @@ fn describe(backups: &[&Backup]) -> Chain {
         last_ms: times.max().unwrap_or_default(),
         bytes: summaries.map(|summary| summary.bytes).sum(),
         kept_because: None,
-    }
-}
-
-/// Returns whether a backup passes a quick check, so that older ones can be given up for it.
-async fn has_its_objects(catalog: &Catalog, id: &str) -> Result<bool> {
-    match catalog.manifest(id).await {
-        Ok(manifest) => Ok(catalog.archive().objects(&manifest)?.check_sizes().await?.is_empty()),
-        Err(error) if error.is_damage() => Ok(false),
-        Err(error) => Err(error),
     }
 }
 

@@ -1,5 +1,7 @@
 //! One keyspace as it was at a recorded cut, read from a store without a cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_model::Span;
@@ -9,6 +11,8 @@ use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
 use crate::catalog::{Catalog, Layer, Moment, Resolved};
 use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
 use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, Memory, Merge, Merged};
+use crate::splice::splice;
+use crate::store::StoreError;
 use crate::{Digest, Error, Result};
 
 /// The keys of one keyspace at one cut.
@@ -17,9 +21,10 @@ use crate::{Digest, Error, Result};
 pub struct Snapshot {
     resolved: Resolved,
     prefix: Bytes,
-    is_salvage: bool,
-    /// Whether the cut lies between two backups.
-    is_between: bool,
+    /// The number of last layers whose leases can have existed at the cut.
+    lease_layers: usize,
+    /// The width of the widest range that keys and leases are taken from.
+    width_max: u128,
 }
 
 /// A live key.
@@ -44,12 +49,30 @@ impl Snapshot {
     /// # Errors
     /// As for [`Catalog::resolve`].
     pub async fn open(catalog: &Catalog, moment: Moment<'_>, keyspace_id: u64) -> Result<Self> {
+        let mut resolved = catalog.resolve(moment, keyspace_id).await?;
+        // The clock of a replica without a leader stands still, but its keys must not live longer.
+        for point in resolved.points.iter_mut().filter(|_| moment.backup.summary.is_salvage) {
+            point.clock_ms = point.clock_ms.max(resolved.wall_ms);
+        }
+        let widest = resolved.points.iter().map(|point| point.span.width()).max();
         Ok(Self {
-            resolved: catalog.resolve(moment, keyspace_id).await?,
+            resolved,
             prefix: Bytes::new(),
-            is_salvage: moment.backup.summary.is_salvage,
-            is_between: !moment.is_backup(),
+            lease_layers: if moment.is_backup() { 1 } else { 2 },
+            width_max: widest.unwrap_or(Span::ALL.width()),
         })
+    }
+
+    /// Returns the snapshot that has each of `parts` from the source with its index.
+    pub(crate) fn spliced(sources: Vec<Self>, parts: &[(Span, usize)]) -> Self {
+        let widest = parts.iter().map(|part| sources[part.1].width_max).max();
+        let sources: Vec<Resolved> = sources.into_iter().map(|source| source.resolved).collect();
+        Self {
+            resolved: splice(&sources, parts),
+            prefix: Bytes::new(),
+            lease_layers: usize::MAX,
+            width_max: widest.unwrap_or(Span::ALL.width()),
+        }
     }
 
     /// Returns the first cut at or after `revision` of the keyspace `name`, in the newest backup
@@ -67,7 +90,8 @@ impl Snapshot {
     ) -> Result<Moment<'a>> {
         let mut ranges = 1;
         let (mut below, mut above) = (None, None);
-        for backup in catalog.backups().iter().rev() {
+        let salvages = catalog.backups().iter().rev().filter(|one| one.summary.is_salvage);
+        for backup in catalog.newest_first().into_iter().chain(salvages) {
             let Some(found) = backup.moment().keyspace(name) else { continue };
             if !prefix.starts_with(&backup.summary.scope.prefix) {
                 continue;
@@ -117,7 +141,9 @@ impl Snapshot {
     pub fn at_revision(mut self, revision: u64) -> Self {
         let [point] = self.resolved.points.as_mut_slice() else { panic!("several ranges") };
         assert!(revision <= point.revision);
-        self.is_between |= revision < point.revision;
+        if revision < point.revision {
+            self.lease_layers = 2;
+        }
         point.revision = revision;
         self
     }
@@ -145,7 +171,7 @@ impl Snapshot {
 
     /// Returns the spans that a salvage found on no node.
     pub fn missing_spans(&self) -> Vec<Span> {
-        let spans = self.last_layer().spans.iter();
+        let spans = self.layers().iter().flat_map(|layer| &layer.spans);
         spans.filter(|span| span.is_missing).map(|span| span.span()).collect()
     }
 
@@ -196,6 +222,53 @@ impl Snapshot {
         Ok(digest)
     }
 
+    /// Checks that the objects of the backups that are not in `checked` exist with their sizes.
+    pub(crate) async fn check_objects(&self, checked: &mut BTreeSet<(String, u32)>) -> Result<()> {
+        for layer in self.layers() {
+            let runs =
+                layer.spans.iter().flat_map(|span| [&span.versions, &span.leases, &span.auth]);
+            let used = runs.flat_map(|run| &run.extents).map(|extent| extent.object);
+            let unchecked = used.filter(|object| checked.insert((layer.backup.clone(), *object)));
+            let needed: Vec<String> =
+                unchecked.map(|object| layer.objects.location(object as usize)).collect();
+            if needed.is_empty() {
+                continue;
+            }
+            // Damage to other keyspaces does not matter.
+            let is_needed = |error: &Error| match error {
+                Error::Corrupt { object, .. } | Error::Store(StoreError::Missing { object }) => {
+                    needed.contains(object)
+                }
+                _ => true,
+            };
+            if let Some(error) = layer.objects.check_sizes().await?.into_iter().find(is_needed) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all that a restore of `span` needs.
+    pub(crate) async fn read_back(&self, span: Span) -> Result<()> {
+        for source in self.sources() {
+            if merge::overlap(source, span).is_some() {
+                let mut merge = self.merge(source).await?;
+                while merge.next(|_, position| span.contains(position)).await?.is_some() {}
+                let mut leases = self.leases(source);
+                while leases.next().await?.is_some() {}
+            }
+        }
+        let mut auth = self.auth();
+        while auth.next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// Returns the place of the cut at `position`.
+    pub(crate) fn point_at(&self, position: u64) -> SpanPoint {
+        let after = self.points().partition_point(|point| point.span.start <= position);
+        *self.points().get(after.wrapping_sub(1)).expect("a cut covers the ring")
+    }
+
     pub(crate) fn layers(&self) -> &[Layer] {
         &self.resolved.layers
     }
@@ -226,8 +299,7 @@ impl Snapshot {
     /// Returns the highest number of equal ranges that a new keyspace can have such that none of
     /// the ranges at the cut is divided, which could part a lease from its keys.
     pub(crate) fn undivided_ranges(&self) -> u32 {
-        let widest = self.points().iter().map(|point| point.span.width()).max();
-        let count = Span::ALL.width() / widest.unwrap_or(Span::ALL.width());
+        let count = Span::ALL.width() / self.width_max;
         1 << count.ilog2().min(RANGES_PER_KEYSPACE_MAX.ilog2())
     }
 
@@ -237,7 +309,7 @@ impl Snapshot {
 
     /// Returns the leases around `span` that the backups before and after the cut list.
     pub(crate) fn leases(&self, span: Span) -> LeaseMerge<'_> {
-        let first = self.layers().len().saturating_sub(if self.is_between { 2 } else { 1 });
+        let first = self.layers().len().saturating_sub(self.lease_layers);
         LeaseMerge::new(&self.layers()[first..], span)
     }
 
@@ -249,8 +321,7 @@ impl Snapshot {
 
     /// Returns the time that a key with a TTL had left at the cut, which is 0 if it had expired.
     pub(crate) fn time_left_ms(&self, merged: &Merged) -> Option<u64> {
-        // The clock of a replica without a leader stands still, but its keys must not live longer.
-        let now_ms = merged.point.clock_ms.max(if self.is_salvage { self.wall_ms() } else { 0 });
+        let now_ms = merged.point.clock_ms;
         let expires_at_ms = merged.version.expires_at_ms;
         (expires_at_ms != 0).then(|| expires_at_ms.saturating_sub(now_ms))
     }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use holdfast_wire::v1::{KeyVersion, SavedAuthRecord, SavedLease};
 
 use crate::catalog::{Backup, Catalog, Layer};
-use crate::format::{Record, RunReader, SpanBackup, VERIFIED_SUFFIX};
+use crate::format::{Record, RunReader, SpanBackup};
 use crate::merge::{self, out_of_order};
 use crate::{Digest, Error, Result, Snapshot};
 
@@ -17,7 +17,7 @@ const READ_AHEAD_BYTES: usize = 4 * 1024 * 1024;
 /// The extent of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// The manifests can be read, and all objects exist with their size.
+    /// The manifests can be read, all objects exist with their size, and no damage is recorded.
     Quick,
     /// Also the SHA-256 and the frames of every object, the order of the records, and the digest of
     /// each chain at its last cut. This reads the objects twice.
@@ -56,6 +56,8 @@ pub struct Verdict {
     pub id: String,
     /// Whether no fault was found in it or in a backup that it needs.
     pub is_sound: bool,
+    /// The number of ranges that a salvage found on no node.
+    pub missing_spans: u32,
     /// The digest of all keyspaces at its cut. It is computed for the last backup of each chain,
     /// and for backups that share their cut with another one.
     pub digest: Option<Digest>,
@@ -93,7 +95,7 @@ pub async fn verify(
         digests: BTreeMap::new(),
         merged: BTreeSet::new(),
     };
-    check.select(ids)?;
+    check.select(ids);
     if ids.is_empty() {
         check.lost_manifests().await?;
     }
@@ -135,7 +137,7 @@ struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    fn select(&mut self, ids: &[&str]) -> Result<()> {
+    fn select(&mut self, ids: &[&str]) {
         let catalog = self.catalog;
         let mut wanted: BTreeSet<String> = ids.iter().map(|id| (*id).to_owned()).collect();
         if ids.is_empty() {
@@ -155,11 +157,10 @@ impl<'a> Check<'a> {
                     let previous = &backup.summary.previous;
                     wanted.extend((!previous.is_empty()).then(|| previous.clone()));
                 }
-                Err(error) => self.note(&[&id], Err(error))?,
+                Err(error) => self.add_fault(&[&id], error),
             }
         }
         self.backups.reverse();
-        Ok(())
     }
 
     /// Finds verified backups whose manifest is gone. If no increment follows them, they look like
@@ -170,8 +171,7 @@ impl<'a> Check<'a> {
         for id in catalog.vanished() {
             if !self.report.faults.iter().any(|fault| fault.backups.contains(id)) {
                 // It may have been pruned or completed while the catalog was loaded.
-                let record = format!("{id}{VERIFIED_SUFFIX}");
-                if !records.iter().any(|found| found.name == record) {
+                if !records.iter().any(|found| found.name.starts_with(id)) {
                     continue;
                 }
                 let found = catalog.archive().summary(catalog.cluster(), id).await;
@@ -188,7 +188,10 @@ impl<'a> Check<'a> {
         self.report.objects += objects.list().len() as u64;
         self.report.bytes += backup.summary.bytes;
         if depth == Depth::Quick {
-            let errors = objects.check_sizes().await?;
+            let mut errors = objects.check_sizes().await?;
+            if errors.is_empty() && self.catalog.damaged().contains(id) {
+                errors.extend(self.catalog.damage(id));
+            }
             return errors.into_iter().try_for_each(|error| self.note(&[id], Err(error)));
         }
         let mut checks = Vec::new();
@@ -270,7 +273,8 @@ impl<'a> Check<'a> {
             });
             let equals = equals.get(id).map(|other| (*other).clone());
             let is_sound = self.is_sound(backup);
-            self.report.backups.push(Verdict { id: id.clone(), is_sound, digest, equals });
+            let (id, missing_spans) = (id.clone(), backup.summary.missing_spans);
+            self.report.backups.push(Verdict { id, is_sound, missing_spans, digest, equals });
         }
         self.report.faults.sort_by(|a, b| a.backups.first().cmp(&b.backups.first()));
         Ok(self.report)
@@ -304,19 +308,17 @@ impl<'a> Check<'a> {
         if matches!(error, Error::Store(_)) && !error.is_damage() {
             return Err(error);
         }
-        let mut dependents: BTreeSet<&str> = ids.iter().map(|id| id.as_str()).collect();
-        let mut wall_ms: Option<(u64, u64)> = None;
-        for Backup { summary, .. } in self.catalog.backups() {
-            if dependents.contains(&*summary.id) || dependents.contains(&*summary.previous) {
-                dependents.insert(&summary.id);
-                let first_ms = summary.cuts.first().map_or(0, |cut| cut.wall_ms);
-                let first_ms = wall_ms.map_or(first_ms, |(earlier, _)| earlier.min(first_ms));
-                wall_ms = Some((first_ms, summary.wall_ms()));
-            }
-        }
+        self.add_fault(ids, error);
+        Ok(())
+    }
+
+    fn add_fault(&mut self, ids: &[&String], error: Error) {
+        let dependents = self.catalog.dependents(ids.iter().map(|id| id.as_str()));
+        let readable = dependents.iter().filter_map(|id| self.catalog.backup(id).ok());
+        let times = readable.flat_map(|backup| &backup.summary.cuts).map(|cut| cut.wall_ms);
+        let wall_ms = times.clone().min().zip(times.max());
         let backups = dependents.into_iter().map(str::to_owned).collect();
         self.report.faults.push(Fault { error, backups, wall_ms });
-        Ok(())
     }
 }
 
@@ -360,7 +362,7 @@ mod tests {
 
     use super::*;
     use crate::Archive;
-    use crate::format::Key;
+    use crate::format::{Key, VERIFIED_SUFFIX};
     use crate::store::Store;
     use crate::test_chain::{CLUSTER, Chain};
 

@@ -32,11 +32,17 @@ impl FromStr for When {
     type Err = String;
 
     /// Parses RFC 3339, also with spaces, without seconds or with `UTC` as the zone, or an age like
-    /// `10m` and `2 hours ago`. A time without a zone is refused: a wrong guess would restore a
+    /// `10m` and `2 hours ago`. It also reads `@SECONDS`, and what `date` and Go print.
+    ///
+    /// A time without a zone is refused: a wrong guess would restore a
     /// state that is hours off, which might go unnoticed.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
+        if let Some(seconds) = text.strip_prefix('@') {
+            return unix_time(seconds).ok_or_else(|| format!("{text:?} is not a time; {FORMS}"));
+        }
         let lower = text.to_ascii_lowercase();
+        let lower = compact(&lower).or_else(|| in_words(&lower)).unwrap_or(lower);
         let mut rest = Scanner(&lower);
         let Some(date) = rest.date() else { return age(text) };
         let invalid = |what| format!("{text:?} has an invalid {what}; {FORMS}");
@@ -55,6 +61,50 @@ impl FromStr for When {
         let wall_ms = (seconds - offset_seconds) * 1_000 + i64::from(time.millisecond());
         wall_ms.try_into().map(Self::At).map_err(|_| format!("{text:?} is before 1970"))
     }
+}
+
+/// Parses seconds since the Unix epoch, with an optional fraction.
+fn unix_time(text: &str) -> Option<When> {
+    let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    fraction.bytes().all(|digit| digit.is_ascii_digit()).then_some(())?;
+    seconds.parse::<u64>().ok()?;
+    format!("{seconds}{fraction:0<3.3}").parse().ok().map(When::At)
+}
+
+/// Rewrites `20260504t123000z` as RFC 3339.
+fn compact(text: &str) -> Option<String> {
+    let mut rest = Scanner(text);
+    let date: u32 = rest.number(8)?;
+    rest.skip("t").then_some(())?;
+    let time: u32 = rest.number(6)?;
+    let parts = |number: u32| (number / 10_000, number / 100 % 100, number % 100);
+    let ((year, month, day), (hour, minute, second)) = (parts(date), parts(time));
+    Some(format!("{year:04}-{month:02}-{day:02}t{hour:02}:{minute:02}:{second:02}{}", rest.0))
+}
+
+/// Rewrites the forms of `date`, `date -R` and systemd, which begin with the weekday, as RFC 3339.
+fn in_words(text: &str) -> Option<String> {
+    let index = |names: &str, name: &str| names.split(' ').position(|one| one == name);
+    let mut words: Vec<&str> = text.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    index("mon tue wed thu fri sat sun", words.first()?)?;
+    words.remove(0);
+    let month = |word: &str| index("jan feb mar apr may jun jul aug sep oct nov dec", word);
+    if words.iter().all(|word| month(word).is_none()) {
+        return Some(words.join(" "));
+    }
+    let mut take = |is_it: &dyn Fn(&str) -> bool| {
+        words.iter().position(|word| is_it(word)).map(|at| words.remove(at))
+    };
+    let is_number = |word: &str| word.bytes().all(|digit| digit.is_ascii_digit());
+    let month = month(take(&|word| month(word).is_some())?)? + 1;
+    let (day, year) = (take(&is_number)?, take(&is_number)?);
+    let (hour, minutes) = take(&|word| word.contains(':'))?.split_once(':')?;
+    let hour = match (hour.parse::<u8>().ok()?, take(&|word| ["am", "pm"].contains(&word))) {
+        (hour, None) => hour,
+        (hour @ 1..=12, Some(half)) => hour % 12 + if half == "pm" { 12 } else { 0 },
+        _ => return None,
+    };
+    Some(format!("{year}-{month:02}-{day:0>2} {hour:02}:{minutes} {}", words.join(" ")))
 }
 
 fn age(text: &str) -> Result<When, String> {
@@ -105,6 +155,12 @@ impl Scanner<'_> {
         if ["z", "utc", "gmt"].contains(&self.0) {
             return Some(0);
         }
+        // Go prints the name of the zone after its offset.
+        if let Some((offset, name)) = self.0.split_once(' ') {
+            let is_name = name.len() > 2 && name.bytes().all(|byte| byte.is_ascii_alphabetic());
+            (is_name || offset.starts_with(name)).then_some(())?;
+            self.0 = offset;
+        }
         let sign = if self.skip("+") { 1 } else { self.skip("-").then_some(-1)? };
         let hours: i64 = self.number(2)?;
         let has_minutes = self.skip(":") || !self.0.is_empty();
@@ -144,6 +200,17 @@ mod tests {
             ("2026-05-04 18:00:00 +0530", 0),
             ("2026-05-04 5:30-07:00", 0),
             ("2026-05-05T01:30:00+13:00", 0),
+            ("@1777897800", 0),
+            ("@1777897800.25", 250),
+            ("20260504T123000Z", 0),
+            ("20260504T143000.118+0200", 118),
+            ("2026-05-04 12:30:00.5 +0000 UTC", 500),
+            ("2026-05-04 14:30:00 +0200 CEST", 0),
+            ("Mon May  4 12:30:00 UTC 2026", 0),
+            ("Mon May  4 12:30:00 PM UTC 2026", 0),
+            ("Mon 04 May 2026 03:30:00 PM +03", 0),
+            ("Mon, 04 May 2026 14:30:00 +0200", 0),
+            ("Mon 2026-05-04 12:30:00 UTC", 0),
         ] {
             assert_eq!(text.parse(), Ok(When::At(NOON_MS + after_ms)), "{text}");
         }
@@ -171,6 +238,11 @@ mod tests {
             ("2026-05-04T24:30Z", "invalid time of day"),
             ("1969-05-04T12:30Z", "before 1970"),
             ("1777897800", "is not a time"),
+            ("@", "is not a time"),
+            ("20260504T123000", "has no time zone"),
+            ("Mon May  4 12:30:00 2026", "has no time zone"),
+            ("Mon May  4 12:30:00 CST 2026", "invalid time zone"),
+            ("2026-05-04 2:30 +02:00 pm", "invalid time zone"),
             ("12:30", "is not a time"),
             ("04/05/2026", "is not a time"),
             ("202é-05-04", "is not a time"),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use holdfast_admin::network;
+use holdfast_backup::Error;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::format::format_time;
 use holdfast_backup::restore::{
@@ -16,6 +17,7 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use crate::args::{Cli, Output};
+use crate::backup::inform;
 use crate::backup::store::{ArchiveArgs, ClusterChoice, failure};
 use crate::confirm::{self, Confirmation};
 use crate::data::bytes_json;
@@ -33,8 +35,8 @@ pub struct RestoreArgs {
     #[command(flatten)]
     choice: ClusterChoice,
     /// Restore the last state at or before this time: a time with its zone (2026-05-04T12:30:00Z),
-    /// an age (10m), or the ID of a backup. The default is the latest state.
-    #[arg(long, value_name = "TIME", conflicts_with = "revision")]
+    /// an age (10m), or the ID of a backup. The default is `latest`.
+    #[arg(long, value_name = "TIME", conflicts_with = "revision", allow_hyphen_values = true)]
     at: Option<Point>,
     /// Restore the keyspace as of this revision; requires a --keyspace that has one range.
     #[arg(long, value_name = "N")]
@@ -57,6 +59,14 @@ pub struct RestoreArgs {
     /// they would have expired.
     #[arg(long)]
     shift_ttls: bool,
+    /// Take each range from a salvage if that is newer than the backup. The result is not
+    /// consistent across ranges.
+    #[arg(long, conflicts_with = "revision")]
+    salvage: bool,
+    /// Accept an incomplete result: skip damaged or unreadable backups, and leave out ranges that
+    /// the store lacks. The plan lists what is missing.
+    #[arg(long)]
+    allow_partial: bool,
     /// The confirmation.
     #[command(flatten)]
     confirmation: Confirmation,
@@ -68,7 +78,13 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     let catalog = arguments.archive.catalog(&arguments.choice).await?;
     let client = session::client(cli)?;
     let clock = network::environment().clock;
-    let mut plan = restore::plan(&client, &catalog, &options, &*clock).await.map_err(failure)?;
+    let mut plan = match restore::plan(&client, &catalog, &options, &*clock).await {
+        Ok(plan) => plan,
+        Err(error) => {
+            remember(cli, &catalog, &error).await;
+            return Err(with_remedy(error, &catalog, &options));
+        }
+    };
     let mut document = plan_json(&catalog, &plan);
     let text = plan_text(&catalog, &plan, &options, clock.wall());
     let shown = confirm::Plan { text, document: document.clone() };
@@ -78,14 +94,39 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     let progress = Progress::new();
     let restored = restore::run(&client, &catalog, &mut plan, &progress).await;
     progress.0.finish_and_clear();
+    if let Err(failed) = &restored {
+        remember(cli, &catalog, &failed.error).await;
+    }
     let outcome = restored.map_err(explained)?;
+    outcome.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     if cli.output == Output::Json {
         add_outcome(&mut document, &outcome);
         output::line(&document.to_string())?;
     } else {
         output::line(&outcome_text(&outcome))?;
+        plan.gaps.iter().for_each(|gap| output::note(&format!("warning: incomplete: {gap}")));
     }
     Ok(Exit::Done)
+}
+
+/// Records damage, if the credentials allow it. Those that can only read are enough to restore.
+async fn remember(cli: &Cli, catalog: &Catalog, error: &Error) {
+    if error.is_damage() && catalog.record_damage(error).await.is_ok() {
+        inform::cluster(cli, catalog).await;
+    }
+}
+
+/// Returns the error of a plan, with the way to an older backup if it is about the newest one.
+fn with_remedy(error: Error, catalog: &Catalog, options: &Options) -> anyhow::Error {
+    let is_of_backup = !matches!(error, Error::Invalid(_) | Error::Cluster(_));
+    let is_search = matches!(options.point, Point::Latest | Point::Time(_));
+    match is_of_backup && is_search && !options.allow_partial && !catalog.backups().is_empty() {
+        true => failure(error).context(
+            "the newest backup cannot be used; add --allow-partial to restore the newest sound \
+             one, or choose one with --at. The cause",
+        ),
+        false => failure(error),
+    }
 }
 
 fn options(cli: &Cli, arguments: &RestoreArgs) -> Result<Options> {
@@ -112,6 +153,8 @@ fn options(cli: &Cli, arguments: &RestoreArgs) -> Result<Options> {
         ranges: arguments.ranges,
         replace: arguments.replace,
         shift_ttls: arguments.shift_ttls,
+        salvage: arguments.salvage,
+        allow_partial: arguments.allow_partial,
     })
 }
 
@@ -144,15 +187,17 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
             .into(),
         ]);
     }
+    let combined: String = plan.combined.iter().flat_map(|id| [" and ", id]).collect();
     let mut lines = vec![
         format!("{action} to {state}"),
-        format!("from backup {} of cluster {}.\n", plan.backup, catalog.cluster()),
+        format!("from backup {}{combined} of cluster {}.\n", plan.backup, catalog.cluster()),
         table.render(),
     ];
     lines.extend(plan.keyspaces.iter().filter_map(scope_text));
     if plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Replaced) {
         let text = "A replaced keyspace stays suspended under another name until you drop it. Its \
-                    watches start over, and its locks are lost.";
+                    watches start over, its locks are lost, and leases whose keys change can no \
+                    longer be renewed.";
         lines.push(text.into());
     }
     lines.extend(match plan.users {
@@ -183,21 +228,11 @@ fn scope_text(keyspace: &KeyspacePlan) -> Option<String> {
 fn warnings(plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     if plan.is_salvage {
-        let text = "this backup is a salvage, not a consistent cut: each range has the state of \
-                    one replica, which may lack acknowledged writes";
+        let text = "a salvage is not a consistent cut: each of its ranges has the state of one \
+                    replica, which may lack acknowledged writes";
         warnings.push(text.into());
     }
-    for keyspace in plan.keyspaces.iter().filter(|keyspace| !keyspace.missing_spans.is_empty()) {
-        let spans: Vec<String> = keyspace.missing_spans.iter().map(ToString::to_string).collect();
-        warnings.push(format!(
-            "the backup lacks all keys of {} of {} of keyspace {}: {}",
-            spans.len(),
-            count(keyspace.source.ranges as usize, "range"),
-            keyspace.source.name,
-            spans.join(", ")
-        ));
-    }
-    warnings.extend(plan.warnings.iter().cloned());
+    warnings.extend(plan.gaps.iter().chain(&plan.warnings).cloned());
     warnings
 }
 
@@ -237,6 +272,8 @@ fn plan_json(catalog: &Catalog, plan: &Plan) -> Value {
         "backup": plan.backup,
         "cut_time": format_time(plan.wall_ms),
         "salvage": plan.is_salvage,
+        "combined": plan.combined,
+        "missing": plan.gaps,
         "continued": plan.is_continued,
         "keyspaces": plan.keyspaces.iter().map(keyspace).collect::<Value>(),
         "users": users_json(plan.users),
@@ -257,17 +294,21 @@ fn add_outcome(document: &mut Value, outcome: &Outcome) {
     document["users"] = users_json(outcome.users);
     for (index, keyspace) in outcome.keyspaces.iter().enumerate() {
         document["keyspaces"][index]["keys"] = json!(keyspace.keys);
+        document["keyspaces"][index]["keys_left_out"] = json!(keyspace.keys_left_out);
         document["keyspaces"][index]["replaced"] = json!(keyspace.replaced);
     }
 }
 
 fn outcome_text(outcome: &Outcome) -> String {
     let mut lines = Vec::new();
-    for Restored { name, keys, replaced } in &outcome.keyspaces {
+    for Restored { name, keys, replaced, keys_left_out } in &outcome.keyspaces {
         lines.push(match keys {
             Some(keys) => format!("restored keyspace {name}: {}", count(*keys as usize, "key")),
             None => format!("keyspace {name} was restored already"),
         });
+        lines.extend(keys_left_out.filter(|keys| *keys > 0).map(|keys| {
+            format!("  left out {} whose lease has ended", count(keys as usize, "key"))
+        }));
         lines.extend(replaced.iter().map(|replaced| {
             format!(
                 "  to undo that: holdfast keyspace replace {name} --with {replaced}\n  \

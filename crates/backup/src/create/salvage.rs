@@ -16,6 +16,7 @@ use super::claim::until;
 use super::copy::{Copier, Origin, SPANS_IN_FLIGHT};
 use super::cut::{Cut, covers_ring};
 use super::{Created, Event, Job, malformed};
+use crate::catalog::Catalog;
 use crate::format::{CutSummary, KeyspaceBackup, Manifest, SpanBackup, SpanPoint, pack_cuts};
 use crate::{Error, Result};
 
@@ -110,6 +111,10 @@ impl Job {
         }
         let mut summary = self.summary(id, &survey.cut);
         summary.is_salvage = true;
+        // A salvage is often behind the store, which is no setback.
+        let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
+        summary.setbacks = catalog.newest_first().first().map_or(0, |one| one.summary.setbacks);
+        summary.recoveries = survey.map.recoveries;
         summary.cuts = vec![CutSummary { wall_ms: survey.cut.wall_ms, lacking: Vec::new() }];
         self.finish(copier, summary, keyspaces, users).await
     }
@@ -156,6 +161,8 @@ impl Survey {
         let mut holders = Vec::new();
         for status in &self.statuses {
             let replicas = status.replicas.iter().filter(|replica| replica.range_id == range.id);
+            // A range that awaits its backup has a high revision, but not its keys.
+            let replicas = replicas.filter(|one| !one.suspension.contains("cluster recover"));
             holders.extend(replicas.filter(|replica| replica.applied_index > 0).map(|replica| {
                 (!replica.failure.is_empty(), Reverse(replica.applied_index), status.node_id)
             }));

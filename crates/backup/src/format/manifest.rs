@@ -80,6 +80,16 @@ pub struct Summary {
     /// The number of spans that a salvage found on no node.
     #[prost(uint32, tag = "15")]
     pub missing_spans: u32,
+    /// The cluster's count of recoveries at the cut.
+    #[prost(uint64, tag = "16")]
+    pub recoveries: u64,
+    /// The number of times that a backup found the cluster behind the store without a recovery,
+    /// because all its disks were rolled back.
+    #[prost(uint64, tag = "17")]
+    pub setbacks: u64,
+    /// The time after which the cluster expected the next backup, or 0.
+    #[prost(uint64, tag = "18")]
+    pub interval_ms: u64,
 }
 
 /// The keys that a backup is limited to.

@@ -4,6 +4,7 @@
 //! <cluster ID>/<backup ID>/000001.data …   the runs
 //! <cluster ID>/<backup ID>/MANIFEST        written last
 //! <cluster ID>/<backup ID>.verified        the backup was read back, with those that it needs
+//! <cluster ID>/<backup ID>.damaged         a check found the damage that this text describes
 //! ```
 //!
 //! A *run* is a sorted sequence of records of one span: versions of keys, leases, or the
@@ -26,8 +27,8 @@ pub use manifest::{
     SpanBackup, Summary,
 };
 pub use name::{
-    MANIFEST, VERIFIED_SUFFIX, backup_id, backup_time_ms, cluster_name, format_time,
-    is_cluster_name, is_object_name, object_name,
+    DAMAGED_SUFFIX, MANIFEST, VERIFIED_SUFFIX, backup_id, backup_time_ms, cluster_name,
+    format_time, is_cluster_name, is_object_name, object_name,
 };
 pub use reader::{Objects, RunReader};
 pub use record::Record;

@@ -6,6 +6,8 @@ use time::{Date, Month, OffsetDateTime};
 pub const MANIFEST: &str = "MANIFEST";
 /// The suffix of the object beside a backup's directory which records that it was verified.
 pub const VERIFIED_SUFFIX: &str = ".verified";
+/// The suffix of the object beside a backup's directory which records that it is damaged.
+pub const DAMAGED_SUFFIX: &str = ".damaged";
 
 /// Returns the name of the directory of the cluster with this ID.
 pub fn cluster_name(cluster_id: &[u8]) -> String {

@@ -47,6 +47,10 @@ pub struct Options {
     /// Whether keys get the time that they had left at the cut, counted from their import.
     /// Otherwise they expire when they would have expired.
     pub shift_ttls: bool,
+    /// Whether a span is taken from a salvage if that is newer than the backup.
+    pub salvage: bool,
+    /// Whether a result with [`Plan::gaps`] is accepted.
+    pub allow_partial: bool,
 }
 
 /// One keyspace of a backup, or a part of it.
@@ -82,10 +86,11 @@ pub enum Point {
 impl FromStr for Point {
     type Err = String;
 
-    /// Parses the ID of a backup, or a time as [`When`] does.
+    /// Parses `latest`, the ID of a backup, or a time as [`When`] does.
     fn from_str(text: &str) -> Result<Self, String> {
         match backup_time_ms(text.trim()) {
             Some(wall_ms) => Ok(Self::Cut { backup: text.trim().to_owned(), wall_ms }),
+            None if text.trim().eq_ignore_ascii_case("latest") => Ok(Self::Latest),
             None => text.parse().map(Self::Time),
         }
     }

@@ -1,6 +1,7 @@
 //! The plan of a restore, and all checks that are possible before anything is created.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -14,23 +15,31 @@ use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary, restorer};
 use super::{Options, Point, select};
 use crate::catalog::{Catalog, Layer, Moment};
-use crate::format::{KeyspaceSummary, Run, format_time};
+use crate::format::{KeyspaceSummary, Run, backup_time_ms, format_time};
 use crate::merge::stored_bytes;
-use crate::store::StoreError;
+use crate::newest::Sources;
 use crate::{Error, Result, Snapshot};
 
 /// The cluster version that can fill ranges.
 const CLUSTER_VERSION: u32 = 5;
+/// The cluster version that ends the leases whose keys a restore changes.
+const STALE_LEASES_VERSION: u32 = 6;
+/// The time for which a node that may be down is asked for its free disk space.
+const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
 /// The changes that a restore will make.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The ID of the backup that records the cut.
+    /// The ID of the backup that records the cut and the users.
     pub backup: String,
     /// The time of the cut.
     pub wall_ms: u64,
-    /// Whether the backup is a salvage, and so not a consistent cut.
+    /// Whether data comes from a salvage, and so is not a consistent cut.
     pub is_salvage: bool,
+    /// The IDs of the other backups and salvages that spans are taken from.
+    pub combined: Vec<String>,
+    /// What the result lacks, one sentence each. It is empty without [`Options::allow_partial`].
+    pub gaps: Vec<String>,
     /// Whether an interrupted restore is continued.
     pub is_continued: bool,
     /// The keyspaces, by name.
@@ -121,39 +130,54 @@ pub async fn plan(
     check_options(options)?;
     let backups = client.backups();
     let survey = Survey { ranges: &backups, map: backups.current_map().await? };
-    let free_bytes = check_nodes(&backups, &survey.map).await?;
+    let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
+    let free_bytes = check_nodes(&backups, &survey.map, version).await?;
     let command = select::command_hash(catalog.cluster(), options);
     let unfinished = match survey.unfinished(command).await? {
         None => lacking_users(&backups, catalog, options, &survey, command).await?,
         unfinished => unfinished,
     };
-    let moment = match unfinished {
+    let (sources, gaps) = match unfinished {
         None => select::choose(catalog, options, clock.wall()).await?,
-        Some(restore) => select::find_cut(catalog, restore.cut)
-            .ok_or_else(|| cannot_continue(&survey.map, restore))?,
+        Some(restore) => {
+            let sources = Sources::find(catalog, restore.cut);
+            (sources.ok_or_else(|| cannot_continue(&survey.map, restore))?, Vec::new())
+        }
     };
+    let moment = with_users(catalog, &sources).await?;
+    let ids = sources.by_rank().into_iter().map(|source| source.backup.summary.id.clone());
     let base = survey.next_base(command);
     let mut plan = Plan {
         backup: moment.backup.summary.id.clone(),
         wall_ms: moment.cut.wall_ms,
-        is_salvage: moment.backup.summary.is_salvage,
+        is_salvage: sources.base.backup.summary.is_salvage || !sources.salvages.is_empty(),
+        combined: ids.filter(|id| *id != moment.backup.summary.id).collect(),
+        gaps,
         is_continued: unfinished.is_some(),
         keyspaces: Vec::new(),
         users: users(&backups, catalog, moment, options, &survey.map).await?,
-        warnings: warnings(catalog, moment, options),
-        restore: unfinished.unwrap_or(RestoreId { command, cut: select::cut_hash(moment), base }),
+        warnings: warnings(catalog, sources.base, options, clock.wall()),
+        restore: unfinished.unwrap_or(RestoreId { command, cut: sources.hash(), base }),
         options: options.clone(),
     };
     let mut checked = BTreeSet::new();
-    for source in moment.keyspaces() {
-        if options.selection.as_ref().is_none_or(|selection| selection.keyspace == source.name) {
-            let snapshot = Snapshot::open(catalog, moment, source.id).await?;
-            check_objects(&snapshot, &mut checked).await?;
-            let mut keyspace = plan.keyspace(&snapshot, moment, survey.map.nodes.len())?;
+    for source in sources.keyspaces() {
+        if select::is_selected(source, options) {
+            let snapshot = sources.open(catalog, source.id).await?;
+            if plan.is_continued {
+                snapshot.check_objects(&mut checked).await?;
+            }
+            let mut keyspace = plan.keyspace(&snapshot, sources.base, survey.map.nodes.len())?;
             keyspace.above = highest_revision(catalog, &snapshot, source).await?;
             plan.keyspaces.push(keyspace);
         }
     }
+    if options.replace && version < STALE_LEASES_VERSION {
+        let text = "holders of permits, leaderships and etcd locks may not learn of their loss; \
+                    restart them, or run `holdfast cluster upgrade --finalize` first";
+        plan.warnings.push(text.into());
+    }
+    plan.check_gaps()?;
     plan.find_occupants(&survey).await?;
     plan.check_disk_space(&free_bytes)?;
     Ok(plan)
@@ -208,6 +232,30 @@ impl Plan {
             above: 0,
             source,
         })
+    }
+
+    /// Refuses a partial result that the operator has not chosen.
+    fn check_gaps(&mut self) -> Result<()> {
+        for KeyspacePlan { source, missing_spans, .. } in &self.keyspaces {
+            let spans: Vec<String> = missing_spans.iter().map(ToString::to_string).collect();
+            if !spans.is_empty() {
+                self.gaps.push(format!(
+                    "the backup lacks all keys of {} of {} ranges of keyspace {}: {}",
+                    spans.len(),
+                    source.ranges,
+                    source.name,
+                    spans.join(", ")
+                ));
+            }
+        }
+        if self.gaps.is_empty() || self.options.allow_partial {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "the restore would be incomplete: {}. To continue without that data, add \
+             --allow-partial",
+            self.gaps.join(". Also, ")
+        )))
     }
 
     fn warn_of_fewer_ranges(&mut self, snapshot: &Snapshot, name: &str, ranges: u32) {
@@ -301,42 +349,14 @@ pub(super) async fn open(
     plan: &Plan,
     keyspace: &KeyspacePlan,
 ) -> Result<Snapshot> {
-    let moment = select::find_cut(catalog, plan.restore.cut);
-    let moment = moment.ok_or_else(|| Error::Invalid("the plan is of another store".into()))?;
-    let snapshot = Snapshot::open(catalog, moment, keyspace.source.id).await?;
+    let sources = Sources::find(catalog, plan.restore.cut);
+    let sources = sources.ok_or_else(|| Error::Invalid("the plan is of another store".into()))?;
+    let snapshot = sources.open(catalog, keyspace.source.id).await?;
     let snapshot = snapshot.with_prefix(keyspace.prefix.clone());
     Ok(match plan.options.point {
         Point::Revision(revision) => snapshot.at_revision(revision),
         _ => snapshot,
     })
-}
-
-/// Checks that the objects of the backups that are not in `checked` exist with their sizes.
-pub(super) async fn check_objects(
-    snapshot: &Snapshot,
-    checked: &mut BTreeSet<(String, u32)>,
-) -> Result<()> {
-    for layer in snapshot.layers() {
-        let runs = layer.spans.iter().flat_map(|span| [&span.versions, &span.leases, &span.auth]);
-        let used = runs.flat_map(|run| &run.extents).map(|extent| extent.object);
-        let unchecked = used.filter(|object| checked.insert((layer.backup.clone(), *object)));
-        let needed: Vec<String> =
-            unchecked.map(|object| layer.objects.location(object as usize)).collect();
-        if needed.is_empty() {
-            continue;
-        }
-        // Damage to other keyspaces does not matter.
-        let is_needed = |error: &Error| match error {
-            Error::Corrupt { object, .. } | Error::Store(StoreError::Missing { object }) => {
-                needed.contains(object)
-            }
-            _ => true,
-        };
-        if let Some(error) = layer.objects.check_sizes().await?.into_iter().find(is_needed) {
-            return Err(error);
-        }
-    }
-    Ok(())
 }
 
 /// Returns the highest revision of a keyspace in the store, which can be later than the cut.
@@ -345,8 +365,9 @@ async fn highest_revision(
     snapshot: &Snapshot,
     source: &KeyspaceSummary,
 ) -> Result<u64> {
-    let mut highest = snapshot.last_layer().spans.iter().map(|span| span.upto).max();
-    let newest = catalog.backups().iter().rev().find_map(|backup| {
+    let mut highest =
+        snapshot.layers().iter().flat_map(|layer| &layer.spans).map(|span| span.upto).max();
+    let newest = catalog.newest_first().into_iter().find_map(|backup| {
         let mut keyspaces = backup.summary.keyspaces.iter();
         let found = keyspaces.find(|found| found.name == source.name || found.id == source.id)?;
         Some((&backup.summary.id, found.id))
@@ -377,13 +398,24 @@ async fn lacking_users(
     let restorers = survey.map.keyspaces.iter().filter_map(restorer);
     let own = restorers.filter(|restore| restore.command == command && !options.replace);
     let Some(restore) = own.max_by_key(|restore| restore.base) else { return Ok(None) };
-    let Some(moment) = select::find_cut(catalog, restore.cut) else { return Ok(None) };
+    let Some(sources) = Sources::find(catalog, restore.cut) else { return Ok(None) };
     let restorer_of = |name: &str| survey.keyspace(name).and_then(restorer);
-    if moment.keyspaces().iter().any(|source| restorer_of(&source.name) != Some(restore)) {
+    if sources.keyspaces().iter().any(|source| restorer_of(&source.name) != Some(restore)) {
         return Ok(None);
     }
+    let moment = with_users(catalog, &sources).await?;
     let users = users(backups, catalog, moment, options, &survey.map).await?;
     Ok(matches!(users, Users::Imported { .. }).then_some(restore))
+}
+
+/// Returns the newest source that has the users, or else the base.
+async fn with_users<'a>(catalog: &Catalog, sources: &Sources<'a>) -> Result<Moment<'a>> {
+    for moment in sources.by_rank().into_iter().rev() {
+        if catalog.manifest(&moment.backup.summary.id).await?.contents.users.is_some() {
+            return Ok(moment);
+        }
+    }
+    Ok(sources.base)
 }
 
 async fn users(
@@ -412,7 +444,12 @@ async fn users(
     })
 }
 
-fn warnings(catalog: &Catalog, moment: Moment<'_>, options: &Options) -> Vec<String> {
+fn warnings(
+    catalog: &Catalog,
+    moment: Moment<'_>,
+    options: &Options,
+    now: Duration,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     let scope = &moment.backup.summary.scope;
     if options.selection.is_none() && !scope.keyspaces.is_empty() {
@@ -426,10 +463,34 @@ fn warnings(catalog: &Catalog, moment: Moment<'_>, options: &Options) -> Vec<Str
         let text = "the backup is not encrypted, so the key does not prove who has written it";
         warnings.push(text.into());
     }
-    let last = catalog.moments().last().map_or(0, |last| last.cut.wall_ms);
-    if options.point == Point::Latest && last > moment.cut.wall_ms {
-        warnings.push(format!("the store has a later backup, of {}", format_time(last)));
+    if moment.backup.summary.recoveries < catalog.recoveries() {
+        let text = "the backup lacks the last recovery of the cluster: it is older, or of the \
+                    nodes that were declared lost";
+        warnings.push(text.into());
     }
+    let times = catalog.newest_first().into_iter().map(|backup| backup.summary.wall_ms());
+    let last_ms = times.max().unwrap_or(moment.cut.wall_ms);
+    let last = format_time(last_ms);
+    let mut at_ms = 0;
+    if let Point::Time(when) = options.point {
+        at_ms = when.wall_ms(now);
+        warnings.extend((at_ms > last_ms).then(|| {
+            format!(
+                "the store ends at {last}. A running schedule stores later times with its next \
+                 backup; wait for that, or request it with `holdfast backup create`"
+            )
+        }));
+    } else if options.point == Point::Latest {
+        at_ms = u64::MAX;
+        warnings.extend((last_ms > moment.cut.wall_ms).then(|| {
+            format!("the store has a later backup, of {last}, with other keys or an older state")
+        }));
+    }
+    let is_later = |time_ms| moment.cut.wall_ms < time_ms && time_ms <= at_ms;
+    let later = catalog.incomplete().iter().rfind(|id| backup_time_ms(id).is_some_and(is_later));
+    warnings.extend(later.map(|id| {
+        format!("the later backup {id} has no manifest; it is in progress, has failed, or lost it")
+    }));
     for unreadable in catalog.unreadable().iter().rev().take(1) {
         if unreadable.wall_ms > moment.cut.wall_ms {
             warnings.push(format!("a later backup cannot be read: {}", unreadable.error));
@@ -460,19 +521,22 @@ fn check_options(options: &Options) -> Result<()> {
 }
 
 /// Checks the cluster version, and returns the free disk space of each node as far as it is known.
-async fn check_nodes(backups: &Backups, map: &MapResponse) -> Result<Vec<Option<u64>>> {
-    let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
+async fn check_nodes(
+    backups: &Backups,
+    map: &MapResponse,
+    version: u32,
+) -> Result<Vec<Option<u64>>> {
     if version < CLUSTER_VERSION {
         return Err(Error::Invalid(format!(
             "a restore requires cluster version {CLUSTER_VERSION}, but the cluster is at version \
-             {version}; upgrade all nodes, then run `holdfast cluster finalize-upgrade`"
+             {version}; upgrade all nodes, then run `holdfast cluster upgrade --finalize`"
         )));
     }
     let mut requests = Vec::new();
     for node in &map.nodes {
-        requests.push(backups.status(NodeId(node.id)));
+        requests.push(holdfast_runtime::timeout(STATUS_LIMIT, backups.status(NodeId(node.id))));
     }
-    let statuses = join_all(requests).await.into_iter().map(|status| status.ok());
+    let statuses = join_all(requests).await.into_iter().map(|status| status.ok()?.ok());
     let known = statuses.map(|status| status.filter(|s| s.room_bytes > 0 || s.disk_full));
     Ok(known.map(|status| status.map(|status| status.room_bytes)).collect())
 }

@@ -1,17 +1,16 @@
-//! Refills one range that has lost all its replicas, from the last backup of its keyspace.
-
-use std::collections::BTreeSet;
+//! Refills one range from the newest data that the store has of its span.
 
 use holdfast_client::Client;
 use holdfast_model::Span;
 use holdfast_wire::v1::{AdvanceRequest, FillRequest};
 
+use super::Observer;
 use super::cursor::{Cursor, RestoreId};
 use super::fill::{BATCH, Fill};
 use super::target::Target;
-use super::{Observer, plan, select};
 use crate::catalog::{Catalog, Moment};
 use crate::merge::overlap;
+use crate::newest::{Search, Sources};
 use crate::{Error, Result, Snapshot};
 
 /// The backup that a range is refilled from.
@@ -21,31 +20,72 @@ pub struct RangeSource {
     pub backup: String,
     /// The time of its cut.
     pub wall_ms: u64,
-    /// The revision of the span at that cut.
+    /// The highest revision in the span.
     pub revision: u64,
+    /// The lowest one. It differs if the span had several ranges, and is 0 if a part is missing.
+    pub revision_min: u64,
+    /// The newer backups that were skipped because of [`Catalog::allowing_partial`], and the parts
+    /// of the span that are missing.
+    pub gaps: Vec<String>,
 }
 
 impl RangeSource {
-    /// Returns the last backup that has all keys of `span` in a keyspace, or `None` if there is
-    /// none. It checks that the objects exist, and needs no cluster.
+    /// Returns the newest data of `span` in a keyspace, or `None` if the store has none. It checks
+    /// that the objects exist, and needs no cluster.
     ///
     /// # Errors
-    /// A manifest or an object of that backup is missing or damaged, or the store cannot be read.
+    /// The store cannot be read. Without [`Catalog::allowing_partial`], also if the newest data is
+    /// damaged or unreadable, or covers only a part of the span.
     pub async fn find(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<Self>> {
-        let Some((moment, snapshot)) = last(catalog, keyspace_id, span).await? else {
-            return Ok(None);
-        };
-        plan::check_objects(&snapshot, &mut BTreeSet::new()).await?;
-        Ok(Some(Self::of(moment, &snapshot, span)))
+        Ok(newest(catalog, keyspace_id, span).await?.map(|found| found.source))
     }
 
-    fn of(moment: Moment<'_>, snapshot: &Snapshot, span: Span) -> Self {
-        let points = snapshot.points().iter().filter(|point| overlap(point.span, span).is_some());
-        Self {
-            backup: moment.backup.summary.id.clone(),
-            wall_ms: moment.cut.wall_ms,
-            revision: points.map(|point| point.revision).max().unwrap_or(0),
+    /// Returns the same as [`RangeSource::find`], after it has read all that data.
+    ///
+    /// # Errors
+    /// As for [`RangeSource::find`].
+    pub async fn read_back(
+        catalog: &Catalog,
+        keyspace_id: u64,
+        span: Span,
+    ) -> Result<Option<Self>> {
+        let Some(found) = newest(catalog, keyspace_id, span).await? else { return Ok(None) };
+        if let Err(error) = found.snapshot.read_back(span).await {
+            let _ = catalog.record_damage(&error).await;
+            return Err(error);
         }
+        Ok(Some(found.source))
+    }
+
+    /// Returns whether this has all writes of a replica of the span at `revision`, and more. A
+    /// recovery raises the revision of a range above all that its lost replicas can reach.
+    pub fn is_newer_than(&self, revision: u64) -> bool {
+        self.revision > revision && self.revision_min >= revision
+    }
+}
+
+/// The data of a span.
+struct Found {
+    source: RangeSource,
+    snapshot: Snapshot,
+    hash: u64,
+}
+
+impl Found {
+    async fn open(catalog: &Catalog, sources: &Sources<'_>, id: u64, span: Span) -> Result<Self> {
+        let snapshot = sources.open(catalog, id).await?;
+        let points = snapshot.points().iter().filter(|point| overlap(point.span, span).is_some());
+        let revisions = points.map(|point| point.revision);
+        let last = sources.salvages.iter().max_by_key(|salvage| salvage.cut.wall_ms);
+        let Moment { backup, cut } = last.unwrap_or(&sources.base);
+        let source = RangeSource {
+            backup: backup.summary.id.clone(),
+            wall_ms: cut.wall_ms,
+            revision: revisions.clone().max().unwrap_or(0),
+            revision_min: revisions.min().unwrap_or(0),
+            gaps: Vec::new(),
+        };
+        Ok(Self { source, snapshot, hash: sources.hash() })
     }
 }
 
@@ -75,27 +115,26 @@ pub async fn fill_range(
         return Ok(None);
     }
     let found = match Cursor::decode(state.cursor) {
-        None => last(catalog, target.keyspace_id, span).await?,
-        Some(cursor) => match select::find_cut(catalog, cursor.restore.cut) {
+        None => newest(catalog, target.keyspace_id, span).await?,
+        Some(cursor) => match Sources::find(catalog, cursor.restore.cut) {
             None => None,
-            Some(cut) => Some((cut, Snapshot::open(catalog, cut, target.keyspace_id).await?)),
+            Some(sources) => Some(Found::open(catalog, &sources, target.keyspace_id, span).await?),
         },
     };
-    let Some((moment, snapshot)) = found else {
+    let Some(Found { source, snapshot, hash }) = found else {
         let store = catalog.archive().store().location();
         return Err(Error::Invalid(format!("{store} has no backup to fill range {range_id} from")));
     };
     let fill = Fill {
         ranges: &backups,
         snapshot: &snapshot,
-        restore: RestoreId { command: 0, cut: select::cut_hash(moment), base: range_id },
+        restore: RestoreId { command: 0, cut: hash, base: range_id },
         shift_ttls: false,
         batch: BATCH,
         name: &snapshot.settings().name,
         observer,
     };
-    let keys = fill.run(&[target]).await?;
-    let source = RangeSource::of(moment, &snapshot, span);
+    let keys = fill.run(&[target]).await?.keys;
     backups.advance(AdvanceRequest { range_id, above: above.max(source.revision) }).await?;
     // Nodes with an old map would accept writes in a keyspace that has been replaced meanwhile.
     let keyspaces = backups.current_map().await?.keyspaces;
@@ -110,25 +149,37 @@ pub async fn fill_range(
     Ok(Some((source, keys)))
 }
 
-/// Opens the last backup that has all keys of `span`. A salvage lacks the spans that it is needed
-/// for most.
-async fn last(
-    catalog: &Catalog,
-    keyspace_id: u64,
-    span: Span,
-) -> Result<Option<(Moment<'_>, Snapshot)>> {
+async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<Found>> {
     let has_keyspace = |moment: &Moment<'_>| {
         moment.backup.summary.scope.prefix.is_empty()
             && moment.keyspaces().iter().any(|keyspace| keyspace.id == keyspace_id)
     };
-    let mut at_ms = Some(u64::MAX);
-    while let Some(latest_ms) = at_ms {
-        let Some(moment) = catalog.last_moment(latest_ms, has_keyspace)? else { break };
-        let snapshot = Snapshot::open(catalog, moment, keyspace_id).await?;
-        if snapshot.missing_spans().iter().all(|missing| overlap(*missing, span).is_none()) {
-            return Ok(Some((moment, snapshot)));
-        }
-        at_ms = moment.cut.wall_ms.checked_sub(1);
+    let mut search = Search {
+        catalog,
+        is_wanted: &|keyspace| keyspace.id == keyspace_id,
+        span,
+        at_ms: u64::MAX,
+        allows_partial: catalog.allows_partial(),
+        gaps: Vec::new(),
+    };
+    let base = search.base(&has_keyspace).await?;
+    search.mind_unreadable(base)?;
+    let Some(base) = base else { return Ok(None) };
+    let sources = search.with_salvages(base, b"").await?;
+    let mut found = Found::open(catalog, &sources, keyspace_id, span).await?;
+    let missing = found.snapshot.missing_spans().into_iter();
+    let missing: Vec<Span> = missing.filter_map(|missing| overlap(missing, span)).collect();
+    if missing.iter().map(|missing| missing.width()).sum::<u128>() == span.width() {
+        return Ok(None);
     }
-    Ok(None)
+    found.source.gaps = search.gaps;
+    for missing in missing {
+        let name = &found.snapshot.settings().name;
+        let gap = format!("the store lacks the keys of keyspace {name:?} in {missing}");
+        if !catalog.allows_partial() {
+            return Err(Error::Invalid(format!("{gap}; add --allow-partial to use the rest")));
+        }
+        found.source.gaps.push(gap);
+    }
+    Ok(Some(found))
 }

@@ -1,25 +1,83 @@
-//! Chooses the cut that the options of a restore ask for.
+//! Chooses the sources that the options of a restore ask for.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use holdfast_model::Span;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Options, Point, Selection};
 use crate::catalog::{Catalog, Moment};
-use crate::format::{backup_time_ms, format_time};
+use crate::format::{KeyspaceSummary, backup_time_ms, format_time};
+use crate::newest::{Search, Sources};
 use crate::{Error, Result, Snapshot, When};
 
-/// Returns the cut for `options` if the wall time is `now`.
+/// The amount by which a time may lie in the future, because clocks differ.
+const CLOCK_SKEW_MS_MAX: u64 = 10_000;
+
+/// Returns the sources for `options` if the wall time is `now`, and what they lack. Their objects
+/// exist.
 pub(super) async fn choose<'a>(
     catalog: &'a Catalog,
     options: &Options,
     now: Duration,
-) -> Result<Moment<'a>> {
+) -> Result<(Sources<'a>, Vec<String>)> {
     let selection = options.selection.as_ref();
-    let at_ms = match (&options.point, selection) {
-        (Point::Latest, _) => u64::MAX,
-        (Point::Time(when), _) => when.wall_ms(now),
+    let mut search = Search {
+        catalog,
+        is_wanted: &|keyspace| is_selected(keyspace, options),
+        span: Span::ALL,
+        at_ms: latest_ms(catalog, &options.point, now)?,
+        allows_partial: options.allow_partial,
+        gaps: Vec::new(),
+    };
+    let named = named(catalog, options).await?;
+    let base = match named {
+        Some(named) => search.check(named).await.map(|()| named)?,
+        None => newest(&mut search, selection).await?,
+    };
+    if named.is_some() && !options.salvage {
+        return Ok((Sources::only(base), search.gaps));
+    }
+    let mut sources = search.with_salvages(base, &prefix(base, options)).await?;
+    if !options.salvage && !base.backup.summary.is_salvage {
+        let id = &base.backup.summary.id;
+        search.gaps.extend(sources.salvages.drain(..).map(|salvage| {
+            format!(
+                "salvage {} has newer data than the backup; combine the two with --salvage, or \
+                 restore only the consistent backup with --at {id}",
+                salvage.backup.summary.id
+            )
+        }));
+    }
+    Ok((sources, search.gaps))
+}
+
+/// Returns whether a restore with `options` includes `keyspace`.
+pub(super) fn is_selected(keyspace: &KeyspaceSummary, options: &Options) -> bool {
+    options.selection.as_ref().is_none_or(|selection| selection.keyspace == keyspace.name)
+}
+
+/// Returns the latest time of a cut for `point`.
+fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Result<u64> {
+    let Point::Time(when) = point else { return Ok(u64::MAX) };
+    let (at_ms, now_ms) = (when.wall_ms(now), now.as_millis() as u64);
+    let times = catalog.backups().iter().map(|backup| backup.summary.wall_ms());
+    if at_ms > times.fold(now_ms + CLOCK_SKEW_MS_MAX, u64::max) {
+        return Err(Error::Invalid(format!(
+            "{} is in the future, as it is now {}; check the time zone, or use --at latest",
+            format_time(at_ms),
+            format_time(now_ms)
+        )));
+    }
+    Ok(at_ms)
+}
+
+/// Returns the cut that `options` identify by a backup or a revision.
+async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Moment<'a>>> {
+    let selection = options.selection.as_ref();
+    match (&options.point, selection) {
+        (Point::Latest | Point::Time(_), _) => Ok(None),
         (Point::Cut { backup, wall_ms }, _) => {
             let backup = catalog.backup(backup)?;
             let cut = backup.summary.cuts.iter().find(|cut| cut.wall_ms == *wall_ms);
@@ -28,31 +86,60 @@ pub(super) async fn choose<'a>(
                 (backup_time_ms(&backup.summary.id) == Some(*wall_ms)).then(|| backup.moment());
             let moment = cut.map(|cut| Moment { backup, cut }).or(own);
             let usable = |moment: &Moment<'_>| selection.is_none() || has_part(moment, selection);
-            return moment.filter(usable).ok_or_else(|| {
+            moment.filter(usable).map(Some).ok_or_else(|| {
                 let (id, time) = (&backup.summary.id, format_time(*wall_ms));
                 Error::Invalid(format!("backup {id} has no cut at {time}{}", with(selection)))
-            });
+            })
+        }
+        (Point::Revision(_), _) if options.salvage => {
+            Err(Error::Invalid("--revision cannot be combined with --salvage".into()))
         }
         (Point::Revision(revision), Some(Selection { keyspace, prefix, .. })) => {
-            return Snapshot::find_revision(catalog, keyspace, prefix, *revision).await;
+            Snapshot::find_revision(catalog, keyspace, prefix, *revision).await.map(Some)
         }
         (Point::Revision(_), None) => {
             let text = "--revision requires --keyspace, because each range has its own revisions";
-            return Err(Error::Invalid(text.into()));
+            Err(Error::Invalid(text.into()))
         }
+    }
+}
+
+/// Returns the newest cut with all selected keys, or else one with some of them.
+async fn newest<'a>(
+    search: &mut Search<'a, '_>,
+    selection: Option<&Selection>,
+) -> Result<Moment<'a>> {
+    let catalog = search.catalog;
+    let whole = search.base(&|moment| has_all(moment, selection)).await?;
+    let found = match whole {
+        None => search.base(&|moment| has_part(moment, selection)).await?,
+        whole => whole,
     };
-    let whole = catalog.last_moment(at_ms, |moment| has_all(moment, selection));
-    if let Ok(Some(moment)) = whole {
-        return Ok(moment);
-    }
-    // A backup of only some keys is used if there is no other. The plan says so.
-    let part = catalog.last_moment(at_ms, |moment| has_part(moment, selection));
-    let is_hidden = catalog.moments().iter().any(|moment| has_all(moment, selection));
-    match (whole, part?) {
-        (Err(error), _) if is_hidden => Err(error),
-        (_, Some(moment)) => Ok(moment),
-        (_, None) => Err(none_found(catalog, selection, at_ms)),
-    }
+    search.mind_unreadable(found)?;
+    let found = found.ok_or_else(|| match search.gaps.first() {
+        None => none_found(catalog, selection, search.at_ms),
+        Some(gap) => Error::Invalid(format!("no backup can be restored; {gap}")),
+    })?;
+    // A backup of some keys is complete only if no other keys were ever asked for.
+    let own = &found.backup.summary;
+    let other = catalog.newest_first().into_iter().find(|other| {
+        let scope = &other.summary.scope;
+        let adds_keyspace = |name| !own.scope.keyspaces.contains(name);
+        let adds_keyspaces = scope.keyspaces.iter().any(adds_keyspace)
+            || (scope.keyspaces.is_empty() && !own.scope.keyspaces.is_empty());
+        let adds_keys = !scope.prefix.starts_with(&own.scope.prefix)
+            || (selection.is_none() && adds_keyspaces)
+            || (own.is_salvage && scope.prefix != own.scope.prefix);
+        (whole.is_none() || own.is_salvage) && adds_keys && has_part(&other.moment(), selection)
+    });
+    search.gaps.extend(other.map(|other| {
+        format!(
+            "backup {} covers other keys than {}; restore each with --keyspace and --prefix, or \
+             choose one with --at",
+            other.summary.id, own.id
+        )
+    }));
+    Ok(found)
 }
 
 /// Returns the prefix of the keys that a restore of `moment` brings back.
@@ -74,18 +161,11 @@ pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
     };
     let Selection { keyspace, prefix, name } = options.selection.clone().unwrap_or_default();
     let (ranges, shift_ttls) = (options.ranges.unwrap_or(0), options.shift_ttls);
-    let text = format!("{cluster}/{point}/{ranges}/{shift_ttls}/{keyspace}/{name}/");
+    let salvage = if options.salvage { " salvage" } else { "" };
+    let partial = if options.allow_partial { " partial" } else { "" };
+    let text =
+        format!("{cluster}/{point}{salvage}{partial}/{ranges}/{shift_ttls}/{keyspace}/{name}/");
     xxh3_64(&[text.as_bytes(), &prefix].concat()) as u32
-}
-
-/// Returns a hash of a cut and of the backup that it is read from.
-pub(super) fn cut_hash(moment: Moment<'_>) -> u64 {
-    xxh3_64_with_seed(moment.backup.summary.id.as_bytes(), moment.cut.wall_ms)
-}
-
-/// Returns the cut with this [`cut_hash`].
-pub(super) fn find_cut(catalog: &Catalog, hash: u64) -> Option<Moment<'_>> {
-    catalog.moments().into_iter().find(|moment| cut_hash(*moment) == hash)
 }
 
 /// Returns whether `moment` has all keys of the selection, or of the cluster.

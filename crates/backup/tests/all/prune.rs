@@ -42,16 +42,12 @@ async fn chain_is_kept_while_a_time_needs_it_or_nothing_better_exists() {
     assert_eq!(kept(&world, 15 * HOUR).await, [false, true, true, true]);
     assert_eq!(kept(&world, Duration::ZERO).await, [false, false, false, true]);
 
-    world.job.archive.record_verified(&chains[0], 0).await.unwrap();
-    world.job.archive.record_verified(&chains[1], 0).await.unwrap();
-    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, false, true]);
-
     world.store.delete(&format!("{}/000001.data", chains[3].directory())).await.unwrap();
-    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, true, true]);
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, true, true]);
 
     world.job.schedule = "other".into();
     world.create().await;
-    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, true, true, true]);
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, true, true, true]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,7 +98,14 @@ async fn interrupted_pruning_leaves_only_backups_that_restore() {
         }
     }
     assert_eq!(world.catalog().await.backups().len(), 4);
-    assert!(world.store.inner.objects().keys().all(|name| *name >= chains[3].directory()));
+    assert!(
+        world
+            .store
+            .inner
+            .objects()
+            .keys()
+            .all(|name| *name >= chains[3].directory() || name.ends_with(".store"))
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use anyhow::Result;
 use holdfast_backup::Error;
 use holdfast_backup::catalog::{Backup, Catalog};
 use holdfast_backup::format::{CutSummary, Scope, format_time};
+use holdfast_backup::store::StoreError;
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -44,9 +45,11 @@ pub fn require_key(catalog: &Catalog) -> Result<()> {
     }
 }
 
-/// Reports the directories that have no manifest.
+/// Reports the directories that have no manifest. Those before the oldest backup are the remains of
+/// pruned ones, which a versioned bucket may list forever.
 pub fn note_incomplete(catalog: &Catalog) {
-    for id in catalog.incomplete() {
+    let oldest = catalog.newest_first().last().map(|backup| &backup.summary.id);
+    for id in catalog.incomplete().iter().filter(|id| Some(*id) > oldest) {
         output::note(&format!(
             "note: {id} has no manifest; the backup is in progress, has failed, or has lost it"
         ));
@@ -66,15 +69,24 @@ pub fn problems(catalog: &Catalog) -> Vec<String> {
         problems.push(backup.error.to_string());
     }
     for Backup { summary, .. } in catalog.backups().iter().filter(|one| !one.summary.is_full()) {
-        if let Err(error @ Error::Store(_)) = catalog.backup(&summary.previous) {
+        if let Err(error @ Error::Store(StoreError::Missing { .. })) =
+            catalog.backup(&summary.previous)
+        {
             problems.push(format!("{error}, and backup {} needs it", summary.id));
+        }
+    }
+    let damaged = catalog.damaged().iter().filter(|id| catalog.backup(id).is_ok());
+    problems.extend(damaged.filter_map(|id| catalog.damage(id)).map(|error| error.to_string()));
+    for id in catalog.vanished() {
+        if !problems.iter().any(|problem| problem.contains(id)) {
+            problems.extend(catalog.backup(id).err().map(|error| error.to_string()));
         }
     }
     problems
 }
 
 fn is_restorable(catalog: &Catalog, backup: &Backup) -> bool {
-    catalog.lineage(&backup.summary.id).is_ok()
+    catalog.lineage(&backup.summary.id).is_ok() && catalog.damage(&backup.summary.id).is_none()
 }
 
 fn chains(catalog: &Catalog, shows_all: bool) -> String {
@@ -91,15 +103,16 @@ fn chains(catalog: &Catalog, shows_all: bool) -> String {
                 table.row(vec![format!("({} more; use --all)", hidden.len())]);
             }
         }
-        text += &format!("\n{}\n{}", heading(backups), table.render());
+        text += &format!("\n{}\n{}", heading(backups, catalog.recoveries()), table.render());
     }
     text
 }
 
-fn heading(backups: &[&Backup]) -> String {
+fn heading(backups: &[&Backup], recoveries: u64) -> String {
     let Backup { summary, key_id, .. } = backups[0];
     let mut parts = Vec::new();
     parts.extend((!summary.is_salvage).then(|| format!("schedule {}", summary.schedule)));
+    parts.extend((summary.recoveries < recoveries).then(|| "without the last recovery".into()));
     parts.push(scope_text(&summary.scope));
     parts.push(key_id.map_or("not encrypted".to_owned(), |id| format!("key {id}")));
     parts.push(HumanBytes(backups.iter().map(|backup| backup.summary.bytes).sum()).to_string());
@@ -124,7 +137,9 @@ fn row(catalog: &Catalog, backup: &Backup) -> Vec<String> {
         [first, _, ..] => format!("{} to {last}", format_time(first.wall_ms)),
         _ => last,
     };
-    let state = if !is_restorable(catalog, backup) {
+    let state = if catalog.damaged().contains(&summary.id) {
+        "damaged".to_owned()
+    } else if !is_restorable(catalog, backup) {
         "broken chain".to_owned()
     } else if summary.missing_spans > 0 {
         format!("lacks {}", counted(summary.missing_spans, "range"))
@@ -160,6 +175,8 @@ fn print_document(catalog: &Catalog, problems: &[String]) -> Result<()> {
         document["key_id"] = json!(backup.key_id.map(|id| id.to_string()));
         document["restorable"] = is_restorable(catalog, backup).into();
         document["verified"] = backup.is_verified.into();
+        document["damaged"] = catalog.damage(&summary.id).is_some().into();
+        document["recoveries"] = summary.recoveries.into();
         document["times"] = summary.cuts.iter().map(cut).collect();
         if let Some(fields) = document.as_object_mut() {
             bytes_json(fields, "prefix", &summary.scope.prefix);

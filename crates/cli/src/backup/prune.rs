@@ -8,14 +8,16 @@ use serde_json::{Value, json};
 
 use super::args::PruneArgs;
 use super::store::failure;
-use super::{counted, list, now_ms};
-use crate::args::Output;
+use super::verify::{fault_json, fault_text};
+use super::{counted, inform, list, now_ms};
+use crate::args::{Cli, Output};
 use crate::confirm;
 use crate::exit::{Exit, refused};
 use crate::output::{self, Table};
 
 /// Prints the plan, asks, and deletes.
-pub async fn run(form: Output, arguments: &PruneArgs) -> Result<Exit> {
+pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
+    let form = cli.output;
     let catalog = arguments.archive.catalog(&arguments.choice).await?;
     list::require_key(&catalog)?;
     let schedule = arguments.name.as_deref();
@@ -32,20 +34,25 @@ pub async fn run(form: Output, arguments: &PruneArgs) -> Result<Exit> {
         let count = counted(catalog.unreadable().len(), "unreadable backup");
         text += &format!("keeping {count}; `holdfast backup list` shows the reason\n");
     }
+    for fault in &plan.faults {
+        text += &format!("error: {}\n", fault_text(fault));
+    }
+    let exit = if plan.is_held_back() { Exit::No } else { Exit::Done };
     if plan.is_empty() && !arguments.confirmation.dry_run {
         text += "nothing to delete";
     } else {
         let directory = catalog.archive().location(catalog.cluster());
         text += &format!("This permanently deletes {} from {directory}.", total(&plan));
         if !arguments.confirmation.ask(form, &confirm::Plan { text, document: document.clone() })? {
-            return Ok(Exit::Done);
+            return Ok(exit);
         }
         let deleted = prune::carry_out(&catalog, &plan).await.map_err(failure);
         deleted.context("pruning is incomplete; run the command again")?;
         text = format!("deleted {}", total(&plan));
     }
     output::line(&if form == Output::Json { document.to_string() } else { text })?;
-    Ok(Exit::Done)
+    inform::cluster(cli, &catalog).await;
+    Ok(exit)
 }
 
 /// Returns what a plan deletes.
@@ -74,6 +81,7 @@ pub fn json(plan: &Plan) -> Value {
     json!({
         "chains": plan.chains.iter().map(chain).collect::<Value>(),
         "leftovers": plan.leftovers.iter().map(|one| one.0.as_str()).collect::<Value>(),
+        "faults": plan.faults.iter().map(fault_json).collect::<Value>(),
         "deleted_bytes": plan.bytes(),
     })
 }

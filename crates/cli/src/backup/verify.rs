@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::args::VerifyArgs;
 use super::store::failure;
-use super::{counted, list, now_ms};
-use crate::args::Output;
+use super::{counted, inform, list, now_ms};
+use crate::args::{Cli, Output};
 use crate::exit::{Exit, refused};
 use crate::output;
 
@@ -19,24 +19,31 @@ use crate::output;
 struct Bar(ProgressBar);
 
 /// Verifies backups, and records the result in their store.
-pub async fn run(form: Output, arguments: &VerifyArgs) -> Result<Exit> {
+pub async fn run(cli: &Cli, arguments: &VerifyArgs) -> Result<Exit> {
+    let form = cli.output;
     let catalog = arguments.archive.catalog(&arguments.choice).await?;
     list::require_key(&catalog)?;
     let ids = chosen(&catalog, arguments.backup.as_deref())?;
     let depth = if arguments.quick { Depth::Quick } else { Depth::Complete };
     let is_shown = output::decorated() && form != Output::Json;
     let bar = Bar(if is_shown { ProgressBar::new(0) } else { ProgressBar::hidden() });
-    let report = verify(&catalog, ids.as_slice(), depth, &bar).await;
+    let report = verify(&catalog, &ids, depth, &bar).await;
     bar.0.finish_and_clear();
     let report = report.map_err(failure)?;
     // Credentials that can only read are enough to verify.
     let recorded = record_verdicts(&catalog, &report, (!arguments.quick).then(now_ms)).await;
     let warning = recorded.err().map(|error| format!("the result was not recorded: {error}"));
+    inform::cluster(cli, &catalog).await;
+    // A salvage stays in the store, but its gaps stop to matter once a backup has followed.
+    let needed = if ids.is_empty() { catalog.latest() } else { ids.clone() };
+    let mut partial = report.backups.iter().filter(|verdict| verdict.missing_spans > 0);
+    let is_complete = !partial.any(|verdict| needed.contains(&verdict.id.as_str()));
     if form == Output::Json {
         let document = json!({
             "cluster_id": catalog.cluster(),
             "quick": arguments.quick,
             "sound": report.faults.is_empty(),
+            "complete": is_complete,
             "objects": report.objects,
             "bytes": report.bytes,
             "backups": report.backups.iter().map(verdict_json).collect::<Value>(),
@@ -50,21 +57,21 @@ pub async fn run(form: Output, arguments: &VerifyArgs) -> Result<Exit> {
         list::note_incomplete(&catalog);
         warning.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     }
-    Ok(if report.faults.is_empty() { Exit::Done } else { Exit::No })
+    Ok(if report.faults.is_empty() && is_complete { Exit::Done } else { Exit::No })
 }
 
-/// Returns the ID of the backup to verify, or `None` for all.
-fn chosen<'a>(catalog: &'a Catalog, wanted: Option<&str>) -> Result<Option<&'a str>> {
+/// Returns the IDs of the backups to verify, or none for all.
+fn chosen<'a>(catalog: &'a Catalog, wanted: Option<&str>) -> Result<Vec<&'a str>> {
     let readable = catalog.backups().iter().map(|backup| backup.summary.id.as_str());
     let mut ids = readable.chain(catalog.unreadable().iter().map(|backup| backup.id.as_str()));
-    let Some(latest) = ids.clone().max() else {
+    if ids.clone().next().is_none() {
         let cluster = catalog.cluster();
         return Err(refused(format!("the store has no complete backup of cluster {cluster}")));
-    };
+    }
     match wanted {
-        None => Ok(None),
-        Some("latest") => Ok(Some(latest)),
-        Some(wanted) => ids.find(|id| *id == wanted).map(Some).ok_or_else(|| {
+        None => Ok(Vec::new()),
+        Some("latest") => Ok(catalog.latest()),
+        Some(wanted) => ids.find(|id| *id == wanted).map(|id| vec![id]).ok_or_else(|| {
             refused(format!("there is no backup {wanted:?}; `holdfast backup list` lists them"))
         }),
     }
@@ -79,7 +86,15 @@ fn print(report: &Report, depth: Depth) -> Result<()> {
     for fault in &report.faults {
         output::line(&format!("error: {}", fault_text(fault)))?;
     }
+    let partial = report.backups.iter().filter(|verdict| verdict.missing_spans > 0);
+    for Verdict { id, missing_spans, .. } in partial.clone() {
+        output::line(&format!(
+            "salvage {id} lacks {}; `holdfast restore --salvage` takes them from a backup",
+            counted(*missing_spans, "range")
+        ))?;
+    }
     let result = match (report.faults.len(), depth) {
+        (0, Depth::Complete) if partial.count() > 0 => "no damage, but ranges are missing".into(),
         (0, Depth::Complete) => "all can be restored".to_owned(),
         (0, Depth::Quick) => "all objects exist, but their content was not read".to_owned(),
         (count, _) => format!(
@@ -105,6 +120,7 @@ pub fn verdict_json(verdict: &Verdict) -> Value {
     json!({
         "id": verdict.id,
         "sound": verdict.is_sound,
+        "missing_ranges": verdict.missing_spans,
         "keys": verdict.digest.map(|digest| digest.entries),
         "digest": verdict.digest.map(|digest| digest.to_string()),
         "equals": verdict.equals,

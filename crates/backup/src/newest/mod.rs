@@ -1,0 +1,128 @@
+//! Decides which data in a store is the newest, for restores, recoveries, undeletes and pruning.
+//!
+//! Backups are ordered by their [`Lineage`], and then by the revision of the system range, which
+//! rises with every backup. A salvage has no place in that order, since each of its spans is as old
+//! as the replica that it was read from. It competes span by span, by revision.
+//!
+//! Wall time only translates a time that the user asks for, and dates a manifest that cannot be
+//! read.
+
+mod search;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use search::Search;
+pub(crate) use sources::Sources;
+
+use crate::catalog::{Backup, Catalog, Moment};
+use crate::format::{Summary, backup_time_ms};
+use crate::{Error, Result};
+
+/// One history of a cluster. A higher one has replaced the end of a lower one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lineage {
+    /// As in [`Summary::recoveries`].
+    pub recoveries: u64,
+    /// As in [`Summary::setbacks`].
+    pub setbacks: u64,
+}
+
+impl Summary {
+    /// Returns the history that the backup belongs to.
+    pub fn lineage(&self) -> Lineage {
+        Lineage { recoveries: self.recoveries, setbacks: self.setbacks }
+    }
+
+    /// Returns a value that is higher for a newer backup. Only concurrent cuts have the same system
+    /// revision. Of two backups of one cut, the full one is preferred.
+    pub fn rank(&self) -> impl Ord + Copy + use<> {
+        (self.lineage(), self.system_revision, self.wall_ms(), self.is_full())
+    }
+}
+
+impl Catalog {
+    /// Returns the backups other than salvages, newest first.
+    pub fn newest_first(&self) -> Vec<&Backup> {
+        let mut backups: Vec<_> = self.backups().iter().filter(|b| !b.summary.is_salvage).collect();
+        backups.sort_by_key(|backup| backup.summary.rank());
+        backups.reverse();
+        backups
+    }
+
+    /// Returns the IDs of the newest backup, and of the salvages and unreadable backups after it.
+    pub fn latest(&self) -> Vec<&str> {
+        let newest = self.newest_first().first().map(|backup| &backup.summary);
+        let is_later = |one: &Summary| {
+            newest.is_none_or(|newest| (one.lineage(), &one.id) > (newest.lineage(), &newest.id))
+        };
+        let summaries = self.backups().iter().map(|backup| &backup.summary);
+        let salvages = summaries.filter(|one| one.is_salvage && is_later(one));
+        let readable = newest.into_iter().chain(salvages).map(|one| one.id.as_str());
+        readable.chain(self.undated(newest.map_or(0, Summary::wall_ms), u64::MAX)).collect()
+    }
+
+    /// Returns the highest number of recoveries that a backup has recorded.
+    pub fn recoveries(&self) -> u64 {
+        self.backups().iter().map(|backup| backup.summary.recoveries).max().unwrap_or(0)
+    }
+
+    /// Returns [`Summary::setbacks`] for the backup of a cut that was taken after this catalog was
+    /// loaded.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`]: the cut is of nodes that a recovery has left behind.
+    pub fn admit(&self, recoveries: u64, system_revision: u64) -> Result<u64> {
+        if recoveries < self.recoveries() {
+            return Err(Error::Invalid(format!(
+                "{} has backups from after a recovery of this cluster that these nodes have \
+                 missed; stop the nodes that were declared lost, or save their data in another \
+                 store",
+                self.archive().store().location()
+            )));
+        }
+        Ok(self.newest_first().first().map_or(0, |Backup { summary, .. }| {
+            let is_set_back =
+                summary.recoveries == recoveries && summary.system_revision > system_revision;
+            summary.setbacks + u64::from(is_set_back)
+        }))
+    }
+
+    /// Returns the error of an unreadable backup that may have a newer cut than `found`.
+    fn hidden(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
+        // If nothing was found, the cut may be in a later backup.
+        let (after_ms, at_ms) = found.map_or((0, u64::MAX), |found| (found.cut.wall_ms, at_ms));
+        self.backup(self.undated(after_ms, at_ms).max()?).err()
+    }
+
+    /// Returns the backups in a period of which only the time in the ID is known.
+    fn undated(&self, after_ms: u64, until_ms: u64) -> impl Iterator<Item = &str> {
+        let ids = self.unreadable().iter().map(|one| &one.id).chain(self.vanished());
+        ids.map(String::as_str).filter(move |id| {
+            backup_time_ms(id).is_some_and(|time_ms| after_ms < time_ms && time_ms <= until_ms)
+        })
+    }
+
+    /// Returns the newest cut at or before `at_ms` that `is_suitable` accepts, but no salvage.
+    fn newest_readable(
+        &self,
+        at_ms: u64,
+        is_suitable: impl Fn(&Moment<'_>) -> bool,
+    ) -> Option<Moment<'_>> {
+        let place = |moment: &Moment<'_>| (moment.backup.summary.lineage(), moment.cut.wall_ms);
+        let mut best: Option<Moment<'_>> = None;
+        for backup in self.newest_first() {
+            let mut moments = backup.summary.cuts.iter().map(|cut| Moment { backup, cut });
+            let found = moments.rfind(|one| one.cut.wall_ms <= at_ms && is_suitable(one));
+            let Some(found) = found else { continue };
+            // A cut between two backups of one schedule can precede a backup of another one.
+            if best.is_none_or(|best| place(&best) < place(&found)) {
+                best = Some(found);
+            }
+            if found.is_backup() {
+                break;
+            }
+        }
+        best
+    }
+}

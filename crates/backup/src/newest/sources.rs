@@ -1,0 +1,140 @@
+//! A cut together with salvages, and the choice among them for each span.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_model::Span;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::catalog::{Catalog, Moment};
+use crate::format::KeyspaceSummary;
+use crate::merge::overlap;
+use crate::{Error, Result, Snapshot};
+
+/// The number of latest salvages among which [`Sources::find`] looks.
+const SALVAGES_MAX: usize = 16;
+
+/// The backups that some keys are read from.
+#[derive(Clone, Debug)]
+pub(crate) struct Sources<'a> {
+    /// A cut, or a salvage if the store has none.
+    pub base: Moment<'a>,
+    /// The salvages that have newer data than that.
+    pub salvages: Vec<Moment<'a>>,
+}
+
+impl<'a> Sources<'a> {
+    pub fn only(base: Moment<'a>) -> Self {
+        Self { base, salvages: Vec::new() }
+    }
+
+    /// Returns the sources with this [`Sources::hash`], whatever the store has gained since.
+    pub fn find(catalog: &'a Catalog, hash: u64) -> Option<Self> {
+        let moments = catalog.moments();
+        let all = moments.iter().rev().filter(|moment| moment.backup.summary.is_salvage);
+        let all: Vec<Moment<'a>> = all.take(SALVAGES_MAX).copied().collect();
+        let bases: BTreeMap<_, _> = moments.iter().map(|one| (cut_hash(one), *one)).collect();
+        (0..1_u32 << all.len()).find_map(|subset| {
+            let chosen = all.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
+            let salvages: Vec<_> = chosen.map(|(_, salvage)| *salvage).collect();
+            let base = *bases.get(&(hash ^ salvages_hash(&salvages)))?;
+            Some(Self { base, salvages })
+        })
+    }
+
+    /// Returns a hash of the cuts and their backups. Cursors and temporary names store it.
+    pub fn hash(&self) -> u64 {
+        cut_hash(&self.base) ^ salvages_hash(&self.salvages)
+    }
+
+    /// Returns all sources, from the oldest copy of the system range to the newest.
+    pub fn by_rank(&self) -> Vec<Moment<'a>> {
+        let mut moments: Vec<_> = self.salvages.iter().copied().chain([self.base]).collect();
+        moments.sort_by_key(|one| (one.backup.summary.rank(), &one.backup.summary.id));
+        moments
+    }
+
+    /// Returns the keyspaces by name. A salvage adds or replaces one only if its cluster map is
+    /// newer than that of the cut.
+    pub fn keyspaces(&self) -> Vec<&'a KeyspaceSummary> {
+        let base = &self.base.backup.summary;
+        let mut moments = self.by_rank();
+        moments.retain(|one| base.is_salvage || one.backup.summary.rank() >= base.rank());
+        let mut named: BTreeMap<&str, &KeyspaceSummary> = BTreeMap::new();
+        for keyspaces in moments.iter().map(Moment::keyspaces) {
+            named.retain(|_, earlier| keyspaces.iter().all(|one| one.id != earlier.id));
+            named.extend(keyspaces.into_iter().map(|one| (one.name.as_str(), one)));
+        }
+        named.into_values().collect()
+    }
+
+    /// Opens a keyspace, with each span from the source that has its highest revision.
+    pub async fn open(&self, catalog: &Catalog, keyspace_id: u64) -> Result<Snapshot> {
+        let mut opened = self.open_each(catalog, keyspace_id).await?;
+        if opened.len() == 1 {
+            return Ok(opened.remove(0).1);
+        }
+        let parts = newest_parts(&opened);
+        Ok(Snapshot::spliced(opened.into_iter().map(|one| one.1).collect(), &parts))
+    }
+
+    /// Returns the IDs of the backups that give a keyspace its name, or its data in `span`.
+    pub async fn contributors(
+        &self,
+        catalog: &Catalog,
+        keyspace: &KeyspaceSummary,
+        span: Span,
+    ) -> Result<BTreeSet<&'a str>> {
+        let opened = self.open_each(catalog, keyspace.id).await?;
+        let parts = newest_parts(&opened).into_iter();
+        let used = parts.filter(|part| overlap(part.0, span).is_some()).map(|part| part.1);
+        let is_known = self.base.keyspace(&keyspace.name).is_some_and(|one| one.id == keyspace.id);
+        let used = used.chain((!is_known).then(|| opened.len() - 1));
+        Ok(used.map(|index| opened[index].0.backup.summary.id.as_str()).collect())
+    }
+
+    async fn open_each(&self, catalog: &Catalog, id: u64) -> Result<Vec<(Moment<'a>, Snapshot)>> {
+        let mut opened = Vec::new();
+        for moment in self.by_rank() {
+            if moment.keyspaces().iter().any(|keyspace| keyspace.id == id) {
+                opened.push((moment, Snapshot::open(catalog, moment, id).await?));
+            }
+        }
+        match opened.is_empty() {
+            true => Err(Error::Invalid(format!("the backup does not have keyspace {id}"))),
+            false => Ok(opened),
+        }
+    }
+}
+
+/// Divides the ring at the borders of all sources, and returns the index of the newest one for each
+/// part. The revision at a position rises through splits, restores and recoveries.
+fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
+    let points = sources.iter().flat_map(|source| source.1.points());
+    let starts: BTreeSet<u64> = points.map(|point| point.span.start).collect();
+    let ends = starts.iter().copied().skip(1).chain([0]);
+    let missing: Vec<Vec<Span>> = sources.iter().map(|one| one.1.missing_spans()).collect();
+    let mut parts: Vec<(Span, usize)> = Vec::new();
+    for (&start, end) in starts.iter().zip(ends) {
+        let newest = (0..sources.len()).max_by_key(|index| {
+            let (Moment { backup, .. }, snapshot) = &sources[*index];
+            let has_data = !missing[*index].iter().any(|span| span.contains(start));
+            let revision = snapshot.point_at(start).revision;
+            (has_data, backup.summary.setbacks, revision, !backup.summary.is_salvage)
+        });
+        let newest = newest.expect("there is a source");
+        match parts.last_mut() {
+            Some((span, index)) if *index == newest => span.end = end,
+            _ => parts.push((Span { start, end }, newest)),
+        }
+    }
+    parts
+}
+
+fn cut_hash(moment: &Moment<'_>) -> u64 {
+    xxh3_64_with_seed(moment.backup.summary.id.as_bytes(), moment.cut.wall_ms)
+}
+
+/// The rotation tells a salvage that is the base from one that is not.
+fn salvages_hash(salvages: &[Moment<'_>]) -> u64 {
+    salvages.iter().fold(0, |hash, salvage| hash ^ cut_hash(salvage).rotate_left(1))
+}

@@ -1,0 +1,57 @@
+//! Joins parts of several snapshots of one keyspace into layers that are merged like a chain.
+
+use holdfast_model::Span;
+
+use crate::catalog::{Layer, Resolved};
+use crate::format::{Run, SpanBackup, SpanPoint};
+use crate::merge::{overlap, overlapping};
+
+/// Returns the state that has each of `parts` from the source with its index. The parts cover the
+/// ring in order. The settings are those of the last source.
+pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved {
+    let wall_ms = parts.iter().map(|part| sources[part.1].wall_ms).max().unwrap_or_default();
+    let mut points = Vec::new();
+    for &(part, index) in parts {
+        // TTLs have kept running since the cut of an earlier source.
+        let passed_ms = wall_ms - sources[index].wall_ms;
+        points.extend(sources[index].points.iter().filter_map(|point| {
+            let clock_ms = point.clock_ms.saturating_add(passed_ms);
+            Some(SpanPoint { span: overlap(point.span, part)?, clock_ms, ..*point })
+        }));
+    }
+    let mut used: Vec<(usize, &Resolved)> = sources.iter().enumerate().collect();
+    used.retain(|(index, _)| parts.iter().any(|part| part.1 == *index));
+    // Only the last layer may have versions after the cut, and only an increment has them.
+    used.sort_by_key(|(_, source)| source.layers.len());
+    let mut layers = Vec::new();
+    for (index, source) in used {
+        for (at, layer) in source.layers.iter().enumerate() {
+            layers.push(narrowed(layer, parts, index, at + 1 == source.layers.len()));
+        }
+    }
+    let settings = sources.last().expect("there is a source").settings.clone();
+    Resolved { settings, wall_ms, points, layers }
+}
+
+/// Returns a layer that is empty outside the parts of `source`. Only the last layer of a source
+/// keeps its leases and users.
+fn narrowed(layer: &Layer, parts: &[(Span, usize)], source: usize, is_last: bool) -> Layer {
+    let mut spans = Vec::new();
+    for &(part, index) in parts {
+        for whole in overlapping(layer, part) {
+            let span = overlap(whole.span(), part).expect("they overlap");
+            let mut kept = if index == source { whole.clone() } else { SpanBackup::default() };
+            (kept.start, kept.end) = (span.start, span.end);
+            if !is_last {
+                (kept.leases, kept.auth) = (Run::default(), Run::default());
+            }
+            if span != whole.span() {
+                kept.versions.shared_records = kept.versions.records;
+                kept.leases.shared_records = kept.leases.records;
+            }
+            spans.push(kept);
+        }
+    }
+    let (backup, objects) = (layer.backup.clone(), layer.objects.clone());
+    Layer { backup, wall_ms: layer.wall_ms, spans, objects }
+}
