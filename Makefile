@@ -42,7 +42,8 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
-        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator
+        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
+        disasters
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -204,6 +205,11 @@ availability: ### measure write downtime after each kind of fault (EVENTS=30 ONL
 lifetimes: ### check that leases expire on time on real processes (GRANTS=5000 SEED=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture leases --grants $(or $(GRANTS),5000) --seed $(or $(SEED),1)
+
+disasters: ### compare random backups, restores and recoveries with a model (RUNS=30 STEPS=60 SEED=)
+	@$(PROGRAMS)
+	@$(PROGRAM)/torture disasters --runs $(or $(RUNS),30) --steps $(or $(STEPS),60) \
+		--seed $(or $(SEED),1)
 
 trials: ### run large-scale tests of drops, removals, stalls, logins and limits (ONLY= SCALE=100)
 	@$(PROGRAMS)

@@ -7,6 +7,7 @@
 //! torture availability [--events 30] [--only kill,pause,isolate,transfer,stop]
 //! torture leases [--grants 5000] [--seed 1]
 //! torture abuse [--seconds 60] [--seed 1]
+//! torture disasters [--runs 30] [--steps 60] [--seed 1]
 //! torture upgrade --from HOLDFASTD [--seed 1]
 //! torture judge HISTORY [--sdk python|go]
 //! ```
@@ -30,7 +31,7 @@ use holdfast_tests::sdk::{self, Defect, Language, Sdk};
 use holdfast_tests::torture::{SPLITS_FROM, Torture, upgrade};
 use holdfast_tests::trials::{self, Event, Trial};
 
-const COMMANDS: &str = "run, availability, leases, abuse, upgrade or judge?";
+const COMMANDS: &str = "run, availability, leases, abuse, disasters, upgrade or judge?";
 
 fn main() -> ExitCode {
     runner::main(async |arguments| {
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
             "availability" => availability(rest).await,
             "leases" => lifetimes(rest).await,
             "abuse" => abuse(rest).await,
+            "disasters" => disasters(rest).await,
             "upgrade" => upgraded(rest).await,
             "judge" => judged(rest),
             _ => bail!("{name}: {COMMANDS}"),
@@ -99,6 +101,16 @@ async fn abuse(rest: &[String]) -> Result<bool> {
     let time = Duration::from_secs(flags.number("seconds", 60)?);
     let trial = Trial::Abuse { time, seed: flags.number("seed", 1)? };
     trials::run("abuse", vec![trial], 100).await?.finish(flags.path("json"))
+}
+
+async fn disasters(rest: &[String]) -> Result<bool> {
+    let flags = Flags::parse(rest, &["runs", "steps", "seed"])?;
+    let runs = flags.number("runs", 30)?;
+    // Each run takes the addresses of two clusters.
+    ensure!((1..=150).contains(&runs), "--runs must be from 1 to 150, not {runs}");
+    let steps = usize::try_from(flags.number("steps", 60)?)?;
+    let trial = Trial::Disasters { seed: flags.number("seed", 1)?, runs, steps };
+    trials::run("disasters", vec![trial], 100).await?.finish(flags.path("json"))
 }
 
 async fn upgraded(rest: &[String]) -> Result<bool> {

@@ -1,5 +1,6 @@
 //! Runs `holdfast` and other programs as a user would.
 
+use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -68,9 +69,8 @@ impl Running {
     /// If it cannot be started.
     pub fn start(mut command: Command, stdin: &[u8]) -> Result<Self> {
         for (name, _) in std::env::vars_os() {
-            let is_option = name.to_string_lossy().starts_with("HOLDFAST_");
             // A server must not notify the service manager that runs the tests.
-            let is_hidden = is_option || name == "NOTIFY_SOCKET";
+            let is_hidden = is_option(&name) || name == "NOTIFY_SOCKET";
             if is_hidden && !command.get_envs().any(|(given, _)| given == name) {
                 command.env_remove(name);
             }
@@ -143,6 +143,12 @@ impl Running {
             stderr: String::from_utf8_lossy(&take(self.stderr.take())).into_owned(),
         })
     }
+}
+
+/// Whether a variable of the test's environment would configure Holdfast, and must be hidden.
+/// Seeded defects are passed on, so that `make defects` reaches the binaries.
+pub(crate) fn is_option(name: &OsStr) -> bool {
+    name.to_string_lossy().starts_with("HOLDFAST_") && name != "HOLDFAST_DEFECTS"
 }
 
 /// Returns the names of the threads of a process, with the place in the kernel where each waits.

@@ -257,7 +257,7 @@ impl Node {
         };
         command.arg("--config").arg(self.config()).args(&self.arguments);
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("HOLDFAST_") {
+            if crate::cli::is_option(&name) {
                 command.env_remove(name);
             }
         }

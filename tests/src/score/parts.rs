@@ -51,6 +51,7 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
         part("split-steps", format!("{simulate} splits 200 {seed}"), split_steps),
         runner("split-pairs", split_pairs_command(&torture, seed), split_pairs),
         runner("pairs", pairs_command(&torture, seed), pairs),
+        runner("disasters", format!("{torture} disasters --seed {seed}"), disasters),
         part("storage", storage_command(seed), storage),
         part("defects", "make --no-print-directory defects".into(), defects),
         part("search", "make --no-print-directory defects SEEDS=1000".into(), search),
@@ -241,6 +242,24 @@ fn leases(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
         none("… that expired early", report.value("leases that expired early"), "leases"),
         none("… that expired late", report.value("leases that expired late"), "leases"),
     ]
+}
+
+/// The results that `disasters` must have checked, and how many of each.
+const DISASTER_COUNTS: [(&str, usize); 5] = [
+    ("steps", 1_800),
+    ("restores", 50),
+    ("recoveries", 15),
+    ("undeletes", 50),
+    ("pruned backups", 20),
+];
+
+fn disasters(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
+    let name = "random backups, restores and recoveries that differ from the model";
+    let least = |(kind, count): (&str, usize)| {
+        Figure::at_least(&format!("… {kind}"), report.value(kind), count as f64)
+    };
+    let failed = none(name, report.value("failed runs"), "runs");
+    [failed].into_iter().chain(DISASTER_COUNTS.map(least)).collect()
 }
 
 fn abuse(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
@@ -448,6 +467,7 @@ mod tests {
             ("availability", available(500)),
             ("leases", reported(trials::lifetimes::figures(5_000, 9, 2))),
             ("abuse", reported(trials::abuse::figures(1_152, 9))),
+            ("disasters", reported(trials::disasters::figures(DISASTER_COUNTS.into(), 0))),
             ("steps", printed("steps: 200 kills survived, 48 pairs of step and party, 0 bad")),
             ("simulation", printed(simulation)),
             ("determinism", printed("determinism: 4 of 4 seeds the same")),

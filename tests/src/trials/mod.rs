@@ -8,6 +8,7 @@
 pub(crate) mod abuse;
 pub(crate) mod availability;
 mod backups;
+pub(crate) mod disasters;
 mod drops;
 pub(crate) mod lifetimes;
 mod limits;
@@ -41,6 +42,7 @@ use crate::figure::Figure;
 use crate::report::Report;
 
 pub use availability::Event;
+pub use disasters::disasters;
 pub use drops::drops;
 pub use splits::presplit::{Newcomer, Presplit};
 
@@ -94,6 +96,15 @@ pub enum Trial {
         grants: usize,
         /// The seed of the clients.
         seed: u64,
+    },
+    /// Random backups, damage, losses and repairs are compared with a model.
+    Disasters {
+        /// The seed of the first run.
+        seed: u64,
+        /// The number of runs.
+        runs: u64,
+        /// The number of steps in each.
+        steps: usize,
     },
     /// A range loses its leader while clients write.
     Availability {
@@ -178,6 +189,9 @@ impl Trial {
             Self::Spread => splits::spread::trial(scale).await,
             Self::Abuse { time, seed } => abuse::trial(time, seed).await,
             Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
+            Self::Disasters { seed, runs, steps } => {
+                Ok(disasters::trial(seed..seed + runs, steps).await)
+            }
             Self::Availability { event, count } => availability::trial(event, count).await,
         }
     }
@@ -188,6 +202,7 @@ impl fmt::Display for Trial {
         match self {
             Self::Abuse { .. } => write!(f, "abuse"),
             Self::Lifetimes { .. } => write!(f, "lifetimes"),
+            Self::Disasters { .. } => write!(f, "disasters"),
             Self::Availability { event, .. } => write!(f, "availability: {event}"),
             _ => write!(f, "{}", format!("{self:?}").to_lowercase()),
         }

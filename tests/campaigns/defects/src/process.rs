@@ -14,7 +14,7 @@ use crate::table::Scenario;
 
 /// Longest run time of a process; one that takes longer hangs, and shows nothing.
 const RUN_MAX: Duration = Duration::from_secs(180);
-/// Longest run time of a simulation.
+/// Longest run time of a simulation, or of a seed on real processes.
 const SIMULATION_MAX: Duration = Duration::from_secs(600);
 /// Interval between checks whether a process has ended.
 const LOOK: Duration = Duration::from_millis(10);
@@ -49,6 +49,10 @@ impl Programs {
             }
             Scenario::Swarm { first, .. } => {
                 ("defects", vec!["trial".to_owned(), first.to_string()])
+            }
+            Scenario::Disasters { seed } => {
+                let arguments = ["disasters", "--runs", "1", "--seed", &seed.to_string()];
+                ("torture", arguments.map(str::to_owned).into())
             }
             Scenario::Storage { campaign, first, .. } => {
                 ("defects", vec!["storage".to_owned(), campaign.to_owned(), first.to_string()])
@@ -104,7 +108,9 @@ fn try_run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> i
     // Read by separate threads, so that a process with much output does not block on a full pipe.
     let said = [reader(child.stdout.take()), reader(child.stderr.take())];
     let time = match scenario {
-        Scenario::Simulation { .. } | Scenario::Swarm { .. } => SIMULATION_MAX,
+        Scenario::Simulation { .. } | Scenario::Swarm { .. } | Scenario::Disasters { .. } => {
+            SIMULATION_MAX
+        }
         Scenario::Test { .. } | Scenario::Storage { .. } => RUN_MAX,
     };
     let status = wait(&mut child, time)?;
@@ -157,6 +163,9 @@ fn message_of(scenario: Scenario, text: &str) -> String {
     let panic = lines.iter().position(|line| line.contains("panicked at"));
     let line = match (scenario, panic) {
         (Scenario::Test { .. }, Some(at)) => lines.get(at + 1..).map(|rest| rest.join(" ")),
+        (Scenario::Disasters { .. }, _) => {
+            lines.iter().find_map(|line| Some(line.split_once("FAILED: ")?.1.to_owned()))
+        }
         _ => lines.first().map(|line| (*line).to_owned()),
     };
     line.unwrap_or_default()

@@ -32,6 +32,11 @@ pub enum Scenario {
         /// The last seed.
         last: u64,
     },
+    /// A seed of the model-based test of backups, which runs the real binaries.
+    Disasters {
+        /// The seed.
+        seed: u64,
+    },
     /// Crash images and faults of the engine and the journal.
     Storage {
         /// The campaign.
@@ -49,6 +54,7 @@ impl Scenario {
         match self {
             Self::Test { suite, .. } => suite,
             Self::Simulation { .. } | Self::Swarm { .. } => "simulation",
+            Self::Disasters { .. } => "processes",
             Self::Storage { .. } => "storage",
         }
     }
@@ -56,7 +62,7 @@ impl Scenario {
     /// Returns one scenario for each seed.
     pub fn seeds(self) -> Vec<Self> {
         match self {
-            Self::Test { .. } | Self::Simulation { .. } => vec![self],
+            Self::Test { .. } | Self::Simulation { .. } | Self::Disasters { .. } => vec![self],
             Self::Swarm { first, last } => {
                 (first..=last).map(|seed| Self::Swarm { first: seed, last: seed }).collect()
             }
@@ -73,9 +79,14 @@ impl fmt::Display for Scenario {
             Self::Test { module, name, .. } => write!(f, "{module}::{name}"),
             Self::Simulation { seed } => write!(f, "simulation {seed}"),
             Self::Swarm { first, .. } => write!(f, "swarm {first}"),
+            Self::Disasters { seed } => write!(f, "disasters {seed}"),
             Self::Storage { campaign, first, .. } => write!(f, "{campaign} {first}"),
         }
     }
+}
+
+const fn disasters(seed: u64) -> Scenario {
+    Scenario::Disasters { seed }
 }
 
 const fn kv(module: &'static str, name: &'static str) -> Scenario {
@@ -449,6 +460,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         ],
     ),
     (d::IDS_NOT_RAISED, &[RECOVERIES]),
+    (d::RECOVERY_IGNORES_BACKUP, &[disasters(2)]),
+    (d::SALVAGE_WINS_BY_TIME, &[disasters(2)]),
+    (d::UNDELETE_TRUSTS_SETTING, &[disasters(2_598)]),
+    (d::DAMAGE_FORGOTTEN, &[disasters(1), disasters(2_598)]),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),
     (
         d::REMOVED_BY_COPIES,

@@ -1,0 +1,178 @@
+//! The steps that stop, lose and replace nodes, and the rules for `cluster recover`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_model::{Span, position};
+use holdfast_wire::v1::MapResponse;
+use tokio::time::sleep;
+
+use super::model::{EXTRA, Source, State, Store, newest};
+use super::world::{Lost, PATIENCE, STORE, World, connect, scan};
+use crate::eventually;
+
+/// The pause between two looks at a cluster during a long wait.
+const LOOK: Duration = Duration::from_millis(400);
+
+impl World {
+    /// Waits until nothing moves, and every replica has all writes. All nodes must be running.
+    /// After a recovery, this includes the minute before new replicas vote.
+    pub(super) async fn settle(&self) -> Result<MapResponse> {
+        let client = self.client().await?;
+        let settled = eventually(4 * PATIENCE, async || {
+            sleep(LOOK).await;
+            let map = client.backups().current_map().await?;
+            let mut replicas = Vec::new();
+            for node in self.running() {
+                let status = self.cluster.status(node).await?;
+                ensure!(status.map_revision >= map.revision, "node {node} has an old map");
+                replicas.extend(status.replicas);
+            }
+            for range in &map.ranges {
+                let keyspace = map.keyspaces.iter().find(|one| one.id == range.keyspace_id);
+                let is_single =
+                    keyspace.is_some_and(|of| of.name == EXTRA && of.replication_factor == 1);
+                let count = if is_single { 1 } else { 3 };
+                let voters = range.replicas.iter().filter(|replica| replica.voter).count();
+                let own: Vec<_> = replicas.iter().filter(|one| one.range_id == range.id).collect();
+                ensure!(voters == count && own.len() == count, "{range:?} has {own:?}");
+                let end = own.iter().map(|replica| replica.last_log_index).max();
+                ensure!(own.iter().all(|one| Some(one.applied_index) == end), "one lags: {own:?}");
+            }
+            ensure!(self.cluster.moves().await?.moves.is_empty(), "replicas are moving");
+            Ok(map)
+        });
+        settled.await.context("the cluster does not settle")
+    }
+
+    pub(super) async fn stop_node(&mut self, node: usize) -> Result<()> {
+        self.settle().await?;
+        self.cluster.node_mut(node).stop().await?;
+        self.stopped = Some((node, self.live.clone()));
+        Ok(())
+    }
+
+    pub(super) async fn start_node(&mut self) -> Result<()> {
+        let (node, _) = self.stopped.take().context("no node is stopped")?;
+        self.cluster.node_mut(node).start()?;
+        self.settle().await.map(drop)
+    }
+
+    pub(super) async fn lose(&mut self, survivor: usize) -> Result<()> {
+        let others: Vec<usize> = (1..=3).rev().filter(|node| *node != survivor).collect();
+        let mut ids = Vec::new();
+        for &node in &others {
+            ids.push(self.cluster.status(node).await?.node_id.to_string());
+        }
+        let remaining = match &self.stopped {
+            Some((_, stale)) => stale.clone(),
+            None => self.part_of(survivor).await?,
+        };
+        let mut nodes: Vec<_> = others.iter().map(|node| self.cluster.take_out(*node)).collect();
+        nodes.iter_mut().try_for_each(|node| node.kill())?;
+        if self.stopped.take().is_some() {
+            self.cluster.node_mut(1).start()?;
+            self.count("stale survivors");
+        }
+        let state = std::mem::replace(&mut self.live, remaining);
+        self.lost = Some(Lost { nodes, ids: ids.join(","), state });
+        self.serving().await
+    }
+
+    /// Waits until all nodes have joined and opened their replicas, which needs no quorum.
+    async fn serving(&self) -> Result<()> {
+        eventually(PATIENCE, async || {
+            sleep(LOOK).await;
+            for node in self.running() {
+                let status = self.cluster.status(node).await?;
+                let are_open = status.replicas.iter().all(|replica| replica.applied_index > 0);
+                ensure!(status.state == "serving" && are_open, "a node is starting: {status:?}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the part of the data of which `node` has a replica.
+    async fn part_of(&self, node: usize) -> Result<State> {
+        let id = self.cluster.status(node).await?.node_id;
+        let mut state = self.live.clone();
+        for range in self.settle().await?.ranges {
+            if range.replicas.iter().all(|replica| replica.node_id != id) {
+                let span = Span { start: range.start, end: range.end };
+                state
+                    .cells
+                    .retain(|key, _| key.0 != EXTRA || !span.contains(position(key.1.as_bytes())));
+                state.is_partial = true;
+            }
+        }
+        Ok(state)
+    }
+
+    pub(super) async fn recover(&mut self, step: usize, uses_store: bool) -> Result<()> {
+        let ids = &self.lost.as_ref().context("no node is lost")?.ids;
+        let mut line = format!("cluster recover --lost {ids}");
+        let trace_bytes = self.trace.len();
+        eventually(PATIENCE, async || {
+            sleep(LOOK).await;
+            self.trace.truncate(trace_bytes);
+            self.must(&format!("{line} --dry-run")).await
+        })
+        .await?;
+        let mut store = Store::default();
+        if uses_store && self.store.sound().next().is_some() {
+            store = self.store.clone();
+            line += &format!(" --from {STORE}");
+        }
+        let mut sources = self.recover_from(&store, &line).await?;
+        sources.push(Source { state: &self.live, is_binding: true });
+        let (keyspaces, found) = scan(&self.client().await?).await?;
+        let cells = newest(sources, &found).context("the recovery has not kept the newest data")?;
+        let recoveries = self.live.recoveries + 1;
+        self.live = State { recoveries, step, keyspaces, cells, is_partial: false };
+        self.count("recoveries");
+        for keyspace in self.live.keyspaces.clone() {
+            self.restart_history(keyspace).await?;
+        }
+        self.cluster.add_node().await?;
+        self.cluster.add_node().await?;
+        self.serving().await
+    }
+
+    /// Accepts more loss after each refusal, and returns the sources that the result must reflect.
+    async fn recover_from<'a>(&mut self, store: &'a Store, line: &str) -> Result<Vec<Source<'a>>> {
+        if self.run(&format!("{line} --yes")).await?.code == 0 {
+            ensure!(!store.cannot_complete(&self.live), "ranges were given up without --empty");
+            return Ok(store.for_complete());
+        }
+        self.count("refusals");
+        let is_readable = store.is_damage_superseded();
+        ensure!(!is_readable || !store.completes(&self.live), "a possible recovery was refused");
+        if self.run(&format!("{line} --yes --empty")).await?.code == 0 {
+            return Ok(store.for_complete());
+        }
+        ensure!(!is_readable, "a possible recovery with --empty was refused");
+        self.must(&format!("{line} --yes --empty --allow-partial")).await?;
+        self.count("partial results");
+        Ok(store.for_partial(true))
+    }
+
+    pub(super) async fn revive(&mut self) -> Result<()> {
+        let Some(Lost { mut nodes, state, .. }) = self.lost.take() else { return Ok(()) };
+        // A lost node exits as soon as it reaches one of the others.
+        (1..=3).try_for_each(|node| self.cluster.node_mut(node).kill())?;
+        nodes.iter_mut().try_for_each(|node| node.start())?;
+        let endpoints: Vec<String> = nodes.iter().map(|node| node.client.clone()).collect();
+        state.check(&scan(&connect(endpoints.clone()).await?).await?.1)?;
+        let outcome = self.run_at(&endpoints, &format!("backup create {STORE}")).await?;
+        if outcome.code == 0 {
+            let is_known = self.store.sound().any(|one| one.state.recoveries > state.recoveries);
+            ensure!(!is_known, "lost nodes were backed up into the store of the recovered cluster");
+            self.note_backup(&outcome.json, state)?;
+        }
+        nodes.into_iter().try_for_each(|node| node.discard())?;
+        (1..=3).try_for_each(|node| self.cluster.node_mut(node).start())?;
+        self.count("returns of lost nodes");
+        self.serving().await
+    }
+}
