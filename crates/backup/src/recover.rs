@@ -17,6 +17,7 @@ use holdfast_wire::v1::{
 
 use crate::catalog::{Backup, Catalog};
 use crate::format::KeyspaceSummary;
+use crate::merge::overlap;
 use crate::restore::RangeSource;
 use crate::{Error, Result, Snapshot};
 
@@ -211,9 +212,12 @@ impl Planner<'_> {
         let Some(kept) = range.survivor.filter(|_| range.action == RecoveryAction::Force) else {
             return Ok(());
         };
+        if range.is_lossless || self.is_at_most(range, kept.revision.0).await {
+            plan.is_newer.insert(range.range, false);
+            return Ok(());
+        }
         let name = &range.keyspace;
         let is_newer = match self.newest(range).await {
-            _ if range.is_lossless => false,
             Err(error) => {
                 self.gap(format!("keyspace {name:?} may have a newer backup, but {error}"));
                 return Ok(());
@@ -266,6 +270,28 @@ impl Planner<'_> {
                 ));
             }
         }
+    }
+
+    /// Returns whether the manifests show that the store has nothing of `range` after `revision`.
+    /// Damage to its objects does not matter then.
+    async fn is_at_most(&self, range: &RangeRecovery, revision: u64) -> bool {
+        let id = range.keyspace_id.0;
+        let has_keyspace = |backup: &&Backup| {
+            let summary = &backup.summary;
+            summary.scope.prefix.is_empty() && summary.keyspaces.iter().any(|one| one.id == id)
+        };
+        let newest = self.catalog.newest_first().into_iter().find(has_keyspace);
+        let salvages = self.catalog.backups().iter().filter(|one| one.summary.is_salvage);
+        for backup in salvages.filter(has_keyspace).chain(newest) {
+            let Ok(manifest) = self.catalog.manifest(&backup.summary.id).await else {
+                return false;
+            };
+            let mut spans = manifest.keyspace(id).into_iter().flat_map(|saved| &saved.spans);
+            if spans.any(|one| one.upto > revision && overlap(one.span(), range.span).is_some()) {
+                return false;
+            }
+        }
+        self.catalog.hidden(newest.map(Backup::moment), u64::MAX).is_none()
     }
 
     /// Returns the newest data of the span of `range`, without reading it if that is avoidable.

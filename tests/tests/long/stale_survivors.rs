@@ -117,6 +117,7 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         for plan in [partial, document(&cli, &line)?] {
             let missing = plan["missing"].to_string();
             ensure!(missing.contains("shop") && missing.contains("young"), "{plan}");
+            ensure!(!missing.contains("quiet"), "its backup is not newer: {plan}");
             ensure!(plan["unfinished"] == false && !plan.to_string().contains("recreate"));
         }
         ensure!(blind.contains("is unknown") && blind.contains("--from"), "{blind}");
