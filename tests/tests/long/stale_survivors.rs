@@ -1,8 +1,9 @@
 //! Recoveries with a store that is newer than the survivors, and ones that stop halfway.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -79,6 +80,21 @@ fn invert_objects(directory: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Runs a recovery whose store is away from the moment at which it has printed its plan. That stops
+/// it after it has deleted the survivors, unless it is faster than this function.
+fn lose_store_after_plan(cli: &Cli, line: &str, store: &Path) -> Result<()> {
+    let away = store.with_extension("away");
+    let mut command = cli.command(line.split(' '));
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    for line in BufReader::new(child.stderr.take().context("a pipe")?).lines() {
+        if line?.contains("must stay switched off") && !away.exists() {
+            fs::rename(store, &away)?;
+        }
+    }
+    child.wait()?;
+    fs::rename(away, store).context("the command has printed no plan")
+}
+
 #[test]
 fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
@@ -123,8 +139,10 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         ensure!(blind.contains("is unknown") && blind.contains("--from"), "{blind}");
 
         run(&cli, &format!("backup create {} --salvage", store.display()), 0)?;
+        let plan = document(&cli, &format!("{recover} --dry-run"))?;
+        ensure!(plan["restored_keyspaces"] == json!(["reborn", "young"]), "{plan}");
+        lose_store_after_plan(&cli, &format!("{recover} --allow-partial --empty --yes"), &store)?;
         let done = document(&cli, &format!("{recover} --yes"))?;
-        ensure!(done["restored_keyspaces"] == json!(["reborn", "young"]), "{done}");
         ensure!(done["missing"] == json!([]), "{done}");
         let client = Client::connect([cluster.node(1).client.clone()]).await?;
         let client = client.with_deadline(PATIENCE)?;

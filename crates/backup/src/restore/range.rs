@@ -27,6 +27,8 @@ pub struct RangeSource {
     /// The newer backups that were skipped because of [`Catalog::allowing_partial`], and the parts
     /// of the span that are missing.
     pub gaps: Vec<String>,
+    /// The identity of the cut and of the salvages that are combined with it.
+    pub hash: u64,
 }
 
 impl RangeSource {
@@ -68,7 +70,6 @@ impl RangeSource {
 struct Found {
     source: RangeSource,
     snapshot: Snapshot,
-    hash: u64,
 }
 
 impl Found {
@@ -84,14 +85,15 @@ impl Found {
             revision: revisions.clone().max().unwrap_or(0),
             revision_min: revisions.min().unwrap_or(0),
             gaps: Vec::new(),
+            hash: sources.hash(),
         };
-        Ok(Self { source, snapshot, hash: sources.hash() })
+        Ok(Self { source, snapshot })
     }
 }
 
-/// Fills a suspended, empty range with its span from the last backup, verifies it, advances it past
-/// `above` and the backup, and resumes it. Returns the backup and the number of keys, or `None` if
-/// the range is in service already; nothing is changed then.
+/// Fills a suspended, empty range from the `chosen` source or else the newest one, verifies it,
+/// advances it past the backup, and resumes it. Returns the backup and the number of keys, or
+/// `None` if the range is in service already; nothing is changed then.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the cluster has no such range or the store no backup of it, or if its
@@ -101,7 +103,7 @@ pub async fn fill_range(
     client: &Client,
     catalog: &Catalog,
     range_id: u64,
-    above: u64,
+    chosen: Option<&RangeSource>,
     observer: &dyn Observer,
 ) -> Result<Option<(RangeSource, u64)>> {
     let backups = client.backups();
@@ -114,28 +116,29 @@ pub async fn fill_range(
     if !state.suspended {
         return Ok(None);
     }
-    let found = match Cursor::decode(state.cursor) {
+    let begun = Cursor::decode(state.cursor).map(|cursor| cursor.restore.cut);
+    let found = match begun.or(chosen.map(|source| source.hash)) {
         None => newest(catalog, target.keyspace_id, span).await?,
-        Some(cursor) => match Sources::find(catalog, cursor.restore.cut) {
+        Some(hash) => match Sources::find(catalog, hash) {
             None => None,
             Some(sources) => Some(Found::open(catalog, &sources, target.keyspace_id, span).await?),
         },
     };
-    let Some(Found { source, snapshot, hash }) = found else {
+    let Some(Found { source, snapshot }) = found else {
         let store = catalog.archive().store().location();
         return Err(Error::Invalid(format!("{store} has no backup to fill range {range_id} from")));
     };
     let fill = Fill {
         ranges: &backups,
         snapshot: &snapshot,
-        restore: RestoreId { command: 0, cut: hash, base: range_id },
+        restore: RestoreId { command: 0, cut: source.hash, base: range_id },
         shift_ttls: false,
         batch: BATCH,
         name: &snapshot.settings().name,
         observer,
     };
     let keys = fill.run(&[target]).await?.keys;
-    backups.advance(AdvanceRequest { range_id, above: above.max(source.revision) }).await?;
+    backups.advance(AdvanceRequest { range_id, above: source.revision }).await?;
     // Nodes with an old map would accept writes in a keyspace that has been replaced meanwhile.
     let keyspaces = backups.current_map().await?.keyspaces;
     if let Some(found) = keyspaces.iter().find(|one| one.id == target.keyspace_id && one.suspended)

@@ -304,6 +304,6 @@ fn futures_are_send(client: &Client, catalog: &Catalog, plan: &mut Plan, clock: 
     fn is_send(_: impl Send) {}
     is_send(super::plan(client, catalog, &Options::default(), clock));
     is_send(super::run(client, catalog, plan, &()));
-    is_send(super::fill_range(client, catalog, 1, 1, &()));
+    is_send(super::fill_range(client, catalog, 1, None, &()));
     is_send(crate::verify::verify(catalog, &[], crate::verify::Depth::Quick, &()));
 }

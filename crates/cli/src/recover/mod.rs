@@ -228,7 +228,7 @@ impl Recovery<'_> {
         report.plan.warnings.extend(warnings);
         let remedy =
             "the cluster is recovered, but not all ranges are restored; repeat the command";
-        self.fill(&mut report.plan).await.map_err(|error| error.context(remedy))?;
+        self.fill(&confirmed, &mut report.plan).await.map_err(|error| error.context(remedy))?;
         report.plan.warnings.iter().for_each(|warning| self.note(&format!("warning: {warning}")));
         let relies_on_store = |range: &RangeRecovery| {
             matches!(range.backup, BackupComparison::Newer | BackupComparison::OnlyCopy)
@@ -243,7 +243,7 @@ impl Recovery<'_> {
     }
 
     /// Fills the ranges that were created suspended, or puts them into service as they are.
-    async fn fill(&self, plan: &mut recover::Plan) -> Result<()> {
+    async fn fill(&self, confirmed: &RecoveryPlan, plan: &mut recover::Plan) -> Result<()> {
         let is_waiting = |range: &RangeRecovery| range.action == RecoveryAction::Fill;
         let may_wait = |range| is_waiting(range) || (self.catalog.is_some() && lacks_data(range));
         let recovery = self.client.recovery();
@@ -251,8 +251,20 @@ impl Recovery<'_> {
             true => Some(recovery.plan(&plan.cluster.lost).await?),
             false => None,
         };
+        // Another search could skip a backup that is unreadable for a moment.
+        let chosen = std::mem::take(&mut plan.sources);
         for range in rest.iter().flat_map(|rest| &rest.ranges).filter(|range| is_waiting(range)) {
-            plan.sources.extend(self.fill_one(range).await?.map(|source| (range.range, source)));
+            // A range can get its ID only when it is created.
+            let planned = confirmed.ranges.iter().find(|one| {
+                lacks_data(one)
+                    && one.keyspace_id == range.keyspace_id
+                    && one.span.covers(range.span)
+            });
+            let unplanned =
+                || unfinished(format!("range {} was not part of the plan", range.range.0));
+            let source = chosen.get(&planned.ok_or_else(unplanned)?.range);
+            let filled = self.fill_one(range.range.0, source).await?;
+            plan.sources.extend(filled.map(|source| (range.range, source)));
         }
         // This only makes the cluster forget that the ranges were waiting. It must not give up
         // anything that has failed since the confirmation.
@@ -275,21 +287,19 @@ impl Recovery<'_> {
     }
 
     /// Puts one range into service, and returns the backup that it was filled from.
-    async fn fill_one(&self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
-        let range_id = range.range.0;
-        if let Some(catalog) = &self.catalog {
-            let found = RangeSource::find(catalog, range.keyspace_id.0, range.span).await;
-            if let Some(found) = found.map_err(failure)? {
-                self.note(&format!("restoring range {range_id}"));
-                let filled = fill_range(self.client, catalog, range_id, 0, &()).await;
-                return Ok(Some(filled.map_err(failure)?.map_or(found, |(source, _)| source)));
-            }
-        }
-        if !self.arguments.empty {
-            return Err(refused(format!("range {range_id} was not part of the plan")));
-        }
-        self.client.backups().resume(FillRequest { range_id }).await?;
-        Ok(None)
+    async fn fill_one(
+        &self,
+        range_id: u64,
+        chosen: Option<&RangeSource>,
+    ) -> Result<Option<RangeSource>> {
+        let Some(catalog) = self.catalog.as_ref().filter(|_| chosen.is_some()) else {
+            assert!(self.arguments.empty, "a plan without a source requires --empty");
+            self.client.backups().resume(FillRequest { range_id }).await?;
+            return Ok(None);
+        };
+        self.note(&format!("restoring range {range_id}"));
+        let filled = fill_range(self.client, catalog, range_id, chosen, &()).await;
+        Ok(filled.map_err(failure)?.map(|(source, _)| source).or_else(|| chosen.cloned()))
     }
 
     fn note(&self, text: &str) {

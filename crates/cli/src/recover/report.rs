@@ -268,6 +268,7 @@ mod tests {
             wall_ms: 2_000,
             revision: 9,
             revision_min: 9,
+            hash: 0,
             gaps: Vec::new(),
         };
         let sources = [(RangeId(7), source)].into();

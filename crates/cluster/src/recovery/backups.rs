@@ -37,11 +37,15 @@ pub(super) fn compare(
     let Some((saved, replica)) = saved.zip(surveys.replica(survivor.node, survivor.replica)) else {
         return BackupComparison::Unspecified;
     };
+    // The newest log has every entry that another replica has applied.
+    let sound = remains.replicas.iter().filter(|one| one.condition == Condition::Sound);
+    let mut sound = sound.filter_map(|one| surveys.replica(one.node, one.replica));
+    let is_applied = sound.any(|one| one.revision >= saved.revision);
     let has_cut = match &replica.unapplied_cuts {
-        _ if replica.revision >= saved.revision || defect!(RECOVERY_IGNORES_BACKUP) => Some(true),
+        _ if is_applied || defect!(RECOVERY_IGNORES_BACKUP) => Some(true),
         _ if replica.applied_index >= survivor.last.index => Some(false),
         // A salvage leaves no mark.
-        _ if saved.cut_id == 0 => Some(is_lossless),
+        _ if saved.cut_id == 0 => is_lossless.then_some(true),
         cuts => cuts.as_ref().map(|cuts| cuts.ids.contains(&saved.cut_id)),
     };
     match has_cut {

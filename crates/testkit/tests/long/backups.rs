@@ -198,7 +198,7 @@ fn a_refill_resumes_no_range_of_a_replaced_keyspace() {
         backups.replace_keyspace(request).await.unwrap();
         let catalog = Catalog::load(&shop.job.archive, &cluster).await.unwrap();
         for _ in 0..2 {
-            let filled = restore::fill_range(&shop.client, &catalog, range_id, 0, &()).await;
+            let filled = restore::fill_range(&shop.client, &catalog, range_id, None, &()).await;
             let error = filled.unwrap_err().to_string();
             assert!(error.contains("stays suspended"), "{error}");
         }

@@ -7,7 +7,8 @@ use holdfast_wire::v1::{self, RecoveryAction, WithoutSurvivor};
 
 use super::Scene;
 use crate::recovery::backups::check;
-use crate::recovery::plan::is_worse;
+use crate::recovery::inventory::Inventory;
+use crate::recovery::plan::{is_worse, plan};
 use crate::system_range::layout::{self, system_keyspace};
 
 const CUT: u64 = 77;
@@ -38,6 +39,29 @@ fn survivor_is_replaced_only_if_its_whole_log_lacks_the_cut() {
     let unknown = plan_with(8, None);
     assert_eq!(verdict(&unknown), (RecoveryAction::Force, Unusable));
     assert!(check(&unknown, WithoutSurvivor::Suspended).is_err());
+}
+
+#[test]
+fn salvage_never_replaces_a_survivor_with_an_unapplied_log() {
+    for (revision, expected) in [(8, NotNewer), (9, Unusable)] {
+        let mut scene = Scene::new();
+        scene.record(1, "shop", 1, |_| {});
+        scene.host(1, "shop", 1, |_| true);
+        scene.copy_map();
+        scene.backups.spans = vec![v1::BackedUpSpan { keyspace_id: 1, revision, ..<_>::default() }];
+        // This replica has a shorter log, but has applied more of it.
+        let mut other = scene.node.clone();
+        other.node_id = 4;
+        other.replicas.remove(0);
+        other.replicas[0].replica_id += 3;
+        other.replicas[0].revision = 8;
+        other.replicas[0].last.as_mut().unwrap().index -= 1;
+        let mut surveys = scene.surveys();
+        surveys.add(other);
+        let inventory = Inventory::of(&scene.records, &surveys).unwrap();
+        let range = plan(&scene.records, &surveys, &inventory).ranges.remove(1);
+        assert_eq!((range.action(), range.backup()), (RecoveryAction::Force, expected));
+    }
 }
 
 #[test]
