@@ -28,7 +28,7 @@ use self::world::World;
 use super::Figure;
 
 /// Runs mostly wait, so several share the machine.
-const RUNS_AT_ONCE: usize = 6;
+const RUNS_AT_ONCE: usize = 3;
 
 /// The number of checked results of each kind, such as `restores`.
 type Counts = BTreeMap<&'static str, usize>;
