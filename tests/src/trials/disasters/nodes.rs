@@ -146,7 +146,9 @@ impl World {
             return Ok(store.for_complete());
         }
         self.count("refusals");
-        let is_readable = store.is_damage_superseded();
+        // Newer backups leave out a replaced keyspace, so older damage can hide data of it.
+        let is_readable =
+            store.is_undamaged() || store.is_damage_superseded() && !self.has_replaced;
         ensure!(!is_readable || !store.completes(&self.live), "a possible recovery was refused");
         if self.run(&format!("{line} --yes --empty")).await?.code == 0 {
             return Ok(store.for_complete());

@@ -88,6 +88,7 @@ impl World {
         // The plan waits this long for a stopped node.
         let limit = if self.stopped.is_some() { "--timeout 10s" } else { "" };
         self.must(&format!("{line} {limit}")).await?;
+        self.has_replaced = true;
         self.live.cells.extend(cells.into_iter().filter(|(key, _)| key.0 == SHOP));
         self.count("restores");
         self.restart_history(SHOP).await

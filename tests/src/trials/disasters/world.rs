@@ -30,6 +30,8 @@ pub(super) struct World {
     pub live: State,
     pub store: Store,
     pub histories: BTreeMap<&'static str, History>,
+    /// Whether a restore has replaced a keyspace, which stays under another name.
+    pub has_replaced: bool,
     /// The wall time in the middle of the last pause.
     pub pause_ms: Option<u64>,
     /// The number of the stopped node, and its data.
@@ -65,6 +67,7 @@ impl World {
             live: State::empty(),
             store: Store::default(),
             histories: BTreeMap::new(),
+            has_replaced: false,
             pause_ms: None,
             stopped: None,
             lost: None,
