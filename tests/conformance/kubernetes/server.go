@@ -25,6 +25,8 @@ const (
 	errorBytesMax = 500
 	// retryInterval keeps a test that polls from taking the CPU time that the servers need.
 	retryInterval = 300 * time.Millisecond
+	// startTimeMax lets a busy machine fill the API server's caches with large Secrets.
+	startTimeMax = 5 * time.Minute
 )
 
 // server is a running kube-apiserver, and its administrator's client.
@@ -87,16 +89,18 @@ func (b binaries) startServer(t *rig.T, store []string, flags ...string) *server
 
 // await waits until a page is served. The process must still be the one that was started.
 func (s *server) await(path string) {
-	s.t.Await("kube-apiserver serves "+path, func() error {
+	for begun := time.Now(); ; time.Sleep(retryInterval) {
 		s.process.MustRun()
 		ctx, cancel := rig.Attempt(s.t.Ctx)
-		defer cancel()
 		err := s.call(ctx, http.MethodGet, path, nil, nil)
-		if err != nil {
-			time.Sleep(retryInterval)
+		cancel()
+		if err == nil {
+			return
 		}
-		return err
-	})
+		if time.Since(begun) > startTimeMax || s.t.Ctx.Err() != nil {
+			s.t.Fatalf("kube-apiserver does not serve %s: %v\n%s", path, err, s.process.Tail())
+		}
+	}
 }
 
 // call sends a request with an optional JSON body, and decodes the response unless into is nil.
