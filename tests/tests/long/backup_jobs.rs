@@ -126,7 +126,13 @@ fn daily_job_that_is_late_stores_only_changes_and_begins_a_chain_each_week() {
 #[test]
 fn emptied_store_fails_until_it_returns_or_is_declared_new() {
     scenario(Options::single(), async |cluster| {
+        // Without an interval, it is only a warning.
         create(cluster, "store", "full")?;
+        rename(cluster, "store", "packed")?;
+        ensure!(create(cluster, "store", "full")?["warnings"].to_string().contains("is mounted"));
+        shows(cluster, |schedule| schedule["damage"].to_string().contains("is mounted")).await?;
+        create(cluster, "store --expect-every 1d", "incremental")?;
+        shows(cluster, |schedule| schedule["damage"].is_null()).await?;
         rename(cluster, "store", "unmounted")?;
         for line in ["backup create store", "backup create store --full", "backup run store"] {
             ensure!(exits(cluster, line, 3)?.stderr.contains("--new-store"));
@@ -159,7 +165,7 @@ fn moved_store_keeps_its_schedule_and_an_outdated_copy_gets_another() {
             create(cluster, other, "incremental")?;
         }
         rename(cluster, "moved", "unmounted")?;
-        exits(cluster, "backup create moved", 3).map(drop)
+        exits(cluster, "backup create moved --expect-every 1d", 3).map(drop)
     });
 }
 

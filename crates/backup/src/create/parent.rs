@@ -38,7 +38,9 @@ impl Job {
         let reason = match last.filter(|last| backup_time_ms(last).is_some()) {
             None => format!("it is the first backup of schedule {}", self.schedule),
             Some(last) if !listing.directories.contains(last) => {
-                if is_at(schedule, &place.address) != Some(false) {
+                // The caller deals with a store that is known to have been emptied.
+                let is_here = is_at(schedule, &place.address);
+                if is_here.is_none_or(|is_here| is_here && *listing != Listing::default()) {
                     self.warn(format!("the last backup, {last}, is missing from the store"));
                 }
                 format!("the last chain cannot be continued: this store lacks backup {last}")
@@ -70,7 +72,9 @@ impl Job {
     /// Fails unless `last` and all backups that it needs have their objects, and no known damage.
     async fn intact_chain(&self, cluster: &str, last: &str) -> Result<Past> {
         let manifest = self.archive.manifest(cluster, last).await?;
-        let catalog = Catalog::load_from(&self.archive, cluster, &manifest.summary.chain).await?;
+        // Version 0.2.0 recorded no lineage, which must be derived from all earlier backups.
+        let first = if manifest.summary.has_lineage { manifest.summary.chain.as_str() } else { "" };
+        let catalog = Catalog::load_from(&self.archive, cluster, first).await?;
         catalog.damage(last).map_or(Ok(()), Err)?;
         let needed = catalog.lineage(last)?;
         let checks: Vec<_> = needed.iter().map(|one| self.check_objects(&one.summary)).collect();

@@ -8,7 +8,7 @@ use holdfast_env::defect;
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::{
     BackupSchedule, BackupSuccess, CutRequest, ExportUsersRequest, ExportUsersResponse,
-    ReleaseMarksRequest,
+    ReleaseMarksRequest, UpdateScheduleRequest,
 };
 
 use super::claim::{CLEANUP_LIMIT, Claim};
@@ -16,7 +16,7 @@ use super::copy::Copier;
 use super::cut::{Cut, Recorded};
 use super::parent::Past;
 use super::place::Place;
-use super::{Created, Event, Job, Options, plan};
+use super::{Created, Event, Job, Options, condition, plan};
 use crate::format::{
     Contents, Key, KeyspaceBackup, KeyspaceSummary, MANIFEST, Manifest, Summary, backup_id,
     backup_time_ms,
@@ -59,13 +59,21 @@ impl Job {
     ) -> Result<Done> {
         let cluster = &place.cluster;
         let last = schedule.last.as_ref().map(|last| last.backup.clone());
-        let listing = match claim.guard(self.list(place, schedule)).await {
-            Err(Error::Store(StoreError::Emptied { .. })) if options.new_store => {
-                Listing::default()
+        let (listing, loss) = match claim.guard(self.list(place, schedule)).await {
+            // A job without an interval may empty a staging directory after each backup.
+            Err(error @ Error::Store(StoreError::Emptied { .. }))
+                if options.new_store || schedule.interval_ms == 0 =>
+            {
+                (Listing::default(), (!options.new_store).then(|| error.to_string()))
             }
-            listing => listing?,
+            listing => (listing?, None),
         };
         let Past { parent, catalog } = claim.guard(self.past(place, schedule, &listing)).await?;
+        if let Some(loss) = loss {
+            let damage = Some(condition::line(&loss));
+            self.warn(loss);
+            self.report(UpdateScheduleRequest { damage, ..Default::default() }).await;
+        }
         let parent_cut_id = parent.as_ref().map_or(0, |parent| parent.summary.cut_id);
         let retain_cut_id = if defect!(MARKS_RELEASED_EARLY) { 0 } else { parent_cut_id };
         let mut cuts_left = CUTS_MAX;
@@ -219,6 +227,7 @@ impl Job {
             system_revision: cut.system_revision,
             recoveries: cut.recoveries,
             setbacks: cut.setbacks,
+            has_lineage: true,
             ..Summary::default()
         }
     }

@@ -93,7 +93,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "7d")]
     pub full_every: Duration,
     /// Accept that STORE is empty although the last backup was written to it. Without this option
-    /// that is an error, because STORE may not be mounted.
+    /// that is a warning, because STORE may not be mounted, or an error if backups are expected.
     #[arg(long)]
     pub new_store: bool,
     /// Have the cluster report the schedule as late if no further backup follows in this time; 0
