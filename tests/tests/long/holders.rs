@@ -247,39 +247,39 @@ fn lease_survives_a_replacement_only_with_the_same_keys() {
                 same.extend(try_join_all(keys.iter().map(|key| register(&client, key))).await?);
             }
             same.push(client.grant_lease("unused", HOUR).await?);
-            let changed = ["{gains}", "{loses}", "{requeues}"];
-            let changed = try_join_all(changed.map(|key| register(&client, key))).await?;
+            let changed = client.grant_lease("lock", HOUR).await?;
             run(cluster, "backup create DIR/store").await?;
             let choice = format!("--keyspace {name} --as {name}-copy{ranges}");
             run(cluster, &format!("restore DIR/store {choice} --yes")).await?;
 
-            // The copy is complete before these writes.
-            client.put("{gains}/lock", "").lease(changed[0].id()).await?;
-            client.delete("{loses}").await?;
-            client.delete("{requeues}").await?;
-            client.put("{requeues}", "").lease(changed[2].id()).await?;
-            // The second round undoes the first.
-            for _ in 0..2 {
-                run(cluster, &format!("keyspace replace {name} --with {name}-copy --yes")).await?;
-                let renewable = try_join_all(changed.iter().map(is_renewable)).await?;
-                ensure!(renewable == [false; 3], "{name}: {renewable:?} can be renewed");
-                for leases in same.chunks(150) {
-                    try_join_all(leases.iter().map(Lease::renew)).await.context(name)?;
-                }
-                ensure!(client.get("{gains}").await?.is_some(), "a key is deleted before its time");
-                register(&connect(cluster, name).await?, "later").await?.renew().await?;
+            // The copy is complete before this write.
+            client.put("lock", "").lease(changed.id()).await?;
+            let swap = format!("keyspace replace {name} --with {name}-copy --yes");
+            run(cluster, &swap).await?;
+            ensure!(!is_renewable(&changed).await?, "{name}: the lease outlives its lock");
+            for leases in same.chunks(150) {
+                try_join_all(leases.iter().map(Lease::renew)).await.context(name)?;
             }
+
+            // The swap back returns an older place in a queue, which can displace any holder.
+            let client = connect(cluster, name).await?;
+            client.put("lock", "").lease(changed.id()).await?;
+            run(cluster, &swap).await?;
+            let renewable = try_join_all([&changed, &same[0]].map(is_renewable)).await?;
+            ensure!(renewable == [false; 2], "{name}: {renewable:?} can be renewed");
+            ensure!(client.get("lock").await?.is_some(), "a key is deleted before its time");
+            register(&connect(cluster, name).await?, "later").await?.renew().await?;
         }
         Ok(())
     });
 }
 
 #[test]
-fn restore_under_a_free_name_ends_doubtful_leases_and_counts_missing_keys() {
+fn restore_under_a_free_name_ends_all_leases_and_counts_missing_keys() {
     scenario(Options::nodes(1), async |cluster| {
         run(cluster, "keyspace create shop --ranges 1 --splits never").await?;
         run(cluster, "backup create DIR/store").await?;
-        for (name, expected) in [("shop", [true, false]), ("etcd", [false, false])] {
+        for name in ["shop", "etcd"] {
             let client = connect(cluster, name).await?;
             let early = register(&client, "early").await?;
             let brief = register(&client, "brief").await?;
@@ -292,9 +292,30 @@ fn restore_under_a_free_name_ends_doubtful_leases_and_counts_missing_keys() {
             let copy = connect(cluster, &format!("{name}-copy")).await?;
             let leases = [early, late].map(|lease| copy.lease(lease.id()));
             let renewable = try_join_all(leases.iter().map(is_renewable)).await?;
-            ensure!(renewable == expected, "{name}: {renewable:?} can be renewed");
+            ensure!(renewable == [false; 2], "{name}: {renewable:?} can be renewed");
             let restored = &restored["keyspaces"][0];
             ensure!(restored["keys"] == 2 && restored["keys_left_out"] == 1, "{restored}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn keyspace_that_begins_at_the_floor_has_its_whole_history() {
+    scenario(Options::nodes(1), async |cluster| {
+        write(cluster, "default").await?;
+        run(cluster, "backup create DIR/store").await?;
+        run(cluster, "restore DIR/store --replace --yes").await?;
+        for (kind, end) in [("native", 1 << 53), ("etcd", LUA_END)] {
+            let name = format!("new-{kind}");
+            run(cluster, &format!("keyspace create {name} --kind {kind}")).await?;
+            let revision = write(cluster, &name).await?;
+            ensure!((1 << 40..end).contains(&revision), "{name} begins at {revision}");
+            let client = connect(cluster, &name).await?;
+            client.delete("tick").await?;
+            run(cluster, &format!("--keyspace {name} undelete --prefix t --since 1h --yes"))
+                .await?;
+            ensure!(client.get("tick").await?.is_some(), "{name}: the key is still deleted");
         }
         Ok(())
     });

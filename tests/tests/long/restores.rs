@@ -187,7 +187,7 @@ async fn check_restored(cluster: &Cluster, lost: &mut Lost) -> Result<()> {
     let revision = shop.put("item/0000", "new").await?.revision.0;
     ensure!(token.min(revision) > lost.highest, "{token} and {revision} after {}", lost.highest);
     lost.highest = token.max(revision);
-    let left = shop.lease(lost.lease).renew().await?;
+    let left = shop.lease(lost.lease).state(false).await?.context("no lease")?.remaining;
     ensure!(left <= HOUR && left > HOUR - PATIENCE, "the lease has a TTL of {left:?}");
     ensure!(shop.lease(lost.lease).revoke().await? == 1, "the lease has lost its key");
     Ok(())

@@ -145,13 +145,18 @@ impl Applier<'_> {
         // A repetition must not drop the marks that were made since the first one.
         self.drop_marks(|kept| is_new || kept.revision < floor.0);
         if is_new {
+            // A keyspace that is being created has no past. A recovery gives no order, and all
+            // other advances are for suspended ranges.
+            let is_creation = self.work.revision == Revision(1)
+                && advance.order != 0
+                && !self.backup.is_suspended;
+            self.has_undated_past |= !is_creation;
             let has_no_deletions = self.backup.has_no_deletions(self.work.revision);
             self.work.revision = self.work.revision.max(floor);
             if has_no_deletions {
                 self.backup_mut().undeleted_revision = self.work.revision.0;
             }
             self.compact_to(floor);
-            self.has_undated_past = true;
             self.ends_watches = true;
         }
         Ok(self.filled(false))

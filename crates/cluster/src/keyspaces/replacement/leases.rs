@@ -10,12 +10,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{ConfirmLeases, DigestLeases};
 use holdfast_kv::{LeaseDigest, Operation, Outcome};
-use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
+use holdfast_model::{LeaseId, RangeId};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::KeyspaceRecord;
 
 use crate::keyspaces::dropping::id_of;
-use crate::keyspaces::ranges::{AT_ONCE, COMMAND_TIMEOUT, Commands, kind_of, ranges_of};
+use crate::keyspaces::ranges::{AT_ONCE, COMMAND_TIMEOUT, Commands, ranges_of};
 
 /// Maximum number of leases of a keyspace that are compared. Each takes 24 bytes.
 const LEASES_MAX: usize = 1_000_000;
@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 4;
 pub(super) async fn confirm(
     commands: &Commands<'_>,
     successor: &KeyspaceRecord,
-    replaced: Option<&KeyspaceRecord>,
+    replaced: &KeyspaceRecord,
 ) {
     if let Err(error) = try_confirm(commands, successor, replaced).await {
         let keyspace = id_of(successor);
@@ -39,18 +39,28 @@ pub(super) async fn confirm(
 async fn try_confirm(
     commands: &Commands<'_>,
     successor: &KeyspaceRecord,
-    replaced: Option<&KeyspaceRecord>,
+    replaced: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
     let ranges = list(commands, successor).await?;
-    let mut previous = Vec::new();
-    if let Some(replaced) = replaced.filter(|_| !ranges.values().all(Vec::is_empty)) {
-        previous.extend(list(commands, replaced).await?.into_values().flatten());
+    if ranges.values().all(Vec::is_empty) {
+        return Ok(());
     }
+    let mut previous: Vec<_> = list(commands, replaced).await?.into_values().flatten().collect();
     previous.sort_unstable_by_key(|lease| lease.id);
     let find = |id: LeaseId| previous.get(previous.binary_search_by_key(&id, |one| one.id).ok()?);
+    // A client that is still running may get back a place in a queue that it had left. That would
+    // displace the current holder, whose own keys are unchanged.
+    let may_displace = |lease: &LeaseDigest| {
+        lease.attached != 0 && find(lease.id).is_some_and(|old| old.attached != lease.attached)
+    };
+    if ranges.values().flatten().any(may_displace) {
+        return Ok(());
+    }
     let mut confirmations = Vec::new();
     for (range, mut leases) in ranges {
-        leases.retain(|lease| continues(kind_of(successor), lease, find(lease.id)));
+        leases.retain(|lease| {
+            find(lease.id).is_some_and(|old| !old.is_stale && old.attached == lease.attached)
+        });
         for chunk in leases.chunks(CONFIRMED_MAX) {
             let leases = chunk.iter().map(|lease| lease.id.0).collect();
             let confirm = ConfirmLeases { leases, order: commands.order };
@@ -59,16 +69,6 @@ async fn try_confirm(
     }
     let _: Vec<_> = stream::iter(confirmations).buffer_unordered(AT_ONCE).try_collect().await?;
     Ok(())
-}
-
-/// Whether `lease` stays renewable. `previous` is the same lease in the replaced keyspace.
-fn continues(kind: KeyspaceKind, lease: &LeaseDigest, previous: Option<&LeaseDigest>) -> bool {
-    match previous {
-        Some(previous) => !previous.is_stale && previous.attached == lease.attached,
-        // Its later keys are unknown. A native semaphore or election has a lease for each party,
-        // whose first key keeps later parties out. A session of etcd can gain any lock at any time.
-        None => kind == KeyspaceKind::Native && lease.attached != 0,
-    }
 }
 
 /// Returns all leases of a keyspace.

@@ -67,9 +67,8 @@ impl KeyspaceReconciler {
             Step::Suspend => running.with_step(running.suspend(&commands).await?),
             Step::Resume if !swaps => running.with_step(Step::Suspend),
             Step::Resume => {
-                if running.outdates_leases() {
-                    let replaced = running.replaced.map(|known| &known.value);
-                    leases::confirm(&commands, &successor.value, replaced).await;
+                if let Some(replaced) = running.replaced.filter(|_| running.outdates_leases()) {
+                    leases::confirm(&commands, &successor.value, &replaced.value).await;
                 }
                 commands.resume(&successor.value).await?;
                 let mut swap = running.swap();
