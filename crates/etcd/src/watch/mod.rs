@@ -96,8 +96,8 @@ struct Multiplexer {
     opening: Option<BoxFuture<'static, Opened>>,
     /// Answers that the client has not taken yet.
     said: VecDeque<Answer>,
-    /// The next answer, if it is too large to be held in memory.
-    long: Option<BoxFuture<'static, Result<LongMessages, Failure>>>,
+    /// A watch and its next answer, if that is too large to be held in memory.
+    long: Option<(i64, BoxFuture<'static, Result<LongMessages, Failure>>)>,
     splice: Splice,
     watches: BTreeMap<i64, OpenWatch>,
     /// Whether a watch was allowed, so that the caller knows of the keyspace.
@@ -136,8 +136,12 @@ impl Multiplexer {
     }
 
     async fn step(&mut self) -> Said {
-        if let Some(long) = self.long.take() {
-            let messages = long.await?;
+        if let Some((id, long)) = self.long.take() {
+            let messages = match long.await {
+                // It exceeds the size of a message. The other watches continue.
+                Err(Failure::Api(error @ ApiError::Invalid(_))) => return self.failed(id, &error),
+                planned => planned?,
+            };
             self.splice.insert(messages).await;
         }
         tokio::select! {
@@ -272,7 +276,7 @@ impl Multiplexer {
                 if watch.previous && self.service.lacks_previous(&self.asked, &happened) {
                     let (service, asked) = (self.service.clone(), self.asked.clone());
                     let long = service.with_all_previous(asked, header, happened, limit);
-                    self.long = Some(Box::pin(long));
+                    self.long = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
                 Ok(fragments(happened, limit))
