@@ -28,7 +28,9 @@ pub fn unfinished_keyspaces(map: &ClusterMap) -> Vec<String> {
             ));
         }
         let is_awaited = keyspace.original_name.is_none() || name == ETCD_KEYSPACE;
-        let state = "is suspended: it rejects clients until its import or restore is complete";
+        let state = "is suspended: it rejects clients until its import or restore is complete; \
+                     after an aborted migration, run `holdfast etcd resume` for it, but only if no \
+                     client of the old etcd can reach it";
         (keyspace.suspended && keyspace.kind == KeyspaceKind::Etcd && is_awaited)
             .then(|| format!("keyspace {name:?} {state}"))
     };

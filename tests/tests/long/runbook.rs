@@ -148,8 +148,7 @@ fn runbook_brings_the_data_back_after_one_disaster_after_another() {
         let id = created.split([' ', ':']).find(|word| word.contains("Z-"));
         id.context("the ID of the backup")?.clone_into(&mut operator.good_time);
         fill(&shop, "bad").await?;
-        operator.run("backup create /mnt/backups", 0)?;
-        operator.follow(BAD_DATA, &[0, 0, 0, 0])?;
+        operator.follow(BAD_DATA, &[0, 0, 0, 0, 0])?;
         ensure!(count(&shop, "good").await? == KEYS);
 
         let before = fill(&shop, "latest").await?;
@@ -213,7 +212,8 @@ fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
         // The recovery revokes this token, but finishes nevertheless.
         Operator::new(session.clone(), &store).follow_some(MAJORITY, &[3, 1, 0])?;
         has_both_sources(&root)?;
-        ensure!(root.run("cluster recover --lost 2,3", 0)?.text().contains("nothing to do"));
+        let late = root.run("cluster recover --lost 2,3 --from /mnt/backups", 0)?;
+        ensure!(late.text().contains("nothing to do") && late.stderr.contains("STORE --at 2"));
         session.run("cluster nodes")?.expect_code(2)?;
         root.run("cluster wait", 0)?;
         Ok(fs::write(store.join("key"), key)?)

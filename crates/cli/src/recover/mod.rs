@@ -88,6 +88,14 @@ pub fn with_remedy(error: Error) -> anyhow::Error {
     }
 }
 
+/// Returns the way to the data of a `backup` that a finished recovery has not used.
+fn late_remedy(backup: &str) -> String {
+    format!(
+        "check the last backup from before the recovery with `holdfast restore STORE --at \
+         {backup} --keyspace KEYSPACE --as NAME`"
+    )
+}
+
 impl Recovery<'_> {
     async fn run(mut self) -> Result<Exit> {
         let lost: Vec<NodeId> = self.arguments.lost.iter().copied().map(NodeId).collect();
@@ -99,11 +107,7 @@ impl Recovery<'_> {
             return Ok(exit);
         }
         if let Some(store) = &self.arguments.from {
-            let archive = self.arguments.archive.open(store, Access::Read)?;
-            let id = self.client.backups().map().await?.cluster_id;
-            let id: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
-            let cluster = archive.choose_cluster(Some(&id)).await.map_err(failure)?;
-            let catalog = Catalog::load(&archive, &cluster).await.map_err(failure)?;
+            let catalog = self.load(store).await?;
             self.catalog = Some(if self.arguments.allow_partial {
                 catalog.allowing_partial()
             } else {
@@ -137,6 +141,15 @@ impl Recovery<'_> {
         ))
     }
 
+    /// Lists the backups of this cluster.
+    async fn load(&self, store: &str) -> Result<Catalog> {
+        let archive = self.arguments.archive.open(store, Access::Read)?;
+        let id = self.client.backups().map().await?.cluster_id;
+        let id: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
+        let cluster = archive.choose_cluster(Some(&id)).await.map_err(failure)?;
+        Catalog::load(&archive, &cluster).await.map_err(failure)
+    }
+
     /// Ends a command for which no range needs recovery, unless keyspaces may await their names.
     async fn without_need(&self, plan: &RecoveryPlan) -> Result<Option<Exit>> {
         let map = self.client.backups().map().await?;
@@ -152,7 +165,20 @@ impl Recovery<'_> {
         if self.arguments.from.is_some() && map.keyspaces.iter().any(has_suffix) {
             return Ok(None);
         }
-        let report = Report { plan: plan.clone().into(), has_store: false, backup_ms: None };
+        let mut report = Report { plan: plan.clone().into(), has_store: false, backup_ms: None };
+        if let Some(store) = &self.arguments.from {
+            // The store only makes the advice more precise.
+            let catalog = self.load(store).await.ok();
+            let mut backups = catalog.iter().flat_map(Catalog::newest_first);
+            let before = backups.find(|one| one.summary.recoveries < map.recoveries);
+            let warning = format!(
+                "a finished recovery can no longer be compared with the store; if it ran without \
+                 --from, {}",
+                late_remedy(before.map_or("BACKUP", |one| one.summary.id.as_str()))
+            );
+            self.note(&format!("warning: {warning}"));
+            report.plan.warnings.push(warning);
+        }
         let sentence = "nothing to do: the nodes are removed, and every range has a majority";
         say(self.cli, sentence, &report.result_json()).map(Some)
     }
@@ -226,6 +252,10 @@ impl Recovery<'_> {
     ) -> Result<Exit> {
         let confirmed = std::mem::replace(&mut report.plan.cluster, done);
         report.plan.warnings.extend(warnings);
+        if !report.has_store && confirmed.ranges.iter().any(|range| !range.is_lossless) {
+            let remedy = late_remedy("BACKUP");
+            report.plan.warnings.push(format!("a backup may have newer data; {remedy}"));
+        }
         let remedy =
             "the cluster is recovered, but not all ranges are restored; repeat the command";
         self.fill(&confirmed, &mut report.plan).await.map_err(|error| error.context(remedy))?;

@@ -126,7 +126,7 @@ impl Report {
             let known = time.map(|time| format!(" The remaining nodes know of one of {time}."));
             return vec![format!(
                 "It is unknown whether a backup is newer than the survivors.{} Add --from STORE to \
-                 compare them.",
+                 compare them, which is impossible after the recovery.",
                 known.unwrap_or_default()
             )];
         }

@@ -35,7 +35,10 @@ impl Health {
             "a replacement of the keyspace is in progress".into()
         } else if keyspace.kind == KeyspaceKind::Etcd {
             let name = &keyspace.name;
-            format!("to serve clients again, run `holdfast --keyspace {name} etcd resume`")
+            format!(
+                "it was exported; only if no etcd is serving its data, run `holdfast --keyspace \
+                 {name} etcd resume`"
+            )
         } else {
             "repeat `holdfast keyspace replace`, or run `holdfast restore --replace`".into()
         })
