@@ -9,6 +9,7 @@
 //! role      1 if the owner is a cut-over            1 byte
 //! owner, revision, position, check, alarm           8 bytes each
 //! members   client URLs, separated by newlines      the rest
+//!           then "peer URL" for each peer URL       from cluster version 6 on
 //! ```
 //! Numbers are big-endian, because a range requires its cursors to ascend. The cursor needs no
 //! checksum, as the range stores it with one. The server reads the magic, stage and position.
@@ -18,6 +19,9 @@ use holdfast_model::migration::CURSOR_MAGIC as MAGIC;
 
 /// The space for member URLs in a cursor, which has at most 8 KiB.
 pub const MEMBERS_BYTES_MAX: usize = 8_000;
+/// The beginning of a line with a peer URL, and the first cluster version that stores such lines.
+pub const PEER: &str = "peer ";
+pub const PEERS_VERSION: u32 = 6;
 /// The owner of a copy that any process may take over.
 pub const NO_OWNER: u64 = 0;
 
@@ -66,6 +70,8 @@ pub struct Cursor {
     pub alarm: u64,
     /// The addresses that must stop responding, from [`Stage::Switching`] on.
     pub members: Vec<String>,
+    /// The peer URLs of the members, likewise, if they were reachable.
+    pub peers: Vec<String>,
 }
 
 impl Cursor {
@@ -81,6 +87,7 @@ impl Cursor {
             check: 0,
             alarm: 0,
             members: Vec::new(),
+            peers: Vec::new(),
         }
     }
 
@@ -92,7 +99,15 @@ impl Cursor {
     /// Returns the cursor with which `owner` takes the copy over, and calls off any switch.
     pub fn owned_by(&self, owner: u64, is_cut_over: bool) -> Self {
         let stage = if self.stage == Stage::Switching { Stage::Following } else { self.stage };
-        Self { stage, owner, is_cut_over, alarm: 0, members: Vec::new(), ..*self }
+        Self {
+            stage,
+            owner,
+            is_cut_over,
+            alarm: 0,
+            members: Vec::new(),
+            peers: Vec::new(),
+            ..*self
+        }
     }
 
     pub fn encode(&self) -> Bytes {
@@ -110,6 +125,9 @@ impl Cursor {
             bytes.put_u64(number);
         }
         bytes.put_slice(self.members.join("\n").as_bytes());
+        for peer in &self.peers {
+            bytes.put_slice(format!("\n{PEER}{peer}").as_bytes());
+        }
         bytes.into()
     }
 
@@ -124,6 +142,7 @@ impl Cursor {
             _ => return None,
         };
         let stages = [Loading, Following, Switching, Switched, Discarded, Verified];
+        let lines = |rest| std::str::from_utf8(rest).ok().map(str::lines);
         Some(Self {
             sequence,
             origin,
@@ -134,7 +153,8 @@ impl Cursor {
             position: rest.try_get_u64().ok()?,
             check: rest.try_get_u64().ok()?,
             alarm: rest.try_get_u64().ok()?,
-            members: std::str::from_utf8(rest).ok()?.lines().map(str::to_owned).collect(),
+            members: lines(rest)?.filter(|line| !line.starts_with(PEER)).map(Into::into).collect(),
+            peers: lines(rest)?.filter_map(|line| Some(line.strip_prefix(PEER)?.into())).collect(),
         })
     }
 }
@@ -164,6 +184,7 @@ mod tests {
             check: 3,
             alarm: 4,
             members,
+            peers: vec!["http://a:3".to_owned()],
             ..first
         };
         let second = Cursor { sequence: 256, ..Cursor::new(Origin::File(0), NO_OWNER, false) };

@@ -76,6 +76,8 @@ pub trait Destination {
     /// Returns the free disk space of each node, if it is known. Returns [`Error::Invalid`] if the
     /// cluster version is too low for a migration.
     async fn free_bytes(&self) -> Result<Vec<Option<u64>>>;
+    /// Returns the cluster version.
+    async fn version(&self) -> Result<u32>;
     /// Returns the client ports of each node that responds.
     async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>>;
 }
@@ -228,7 +230,7 @@ impl Destination for ClusterKeyspace {
     }
 
     async fn free_bytes(&self) -> Result<Vec<Option<u64>>> {
-        let version = self.backups.status(NodeId(0)).await?.cluster_version.max(1);
+        let version = self.version().await?;
         if version < CLUSTER_VERSION_MIN {
             return Err(Error::Invalid(format!(
                 "a migration requires cluster version {CLUSTER_VERSION_MIN}, but the cluster is \
@@ -239,6 +241,10 @@ impl Destination for ClusterKeyspace {
         let nodes = self.backups.current_map().await?.nodes;
         let statuses = nodes.iter().map(|node| self.backups.status(NodeId(node.id)));
         Ok(join_all(statuses.map(free_bytes_of)).await)
+    }
+
+    async fn version(&self) -> Result<u32> {
+        Ok(self.backups.status(NodeId(0)).await?.cluster_version.max(1))
     }
 
     async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>> {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -53,20 +54,21 @@ type contest struct {
 // holdersOnTwoPorts has one member with a client port that it does not advertise, as with kubeadm.
 // If etcd closes that one first, it responds for longer than a TTL, and the cut-over can still roll
 // back. Holders that have moved cannot renew until then, so they may be told of a loss.
-func (s setup) holdersOnTwoPorts(t *rig.T) {
+func (s setup) holdersOnTwoPorts(t *rig.T, isRepeated bool) {
 	ports := []string{fmt.Sprint("127.0.0.1:", etcdPorts+1), fmt.Sprint("127.0.0.1:", etcdPorts+2)}
 	etcd := t.Etcd(s.Server, 1, etcdPorts, slowElections, "--listen-client-urls", rig.URLs(ports, ","))
-	s.holders(t, etcd, ports, true)
+	s.holders(t, etcd, ports, true, isRepeated)
 }
 
 func (s setup) holdersOnThreeMembers(t *rig.T) {
 	etcd := t.Etcd(s.Server, members, etcdPorts, slowElections)
-	s.holders(t, etcd, etcd.Endpoints, false)
+	s.holders(t, etcd, etcd.Endpoints, false, false)
 }
 
 // holders cuts over with a switch that returns before etcd has exited. Some holders stay connected
 // to each port of etcd until it closes. The others, and all waiting clients, move at once.
-func (s setup) holders(t *rig.T, etcd *rig.Etcd, ports []string, movedMayLose bool) {
+// With isRepeated, the command is killed in its switch, and run again with --assume-stopped.
+func (s setup) holders(t *rig.T, etcd *rig.Etcd, ports []string, movedMayLose, isRepeated bool) {
 	holdfast := t.Holdfast(s.holdfast, len(etcd.Endpoints), holdfastPorts)
 	staying, moving := t.Forward(ports), t.Forward(ports)
 	moved := t.Client(moving.Endpoints, rig.Login{})
@@ -86,7 +88,14 @@ func (s setup) holders(t *rig.T, etcd *rig.Etcd, ports []string, movedMayLose bo
 	staying.Redirect(holdfast.Endpoints)
 	etcd.Terminate()
 	moving.PointAt(holdfast.Endpoints)
-	t.Notef("switch_ms %.0f", cut.Finish().SwitchMs)
+	if isRepeated {
+		cut.Signal(syscall.SIGKILL)
+		cut.Wait()
+		cut.FailSwitch()
+		holdfast.Migrate("cut-over", etcd.Endpoints, rig.Login{}, "--assume-stopped").Succeeds()
+	} else {
+		t.Notef("switch_ms %.0f", cut.Finish().SwitchMs)
+	}
 
 	time.Sleep(holderSeconds * time.Second * 3 / 2)
 	for _, c := range contests {

@@ -82,7 +82,7 @@ func Cases(holdfast, directory string, releases []Release, java []string) []Case
 			of("live", release, func(s setup, t *rig.T) { s.live(t, rig.Login{}) }),
 			of("failures", release, setup.failures),
 			of("alarm", release, setup.changesUnderAlarm),
-			of("holders", release, setup.holdersOnTwoPorts),
+			of("holders", release, func(s setup, t *rig.T) { s.holdersOnTwoPorts(t, false) }),
 			secured(of("holders TLS", release, setup.holdersOnThreeMembers)))
 	}
 	current := releases[0]
@@ -93,6 +93,7 @@ func Cases(holdfast, directory string, releases []Release, java []string) []Case
 	return append(all, jetcd,
 		secured(of("live TLS", current, func(s setup, t *rig.T) { s.live(t, root) })),
 		secured(of("access", current, setup.certificatesAndRoles)),
+		of("holders again", current, func(s setup, t *rig.T) { s.holdersOnTwoPorts(t, true) }),
 		of("ports", current, setup.portsOfKeyspace),
 		of("logins", current, setup.requestsDuringSwitch),
 		of("abort", current, setup.abortWithBothAddresses),

@@ -121,14 +121,26 @@ impl Route {
     }
 
     /// Waits until the clients' URLs lead to the keyspace, which is in service.
-    pub async fn check_arrival(&self, etcd: &impl Etcd, place: &Place) -> Result<()> {
-        // If the cluster has users, strangers see only the ID of a suspended keyspace.
-        let ids = [self.cluster_id(place), etcd_cluster_id(self.cluster, KeyspaceId(0))];
+    /// Returns a warning if it can only be seen that they lead to the cluster.
+    pub async fn check_arrival(&self, etcd: &impl Etcd, place: &Place) -> Result<Option<String>> {
+        let target = Presence::Other(self.cluster_id(place));
+        // A caller that the cluster's roles do not admit to a keyspace gets this ID instead.
+        let hidden = Presence::Other(etcd_cluster_id(self.cluster, KeyspaceId(0)));
         let deadline = Deadline::after(ARRIVAL_MAX);
         loop {
             let mut census = Census::take(etcd, &self.urls).await.0;
-            census.retain(|(_, found)| !ids.map(Presence::Other).contains(found));
-            let Some((url, _)) = census.first() else { return Ok(()) };
+            census.retain(|(_, found)| *found != target);
+            census.sort_by_key(|(_, found)| *found == hidden);
+            let Some((url, found)) = census.first() else { return Ok(None) };
+            if *found == hidden
+                && Census::take(etcd, &self.ports).await.0.iter().all(|(_, own)| *own != target)
+            {
+                return Ok(Some(format!(
+                    "{url} leads to the cluster, which does not show this client the keyspace; \
+                     make sure that it leads to {}",
+                    self.ports.join(", ")
+                )));
+            }
             if deadline.has_passed() {
                 return Err(Error::Unknown(format!(
                     "etcd has stopped and keyspace {:?} is in service, but {url} does not lead to \

@@ -32,12 +32,13 @@ pub async fn drain<E: Etcd, D: Destination>(
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
 ) -> Result<()> {
     let CutOverOptions { switch_timeout, assume_stopped } = options;
-    let limit = if assume_stopped { SHUTDOWN_MAX } else { switch_timeout.max(SHUTDOWN_MAX) };
-    let deadline = Deadline::after(limit);
+    // The stream to a machine that was powered off never closes.
+    let idle_max = if assume_stopped { SHUTDOWN_MAX } else { Duration::MAX };
+    let deadline = Deadline::after(switch_timeout.max(2 * SHUTDOWN_MAX));
     let mut extension = Deadline::after(Duration::ZERO);
     loop {
-        let running = migration.etcd.running().await;
-        if running.is_empty() && earliest.has_passed() || assume_stopped && deadline.has_passed() {
+        let running = migration.etcd.running(idle_max).await;
+        if running.is_empty() && earliest.has_passed() {
             break;
         }
         if deadline.has_passed() {

@@ -41,10 +41,11 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
     members.extend(identity.urls.iter().cloned());
     members.sort();
     members.dedup();
-    super::check_size(&members)?;
+    super::check_size(&members, &identity.peers)?;
     migration.observer.step(Step::Freeze);
     let late = |_| Error::Failed(format!("the last step took over {} s", PAUSE_MAX.as_secs()));
-    let finishing = Box::pin(finish(&mut follower, compared, alarm, members));
+    let finishing =
+        Box::pin(finish(&mut follower, compared, alarm, members, identity.peers.clone()));
     timeout(PAUSE_MAX, finishing).await.map_err(late)??;
     Ok(follower.copy)
 }
@@ -156,6 +157,7 @@ async fn finish<E: Etcd, D: Destination>(
     compared: u64,
     alarm: &Alarm,
     members: Vec<String>,
+    peers: Vec<String>,
 ) -> Result<()> {
     let sides = sides(follower);
     let etcd = sides.etcd;
@@ -178,7 +180,7 @@ async fn finish<E: Etcd, D: Destination>(
         return Err(Error::Failed("something else has disarmed the alarm".into()));
     }
     let switching = follower.copy.cursor.at(Stage::Switching);
-    follower.copy.set(Cursor { alarm: alarm.id, members, ..switching }).await
+    follower.copy.set(Cursor { alarm: alarm.id, members, peers, ..switching }).await
 }
 
 fn sides<'a, E, D>(follower: &Follower<'a, E, D>) -> Sides<'a, E, D> {

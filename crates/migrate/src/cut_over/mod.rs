@@ -18,7 +18,7 @@ use futures_util::future::FusedFuture;
 use holdfast_runtime::{Deadline, timeout};
 
 use crate::copy::{Copy, Existing, State, revision_of};
-use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, Stage};
+use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, PEER, PEERS_VERSION, Stage};
 use crate::destination::Destination;
 use crate::follow::{Follower, plan_follow};
 use crate::retry::{Stopwatch, persist};
@@ -33,6 +33,9 @@ use switch::{Census, Verdict, switch_over, unclear};
 const RELEASE_MAX: Duration = Duration::from_secs(3);
 /// The time that etcd gets to show that it has a quorum, enough for an election.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
+const NO_PEERS: &str = "not all peer ports of etcd can be observed, so a member that still renews \
+                        leases could go unnoticed; the switch must kill the members, or wait until \
+                        they have exited";
 const NEXT_STEPS: &str = "Either stop all members of etcd and run `holdfast etcd cut-over` again, \
                           with --assume-stopped if an address times out, or bring etcd back and \
                           run `holdfast etcd abort` with its URLs";
@@ -135,7 +138,7 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
             plan.identity.urls.push(url.clone());
         }
     }
-    check_size(&plan.identity.urls)?;
+    check_size(&plan.identity.urls, &plan.identity.peers)?;
     Ok(plan)
 }
 
@@ -179,7 +182,8 @@ async fn plan_switch<E: Etcd, D: Destination>(
             "etcd does not respond; the copy has all its writes only if nobody has disarmed the \
              alarm at revision {revision}"
         );
-        let warnings = Vec::from_iter((!is_running).then_some(warning));
+        let mut warnings = Vec::from_iter((!is_running).then_some(warning));
+        warnings.extend(identity.peers.is_empty().then(|| NO_PEERS.into()));
         let (existing, tag) = (Existing::Copy, Alarm::adopt(copy.cursor.alarm).tag());
         return Ok(CutOverPlan {
             identity,
@@ -191,12 +195,11 @@ async fn plan_switch<E: Etcd, D: Destination>(
             route: None,
         });
     }
-    let plan = plan_follow(migration).await.map_err(|error| match error {
+    let mut plan = plan_follow(migration).await.map_err(|error| match error {
         Error::Unavailable(_) => error.leaving("nothing was changed, as a cut-over needs etcd"),
         error => error,
     })?;
     plan.tag.check(&etcd.alarms().await?)?;
-    check_size(&plan.identity.urls)?;
     let mut warnings = plan.warnings;
     for (url, presence) in Census::take(etcd, &plan.identity.urls).await.0 {
         match presence {
@@ -213,11 +216,11 @@ async fn plan_switch<E: Etcd, D: Destination>(
             )),
         }
     }
-    if !etcd.reaches_peers().await {
-        let text = "not all peer ports of etcd are reachable, so a member that renews leases at an \
-                    unadvertised address would go unnoticed; the switch must kill the members, or \
-                    wait until they have exited";
-        warnings.push(text.into());
+    let reaches_peers = etcd.reaches_peers().await;
+    warnings.extend((!reaches_peers).then(|| NO_PEERS.into()));
+    if !reaches_peers || migration.destination.version().await? < PEERS_VERSION {
+        // They are not stored, so a repeated cut-over warns.
+        plan.identity.peers.clear();
     }
     let (identity, revision, existing) = (plan.identity, plan.revision, plan.existing);
     Ok(CutOverPlan {
@@ -277,7 +280,11 @@ async fn interrupted<'a, E: Etcd, D: Destination>(
     if !matches!(stage, Stage::Switching | Stage::Switched) {
         return Ok(None);
     }
-    let identity = Identity { cluster_id, urls: copy.cursor.members.clone() };
+    let identity = Identity {
+        cluster_id,
+        urls: copy.cursor.members.clone(),
+        peers: copy.cursor.peers.clone(),
+    };
     etcd.pin(&identity);
     let census = Census::take(etcd, &identity.urls).await;
     if stage == Stage::Switched {
@@ -326,7 +333,7 @@ async fn continue_switch<E: Etcd, D: Destination>(
     if follower.has_leases() {
         let members = &follower.copy.cursor.members;
         etcd.monitor(members).await;
-        if !options.assume_stopped && !Census::take(etcd, members).await.has_only_members() {
+        if Census::take(etcd, members).await.may_be_stopping(options.assume_stopped) {
             unobserved = SHUTDOWN_MAX;
         }
     }
@@ -393,10 +400,11 @@ async fn complete<E: Etcd, D: Destination>(
         format!("{problem}, but etcd has stopped; make sure that its addresses lead to Holdfast")
     });
     let (revision, pause) = (copy.cursor.revision, alarm.age().saturating_sub(switch));
+    let mut warnings = Vec::from_iter(warning);
     if let Some(route) = &plan.route {
-        route.check_arrival(etcd, &copy.place).await?;
+        warnings.extend(route.check_arrival(etcd, &copy.place).await?);
     }
-    Ok(CutOver { revision, pause, switch, warnings: Vec::from_iter(warning) })
+    Ok(CutOver { revision, pause, switch, warnings })
 }
 
 fn misdirected(url: &str, plan: &CutOverPlan) -> Error {
@@ -466,11 +474,12 @@ async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alar
 }
 
 /// Refuses more addresses than the cursor can hold.
-fn check_size(urls: &[String]) -> Result<()> {
-    match urls.iter().map(|url| url.len() + 1).sum::<usize>() {
+fn check_size(urls: &[String], peers: &[String]) -> Result<()> {
+    let peers = peers.iter().map(|url| PEER.len() + url.len() + 1);
+    match urls.iter().map(|url| url.len() + 1).chain(peers).sum::<usize>() {
         ..=MEMBERS_BYTES_MAX => Ok(()),
         bytes => Err(Error::Invalid(format!(
-            "etcd's client URLs have {bytes} bytes, above the limit of {MEMBERS_BYTES_MAX}; pass \
+            "etcd's URLs have {bytes} bytes, above the limit of {MEMBERS_BYTES_MAX}; pass \
              or advertise fewer"
         ))),
     }

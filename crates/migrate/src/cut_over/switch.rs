@@ -42,8 +42,13 @@ impl Census {
         self.0.iter().any(|(_, presence)| matches!(presence, Presence::Member(_)))
     }
 
-    pub fn has_only_members(&self) -> bool {
-        self.0.iter().all(|(_, presence)| matches!(presence, Presence::Member(_)))
+    /// Returns whether a member that does not respond may be shutting down.
+    pub fn may_be_stopping(&self, assume_stopped: bool) -> bool {
+        self.0.iter().any(|(_, presence)| match presence {
+            Presence::Member(_) => false,
+            Presence::Unclear(_) => !assume_stopped,
+            Presence::Other(_) | Presence::Closed => true,
+        })
     }
 
     /// Describes the addresses at which a member responds or may be running.

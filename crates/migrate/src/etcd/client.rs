@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use holdfast_etcdfile::{Snapshot, Source};
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
@@ -193,7 +193,8 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         let is_local = self.given.iter().any(|url| is_loopback(url));
         let peers = members.iter().flat_map(|member| &member.peer_ur_ls);
         let peers = peers.filter(|url| url.starts_with("http") && (is_local || !is_loopback(url)));
-        self.peers.replace(peers.cloned().collect());
+        let peers: Vec<String> = peers.cloned().collect();
+        self.peers.replace(peers.clone());
         let mut urls = self.given.clone();
         for url in members.into_iter().flat_map(|member| member.client_ur_ls) {
             let is_network = url.starts_with("http://") || url.starts_with("https://");
@@ -202,11 +203,12 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
                 urls.push(url);
             }
         }
-        Ok(Identity { cluster_id, urls })
+        Ok(Identity { cluster_id, urls, peers })
     }
 
     fn pin(&self, identity: &Identity) {
         self.cluster_id.set(identity.cluster_id);
+        self.peers.replace(identity.peers.clone());
         let mut members = self.members.borrow_mut();
         for address in identity.urls.iter().filter_map(|url| self.networks.address(url).ok()) {
             // A failover must not send the password or the data without TLS.
@@ -254,7 +256,8 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         let open = async |link: &Link| {
             // It renews an expired token, which a watch would report only as text.
             link.barrier().await?;
-            let responses = link::watch(link.channel.clone(), create.clone(), link.request(()));
+            let creates = stream::iter([create.clone()]);
+            let responses = link::watch(link.channel.clone(), creates, link.request(()));
             Ok((responses.await?, link.clone()))
         };
         let (responses, link) = self.call(REQUEST_MAX, open).await?;
@@ -379,9 +382,9 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         }
     }
 
-    async fn running(&self) -> Vec<String> {
+    async fn running(&self, idle_max: Duration) -> Vec<String> {
         match self.monitor.get() {
-            Some(monitor) => monitor.running(&*self.networks.plain).await,
+            Some(monitor) => monitor.running(&*self.networks.plain, idle_max).await,
             None => Vec::new(),
         }
     }

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use holdfast_runtime::net::{self, Net};
-use holdfast_runtime::{sleep, timeout};
+use holdfast_runtime::timeout;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
-    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, WatchCancelRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use tokio::sync::oneshot;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -35,8 +35,6 @@ pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The window of the connection is larger, so that a watch that is not read blocks nothing else.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
-/// The period of the requests that keep a watch from idling, and reveal a dead connection.
-const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 
 /// A function that adds TLS to a network.
 pub type Encrypt = Arc<dyn Fn(Arc<dyn Net>) -> Arc<dyn Net> + Send + Sync>;
@@ -165,20 +163,15 @@ impl Link {
     }
 }
 
-/// Creates a watch, with the metadata of `envelope`.
+/// Creates watches on one stream, with the metadata of `envelope`.
 pub async fn watch(
     channel: Channel,
-    create: WatchCreateRequest,
+    creates: impl Stream<Item = WatchCreateRequest> + Send + 'static,
     envelope: Request<()>,
 ) -> Result<Responses, Status> {
-    // etcd ignores the cancellation of a watch that does not exist.
-    let heartbeats = stream::repeat(()).then(|()| async {
-        sleep(HEARTBEAT_PERIOD).await;
-        RequestUnion::CancelRequest(WatchCancelRequest { watch_id: i64::MAX })
-    });
     // The stream stays open for as long as its requests do, and would delay etcd's shutdown.
     let (guard, dropped) = oneshot::channel::<()>();
-    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(heartbeats);
+    let requests = creates.map(RequestUnion::CreateRequest).chain(stream::pending());
     let requests =
         requests.take_until(dropped).map(|one| WatchRequest { request_union: Some(one) });
     let mut client = WatchClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);

@@ -6,6 +6,8 @@ mod probe;
 mod rehearsal;
 mod shutdown;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
 use holdfast_etcdfile::Snapshot;
@@ -33,6 +35,8 @@ pub struct Identity {
     pub cluster_id: u64,
     /// The URLs that the operator gave, followed by the other client URLs of all members.
     pub urls: Vec<String>,
+    /// The peer URLs of the members.
+    pub peers: Vec<String>,
 }
 
 /// The facts about users that etcd's API reveals. It never reveals password hashes.
@@ -128,7 +132,8 @@ pub trait Etcd {
     /// Starts to observe the members at `urls`, unless it has already. It needs no leader.
     async fn monitor(&self, urls: &[String]);
     /// Returns the URLs at which an observed member has not exited, even if it refuses connections.
-    async fn running(&self) -> Vec<String>;
+    /// A stream counts only if it has responded within `idle_max`.
+    async fn running(&self, idle_max: Duration) -> Vec<String>;
     /// Dials `url` with the certificates for etcd, but reaches `port` of Holdfast. Returns
     /// [`crate::Error::Invalid`] if the URL is malformed.
     async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception>;

@@ -7,8 +7,8 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use holdfast_runtime::timeout;
+use futures_util::{StreamExt, stream};
+use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, WatchCreateRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,6 +19,8 @@ use super::link::{self, Address, describe};
 use super::shutdown::Monitor;
 
 const PROBE_MAX: Duration = Duration::from_secs(3);
+/// The period at which a stream that is kept repeats its request, to show that the member is alive.
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 /// The preface of an HTTP/2 client with empty settings, to which every server responds.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
@@ -62,7 +64,12 @@ async fn ask(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> P
         // Both servers reject an empty interval at once, without reading anything.
         let (key, range_end) = ("b".into(), "a".into());
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-        let mut stream = link::watch(channel.clone(), create, Request::new(())).await?;
+        let heartbeats = stream::repeat(create.clone()).then(|create| async {
+            sleep(HEARTBEAT_PERIOD).await;
+            create
+        });
+        let creates = stream::iter([create]).chain(heartbeats);
+        let mut stream = link::watch(channel.clone(), creates, Request::new(())).await?;
         let presence = judge(stream.next().await.transpose()?.and_then(|first| first.header));
         if let (Some(Presence::Member(_)), Some(monitor)) = (&presence, monitor) {
             monitor.offer(&address.url, stream);

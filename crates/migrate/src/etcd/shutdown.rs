@@ -15,6 +15,7 @@ use holdfast_runtime::timeout;
 use tokio::io::AsyncReadExt;
 
 use super::link::Responses;
+use crate::retry::Stopwatch;
 
 /// The time after which a peer port counts as unreachable.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -23,8 +24,8 @@ const CLOSE_MAX: Duration = Duration::from_millis(100);
 
 /// The streams and the peer ports of the members.
 pub struct Monitor {
-    /// By client URL.
-    streams: RefCell<BTreeMap<String, Responses>>,
+    /// By client URL, with the time since their last response.
+    streams: RefCell<BTreeMap<String, (Responses, Stopwatch)>>,
     /// The peer URLs that accepted a connection while etcd was running.
     peers: Vec<String>,
 }
@@ -37,21 +38,25 @@ impl Monitor {
     /// Keeps a stream to the member at `url`, unless one is still open.
     pub fn offer(&self, url: &str, stream: Responses) {
         self.forget_closed();
-        self.streams.borrow_mut().entry(url.to_owned()).or_insert(stream);
+        self.streams.borrow_mut().entry(url.to_owned()).or_insert((stream, Stopwatch::start()));
     }
 
-    /// Returns the URLs that show a running member.
-    pub async fn running(&self, net: &dyn Net) -> Vec<String> {
+    /// Serves [`crate::Etcd::running`].
+    pub async fn running(&self, net: &dyn Net, idle_max: Duration) -> Vec<String> {
         self.forget_closed();
+        self.streams.borrow_mut().retain(|_, (_, idle)| idle.elapsed() < idle_max);
         let open: Vec<String> = self.streams.borrow().keys().cloned().collect();
         if open.is_empty() { listening(net, &self.peers).await } else { open }
     }
 
     fn forget_closed(&self) {
-        let is_open = |stream: &mut Responses| {
-            matches!(stream.next().now_or_never(), None | Some(Some(Ok(_))))
-        };
-        self.streams.borrow_mut().retain(|_, stream| is_open(stream));
+        self.streams.borrow_mut().retain(|_, (stream, idle)| {
+            while let Some(response) = stream.next().now_or_never() {
+                let Some(Ok(_)) = response else { return false };
+                *idle = Stopwatch::start();
+            }
+            true
+        });
     }
 }
 

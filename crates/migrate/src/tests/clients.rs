@@ -3,14 +3,15 @@
 use std::future::pending;
 use std::time::Duration;
 
-use holdfast_model::migration::Switch;
+use holdfast_model::migration::{Switch, etcd_cluster_id};
+use holdfast_model::{ClusterId, KeyspaceId};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::v1::EtcdUser;
 
 use super::cut_overs::OPTIONS;
 use super::fake_etcd::accepted;
 use super::{SECOND, World, assert_says};
-use crate::{CutOver, Presence, Reception, Result, cut_over, plan_cut_over};
+use crate::{CutOver, CutOverOptions, Presence, Reception, Result, cut_over, plan_cut_over};
 
 impl World {
     /// Cuts over with a switch that returns before etcd has exited.
@@ -95,11 +96,38 @@ async fn copy_confirms_renewals_and_stays_suspended_until_etcd_has_exited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeated_cut_over_allows_for_a_shutdown_that_it_cannot_observe() {
+async fn repeated_cut_over_waits_for_etcd_even_if_it_is_assumed_to_have_stopped() {
     let world = World::new();
+    let options = CutOverOptions { assume_stopped: true, ..OPTIONS };
+    let again =
+        async |runner| world.cut_over_with(runner, options, async || Ok(()), pending()).await;
     assert_says(world.cut_over_early().await, "still running");
-    assert!(world.cut_over(2, pending()).await.unwrap().switch > 14 * SECOND);
+    assert_says(again(2).await, "still running");
+    world.etcd.state.borrow_mut().is_draining = false;
+    assert!(again(3).await.unwrap().switch > 14 * SECOND);
     world.assert_moved();
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_url_may_hide_its_keyspace_only_if_the_right_port_does() {
+    let id = |keyspace| Presence::Other(etcd_cluster_id(ClusterId(0), KeyspaceId(keyspace)));
+    for is_stranger in [false, true] {
+        let world = World::new();
+        let urls = ["balancer:2379".to_owned()];
+        let plan = plan_cut_over(world.migration(1), OPTIONS, Some(&urls)).await.unwrap();
+        let switch = async || world.stop_etcd(Presence::Closed).await;
+        let balancer = async {
+            sleep(5 * SECOND).await;
+            let own = id(if is_stranger { 0 } else { world.keyspace.range().settings.id });
+            let addresses = [("balancer:2379", id(0)), ("node:7401", own)];
+            world.etcd.state.borrow_mut().addresses = addresses.into();
+        };
+        let done = cut_over(world.migration(1), &plan, OPTIONS, Some(&switch), pending());
+        match tokio::join!(done, balancer).0 {
+            done if is_stranger => assert!(done.unwrap().warnings[0].contains("make sure")),
+            done => assert_says(done, "does not lead to it"),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,6 +42,9 @@ pub struct State {
     /// Whether it is down, but has not exited.
     pub is_draining: bool,
     pub is_monitored: bool,
+    pub knows_peers: bool,
+    /// The results of probes that differ from the others.
+    pub addresses: BTreeMap<&'static str, Presence>,
     /// The result of rehearsals, unless everything is allowed.
     pub reception: Option<Reception>,
 }
@@ -166,10 +169,13 @@ impl FakeEtcd {
 impl Etcd for FakeEtcd {
     async fn identify(&self) -> Result<Identity> {
         let urls = vec!["http://one:2379".into(), "http://two:2379".into()];
-        self.serve(|state| Identity { cluster_id: state.cluster_id, urls }).await
+        let peers = vec!["http://one:2380".into()];
+        self.serve(|state| Identity { cluster_id: state.cluster_id, urls, peers }).await
     }
 
-    fn pin(&self, _: &Identity) {}
+    fn pin(&self, identity: &Identity) {
+        self.state.borrow_mut().knows_peers = !identity.peers.is_empty();
+    }
 
     fn rotate(&self) {}
 
@@ -236,10 +242,11 @@ impl Etcd for FakeEtcd {
         self.serve(set).await.map(drop)
     }
 
-    async fn probe(&self, _: &str) -> Presence {
+    async fn probe(&self, url: &str) -> Presence {
         sleep(Duration::from_millis(1)).await;
         let state = self.state.borrow();
-        state.down.clone().unwrap_or(Presence::Member(state.revision()))
+        let found = state.addresses.get(url).or(state.down.as_ref());
+        found.cloned().unwrap_or(Presence::Member(state.revision()))
     }
 
     async fn version(&self) -> Result<String> {
@@ -252,10 +259,10 @@ impl Etcd for FakeEtcd {
 
     async fn monitor(&self, _: &[String]) {
         let mut state = self.state.borrow_mut();
-        state.is_monitored = state.down.is_none();
+        state.is_monitored = state.down.is_none() || state.knows_peers;
     }
 
-    async fn running(&self) -> Vec<String> {
+    async fn running(&self, _: Duration) -> Vec<String> {
         let state = self.state.borrow();
         Vec::from_iter((state.is_monitored && state.is_draining).then(|| "http://one:2379".into()))
     }

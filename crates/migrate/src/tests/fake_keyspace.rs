@@ -235,6 +235,10 @@ impl Destination for FakeKeyspace {
         .await
     }
 
+    async fn version(&self) -> Result<u32> {
+        Ok(6)
+    }
+
     async fn ports(&self) -> Result<Vec<Vec<EtcdPort>>> {
         let keyspace = self.served.get().unwrap_or(self.name()).to_owned();
         Ok(vec![vec![EtcdPort { address: "node:7401".into(), keyspace }]])
