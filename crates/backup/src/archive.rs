@@ -65,8 +65,25 @@ impl Archive {
             [one] => return Ok((*one).clone()),
             [] if clusters.is_empty() => self.without_backups().await?,
             [] => format!("{store} has no backups of cluster {start}; it has those of {all}"),
-            _ => format!("{store} has backups of clusters {all}; choose one with --cluster"),
+            several => format!(
+                "{store} has backups of clusters {}; choose one with --cluster",
+                self.periods(several).await
+            ),
         }))
+    }
+
+    /// Lists clusters with the times of their first and last backups.
+    async fn periods(&self, clusters: &[&String]) -> String {
+        let mut texts = Vec::new();
+        for cluster in clusters {
+            let ids = self.store.list(cluster).await.unwrap_or_default().directories;
+            let times = ids.iter().filter_map(|id| backup_time_ms(id)).map(format_time);
+            texts.push(match times.clone().min().zip(times.max()) {
+                Some((first, last)) => format!("{cluster} ({first} to {last})"),
+                None => (*cluster).clone(),
+            });
+        }
+        texts.join(", ")
     }
 
     /// Explains a location without clusters, which is often a directory inside a store.

@@ -148,6 +148,7 @@ impl Catalog {
                 }
             }
         }
+        crate::newest::inherit_lineages(&mut catalog.backups);
         let is_missing = |id: &&String| {
             catalog.backup(id).is_err() && catalog.unreadable.iter().all(|one| one.id != **id)
         };

@@ -85,7 +85,7 @@ impl Plan {
 /// It reads the full backups back that replace older ones, and records the result in the store.
 ///
 /// # Errors
-/// The store cannot be listed.
+/// A request to the store failed.
 pub async fn plan(
     catalog: &Catalog,
     keep: Duration,
@@ -141,8 +141,8 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
             if catalog.backup(id)?.is_verified || catalog.damage(id).is_some() {
                 archive.forget_verified(cluster, id).await?;
             }
-            catalog.forget_damage(id).await?;
             archive.store().delete(&format!("{cluster}/{id}/{MANIFEST}")).await?;
+            catalog.forget_damage(id).await?;
         }
         for id in &chain.backups {
             delete_objects(catalog, id).await?;
@@ -228,7 +228,7 @@ impl<'a> Checks<'a> {
         let mut report = verify(self.catalog, &[id], Depth::Quick, &()).await?;
         if report.faults.is_empty() && !defect!(DAMAGE_FORGOTTEN) {
             report = match verify(self.catalog, &[id], Depth::Complete, &()).await {
-                Err(Error::Store(_)) => return Ok(State::Archived),
+                Err(Error::Store(error)) if error.is_archived() => return Ok(State::Archived),
                 report => report?,
             };
         }

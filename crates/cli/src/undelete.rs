@@ -303,7 +303,11 @@ fn caveats(survey: &Survey) -> String {
 
 fn gaps_text(survey: &Survey) -> String {
     let gaps = mentioned(survey.gaps.iter().map(|Gap { range, after, upto, time }| {
-        format!("revisions {} to {upto} of range {} ({})", after + 1, range.0, time_text(*time))
+        let revisions = match after + 1 {
+            first if first == *upto => format!("revision {first}"),
+            first => format!("revisions {first} to {upto}"),
+        };
+        format!("{revisions} of range {} ({})", range.0, time_text(*time))
     }));
     match &survey.damage {
         Some(error) => format!("{gaps}; a backup cannot be used: {error}"),

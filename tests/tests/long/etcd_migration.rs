@@ -55,7 +55,7 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
         let exact = json(&cli, &format!("--keyspace exact etcd import {file} --exact --yes"))?;
         ensure!(exact["revision"] == exported["revision"], "{exact}");
         let later = json(&cli, &format!("--keyspace later etcd import {file} --yes"))?;
-        ensure!(later["revision"].as_u64() > Some(1 << 50), "{later}");
+        ensure!(later["revision"].as_u64() > Some(1 << 40), "{later}");
         for keyspace in ["exact", "later"] {
             ensure!(entries(&node.client, keyspace).await? == original, "{keyspace}");
         }

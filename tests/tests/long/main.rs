@@ -47,9 +47,9 @@ mod readiness;
 mod reclaim;
 mod recovery;
 mod released;
+mod released_backups;
 #[path = "../../released/types-7ea52f5a.rs"]
 mod released_types;
-mod released_backups;
 mod released_with_users;
 mod removals;
 mod replacement;

@@ -73,8 +73,11 @@ fn salvage_adds_to_a_backup_and_never_hides_it() {
         restore(&format!("{one} part --at {salvage} --allow-partial"), 0, "incomplete")?;
         let [old, salvaged] = count(cluster, "part").await?;
         ensure!(old == 0 && 0 < salvaged && salvaged < KEYS, "{old} and {salvaged}");
-        restore("--salvage", 0, "not a consistent cut")?;
+        restore("--salvage", 0, "% of keyspace \"shop\" is as of")?;
         ensure!(count(cluster, "shop").await? == [KEYS - salvaged, salvaged]);
+        create(&cli, store, "--timeout 30s", 0)?;
+        restore("--replace", 2, "Z); choose one with --cluster")?;
+        says(&cli, store, "backup verify STORE", 0, "the connected cluster")?;
         Ok(fs::remove_dir_all(store)?)
     });
 }
@@ -139,6 +142,21 @@ fn unreadable_backup_matters_only_if_it_may_be_the_newest() {
 }
 
 #[test]
+fn newer_backup_of_one_keyspace_is_not_passed_over() {
+    scenario(Options::nodes(1), async |cluster| {
+        let (cli, store) = (cluster.cli(), cluster.folder().join("store"));
+        create(&cli, &store, "--timeout 30s", 0)?;
+        create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
+        let restore = "restore STORE --replace --dry-run";
+        says(&cli, &store, restore, 0, "")?;
+        cli.run("put key new")?.expect_code(0)?;
+        create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
+        says(&cli, &store, restore, 2, "has a newer backup of its own")?;
+        Ok(())
+    });
+}
+
+#[test]
 fn mistaken_times_and_directories_are_explained() {
     scenario(Options::nodes(1), async |cluster| {
         let (cli, store) = (cluster.cli(), cluster.folder().join("store"));
@@ -151,6 +169,10 @@ fn mistaken_times_and_directories_are_explained() {
         ] {
             says(&cli, &store, &format!("restore STORE --dry-run --at {at}"), code, text)?;
         }
+        let mut runner = cli.start(["backup", "run", &store.to_string_lossy()])?;
+        let now = "restore STORE --dry-run --at 0s";
+        eventually(PATIENCE, async || says(&cli, &store, now, 2, "has not stored")).await?;
+        runner.kill()?;
         let remedy = format!("give the store, {}\n", store.canonicalize()?.display());
         for inside in directory.ancestors().take(2) {
             says(&cli, inside, "restore STORE --dry-run", 2, &remedy)?;

@@ -90,6 +90,9 @@ pub struct Summary {
     /// The time after which the cluster expected the next backup, or 0.
     #[prost(uint64, tag = "18")]
     pub interval_ms: u64,
+    /// Whether the two counts were recorded. Version 0.2.0 does not know them.
+    #[prost(bool, tag = "19")]
+    pub has_lineage: bool,
 }
 
 /// The keys that a backup is limited to.

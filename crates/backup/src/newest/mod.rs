@@ -15,9 +15,16 @@ mod tests;
 pub(crate) use search::Search;
 pub(crate) use sources::Sources;
 
+use std::collections::BTreeSet;
+
 use crate::catalog::{Backup, Catalog, Moment};
-use crate::format::{Summary, backup_time_ms};
-use crate::{Error, Result};
+use crate::format::{SpanBackup, Summary, backup_time_ms};
+use crate::{Error, Result, Snapshot};
+
+/// A recovery of the system range raises its revision to the wall time in microseconds. Ordinary
+/// writes reach neither such a revision nor such a step.
+const FLOOR_MIN: u64 = 1_000_000_000_000_000;
+const FLOOR_STEP_MIN: u64 = 10_000_000;
 
 /// One history of a cluster. A higher one has replaced the end of a lower one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +45,12 @@ impl Summary {
     /// revision. Of two backups of one cut, the full one is preferred.
     pub fn rank(&self) -> impl Ord + Copy + use<> {
         (self.lineage(), self.system_revision, self.wall_ms(), self.is_full())
+    }
+
+    /// Returns whether the revisions show a recovery between `system_revision` and this backup.
+    /// Recoveries are not counted below cluster version 6.
+    fn is_recovered_since(&self, system_revision: u64) -> bool {
+        self.system_revision >= FLOOR_MIN.max(system_revision.saturating_add(FLOOR_STEP_MIN))
     }
 }
 
@@ -73,7 +86,12 @@ impl Catalog {
     /// # Errors
     /// [`Error::Invalid`]: the cut is of nodes that a recovery has left behind.
     pub fn admit(&self, recoveries: u64, system_revision: u64) -> Result<u64> {
-        if recoveries < self.recoveries() {
+        let newest = self.newest_first().first().map(|backup| &backup.summary);
+        let ahead = newest
+            .filter(|one| one.recoveries == recoveries && one.system_revision > system_revision);
+        if recoveries < self.recoveries()
+            || ahead.is_some_and(|one| one.is_recovered_since(system_revision))
+        {
             return Err(Error::Invalid(format!(
                 "{} has backups from after a recovery of this cluster that these nodes have \
                  missed; stop the nodes that were declared lost, or save their data in another \
@@ -81,18 +99,75 @@ impl Catalog {
                 self.archive().store().location()
             )));
         }
-        Ok(self.newest_first().first().map_or(0, |Backup { summary, .. }| {
-            let is_set_back =
-                summary.recoveries == recoveries && summary.system_revision > system_revision;
-            summary.setbacks + u64::from(is_set_back)
-        }))
+        Ok(newest.map_or(0, |one| one.setbacks) + u64::from(ahead.is_some()))
     }
 
-    /// Returns the error of an unreadable backup that may have a newer cut than `found`.
-    fn hidden(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
+    /// Returns the reason why another backup may have a newer cut than `found`.
+    pub(crate) fn hidden(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
+        let unreadable =
+            |after_ms, until_ms| self.backup(self.undated(after_ms, until_ms).max()?).err();
         // If nothing was found, the cut may be in a later backup.
-        let (after_ms, at_ms) = found.map_or((0, u64::MAX), |found| (found.cut.wall_ms, at_ms));
-        self.backup(self.undated(after_ms, at_ms).max()?).err()
+        let Some(found) = found else { return unreadable(0, u64::MAX) };
+        let own = &found.backup.summary;
+        let series = self.backups().iter().map(|backup| &backup.summary);
+        let mut series = series.filter(|other| other.schedule == own.schedule);
+        // The cuts between two backups are stored in the later one.
+        let mut until_ms = at_ms;
+        if found.cut.wall_ms < at_ms && series.clone().any(|other| other.cuts.len() > 1) {
+            let next = series
+                .clone()
+                .filter(|other| other.wall_ms() >= at_ms)
+                .min_by_key(|other| other.wall_ms());
+            until_ms = match next {
+                Some(next) if self.backup(&next.previous).is_ok() => at_ms,
+                next => next.map_or(u64::MAX, Summary::wall_ms),
+            };
+        }
+        let rival = series.rfind(|other| {
+            !own.has_lineage
+                && other.lineage() == own.lineage()
+                && (own.wall_ms()..=at_ms).contains(&other.wall_ms())
+                && other.system_revision < own.system_revision
+                && !own.is_recovered_since(other.system_revision)
+        });
+        let doubt = rival.map(|rival| {
+            Error::Invalid(format!(
+                "backup {} has a later time but a lower revision than {}, so either a clock or all \
+                 disks were set back; choose with --at, or take the latter with --allow-partial",
+                rival.id, own.id
+            ))
+        });
+        unreadable(found.cut.wall_ms, until_ms).or(doubt)
+    }
+
+    /// Returns the keyspaces that have newer data than `base` in a backup of only some keyspaces.
+    pub(crate) async fn newer_apart(&self, base: Moment<'_>, at_ms: u64) -> Result<Vec<&str>> {
+        let (mut seen, mut newer) = (BTreeSet::new(), Vec::new());
+        for backup in self.newest_first() {
+            let Summary { scope, keyspaces, .. } = &backup.summary;
+            let is_apart = !scope.keyspaces.is_empty() && scope.prefix.is_empty();
+            let is_later = backup.summary.rank() > base.backup.summary.rank();
+            if !is_apart || !is_later || backup.summary.wall_ms() > at_ms {
+                continue;
+            }
+            for keyspace in keyspaces {
+                if !seen.insert(&keyspace.name) {
+                    continue;
+                }
+                if base.keyspace(&keyspace.name).is_some_and(|own| own.id == keyspace.id) {
+                    let own = Snapshot::open(self, base, keyspace.id).await?;
+                    let other = self.manifest(&backup.summary.id).await.ok();
+                    let other = other.as_ref().and_then(|other| other.keyspace(keyspace.id));
+                    let is_equal =
+                        |span: &SpanBackup| span.upto == own.point_at(span.start).revision;
+                    if other.is_some_and(|other| other.spans.iter().all(is_equal)) {
+                        continue;
+                    }
+                }
+                newer.push(keyspace.name.as_str());
+            }
+        }
+        Ok(newer)
     }
 
     /// Returns the backups in a period of which only the time in the ID is known.
@@ -124,5 +199,18 @@ impl Catalog {
             }
         }
         best
+    }
+}
+
+/// Gives each backup that has recorded no lineage that of an earlier one which it continues. A
+/// schedule can run an older version than the cluster.
+pub(crate) fn inherit_lineages(backups: &mut [Backup]) {
+    let mut newest = (Lineage::default(), 0);
+    for Backup { summary, .. } in backups {
+        if summary.has_lineage {
+            newest = newest.max((summary.lineage(), summary.system_revision));
+        } else if summary.system_revision >= newest.1 {
+            (summary.recoveries, summary.setbacks) = (newest.0.recoveries, newest.0.setbacks);
+        }
     }
 }

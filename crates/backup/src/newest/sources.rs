@@ -6,7 +6,7 @@ use holdfast_model::Span;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::catalog::{Catalog, Moment};
-use crate::format::KeyspaceSummary;
+use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, Snapshot};
 
@@ -90,6 +90,26 @@ impl<'a> Sources<'a> {
         let is_known = self.base.keyspace(&keyspace.name).is_some_and(|one| one.id == keyspace.id);
         let used = used.chain((!is_known).then(|| opened.len() - 1));
         Ok(used.map(|index| opened[index].0.backup.summary.id.as_str()).collect())
+    }
+
+    /// Describes the part of a keyspace that is only as new as the base, if there is one.
+    pub async fn unsalvaged(
+        &self,
+        catalog: &Catalog,
+        keyspace: &KeyspaceSummary,
+    ) -> Result<Option<String>> {
+        let opened = self.open_each(catalog, keyspace.id).await?;
+        let mut parts = newest_parts(&opened);
+        parts.retain(|part| !opened[part.1].0.backup.summary.is_salvage);
+        let width: u128 = parts.iter().map(|part| part.0.width()).sum();
+        Ok((width > 0).then(|| {
+            format!(
+                "{} % of keyspace {:?} is as of {}, because no salvage has newer data of it",
+                (100 * width).div_ceil(Span::ALL.width()),
+                keyspace.name,
+                format_time(self.base.cut.wall_ms)
+            )
+        }))
     }
 
     async fn open_each(&self, catalog: &Catalog, id: u64) -> Result<Vec<(Moment<'a>, Snapshot)>> {

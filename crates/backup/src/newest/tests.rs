@@ -27,6 +27,7 @@ async fn full(chain: &mut Chain, edit: impl FnOnce(&mut Manifest)) -> String {
 async fn ranked(chain: &mut Chain, place: (u64, u64, u64)) -> String {
     full(chain, |Manifest { summary, .. }| {
         (summary.recoveries, summary.setbacks, summary.system_revision) = place;
+        summary.has_lineage = true;
     })
     .await
 }
@@ -122,4 +123,42 @@ async fn damaged_backup_is_skipped_only_for_its_own_cut_or_on_request() {
     assert!(find(chain.catalog().await).await.unwrap_err().is_damage());
     let older = find(chain.catalog().await.allowing_partial()).await.unwrap().unwrap();
     assert!(older.backup == previous.id && older.gaps[0].contains(&last.id), "{older:?}");
+}
+
+#[tokio::test]
+async fn backups_without_a_lineage_inherit_one_or_leave_the_choice_open() {
+    const FLOOR: u64 = 1_800_000_000_000_000;
+    let at = |revision| move |manifest: &mut Manifest| manifest.summary.system_revision = revision;
+    let find = async |catalog| RangeSource::find(&catalog, KEYSPACE_ID, Span::ALL).await;
+    let mut chain = Chain::new(1, 1);
+    full(&mut chain, at(5_000)).await;
+    full(&mut chain, at(1_000)).await;
+    assert!(find(chain.catalog().await).await.unwrap_err().to_string().contains("set back"));
+
+    // A recovery that was not counted, and a backup of the lost nodes.
+    let recovered = full(&mut chain, at(FLOOR)).await;
+    assert!(chain.catalog().await.admit(0, 6_000).is_err());
+    full(&mut chain, at(6_000)).await;
+    assert_eq!(find(chain.catalog().await).await.unwrap().unwrap().backup, recovered);
+
+    ranked(&mut chain, (1, 0, FLOOR + 1)).await;
+    let continued = full(&mut chain, at(FLOOR + 2)).await;
+    assert_eq!(find(chain.catalog().await).await.unwrap().unwrap().backup, continued);
+}
+
+#[tokio::test]
+async fn unreadable_backup_hides_the_cuts_before_its_own() {
+    let mut chain = Chain::new(1, 1);
+    for _ in 0..3 {
+        chain.cut();
+        chain.back_up().await;
+    }
+    let name = format!("{}/{MANIFEST}", chain.backups[2].directory());
+    chain.store.put(&name, "corrupt".into()).await.unwrap();
+    let catalog = chain.catalog().await;
+    let is_hidden = [2, 3, 4].map(|cut| {
+        let at_ms = chain.cuts[cut].wall_ms;
+        catalog.hidden(catalog.newest_readable(at_ms, |_| true), at_ms).is_some()
+    });
+    assert_eq!(is_hidden, [false, false, true]);
 }

@@ -15,7 +15,7 @@ use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary, restorer};
 use super::{Options, Point, select};
 use crate::catalog::{Catalog, Layer, Moment};
-use crate::format::{KeyspaceSummary, Run, backup_time_ms, format_time};
+use crate::format::{KeyspaceSummary, Run, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
 use crate::newest::Sources;
 use crate::{Error, Result, Snapshot};
@@ -38,7 +38,7 @@ pub struct Plan {
     pub is_salvage: bool,
     /// The IDs of the other backups and salvages that spans are taken from.
     pub combined: Vec<String>,
-    /// What the result lacks, one sentence each. It is empty without [`Options::allow_partial`].
+    /// The missing data, one sentence each. It is empty without [`Options::allow_partial`].
     pub gaps: Vec<String>,
     /// Whether an interrupted restore is continued.
     pub is_continued: bool,
@@ -170,12 +170,20 @@ pub async fn plan(
             let mut keyspace = plan.keyspace(&snapshot, sources.base, survey.map.nodes.len())?;
             keyspace.above = highest_revision(catalog, &snapshot, source).await?;
             plan.keyspaces.push(keyspace);
+            if !sources.salvages.is_empty() {
+                plan.warnings.extend(sources.unsalvaged(catalog, source).await?);
+            }
         }
     }
     if options.replace && version < STALE_LEASES_VERSION {
         let text = "holders of permits, leaderships and etcd locks may not learn of their loss; \
                     restart them, or run `holdfast cluster upgrade --finalize` first";
         plan.warnings.push(text.into());
+    }
+    let is_live = !plan.is_continued && cluster_name(&survey.map.cluster_id) == catalog.cluster();
+    if is_live && let Point::Time(when) = options.point {
+        let at_ms = when.wall_ms(clock.wall());
+        plan.gaps.extend(unstored(&backups, catalog, sources.base, at_ms).await);
     }
     plan.check_gaps()?;
     plan.find_occupants(&survey).await?;
@@ -259,7 +267,12 @@ impl Plan {
     }
 
     fn warn_of_fewer_ranges(&mut self, snapshot: &Snapshot, name: &str, ranges: u32) {
-        let had = snapshot.points().len();
+        // A salvage counts neighboring ranges that it lacks as the backup has them.
+        let had = snapshot.points().len().max(if self.is_salvage {
+            snapshot.settings().ranges as usize
+        } else {
+            0
+        });
         let splits = Splits::from(snapshot.settings().splits());
         if self.options.ranges.is_none() && had > ranges as usize && splits != Splits::Auto {
             let allow = if splits.may_split() { "" } else { " --splits manual" };
@@ -408,6 +421,26 @@ async fn lacking_users(
     Ok(matches!(users, Users::Imported { .. }).then_some(restore))
 }
 
+/// Describes the cuts up to `at_ms` that only the process of a running schedule has so far.
+async fn unstored(
+    backups: &Backups,
+    catalog: &Catalog,
+    found: Moment<'_>,
+    at_ms: u64,
+) -> Option<String> {
+    let name = &found.backup.summary.schedule;
+    let mut own = catalog.backups().iter().filter(|backup| backup.summary.schedule == *name);
+    own.all(|backup| backup.summary.wall_ms() < at_ms).then_some(())?;
+    let schedules = backups.list_schedules().await.ok()?.schedules;
+    schedules.iter().any(|one| one.name == *name && !one.runner.is_empty()).then(|| {
+        format!(
+            "schedule {name} has not stored the times after {} yet; run `holdfast backup create` \
+             with its store and options first",
+            format_time(found.cut.wall_ms)
+        )
+    })
+}
+
 /// Returns the newest source that has the users, or else the base.
 async fn with_users<'a>(catalog: &Catalog, sources: &Sources<'a>) -> Result<Moment<'a>> {
     for moment in sources.by_rank().into_iter().rev() {
@@ -482,9 +515,10 @@ fn warnings(
         }));
     } else if options.point == Point::Latest {
         at_ms = u64::MAX;
-        warnings.extend((last_ms > moment.cut.wall_ms).then(|| {
-            format!("the store has a later backup, of {last}, with other keys or an older state")
-        }));
+        warnings.extend(
+            (last_ms > moment.cut.wall_ms)
+                .then(|| format!("the store has a later backup, of {last}, which is not used")),
+        );
     }
     let is_later = |time_ms| moment.cut.wall_ms < time_ms && time_ms <= at_ms;
     let later = catalog.incomplete().iter().rfind(|id| backup_time_ms(id).is_some_and(is_later));

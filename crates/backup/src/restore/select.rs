@@ -120,6 +120,15 @@ async fn newest<'a>(
         None => none_found(catalog, selection, search.at_ms),
         Some(gap) => Error::Invalid(format!("no backup can be restored; {gap}")),
     })?;
+    if selection.is_none() && whole.is_some() && !found.backup.summary.is_salvage {
+        for name in catalog.newer_apart(found, search.at_ms).await? {
+            search.gaps.push(format!(
+                "keyspace {name:?} has a newer backup of its own; restore the cluster with --at \
+                 {}, and then that keyspace with --keyspace {name} --replace",
+                found.backup.summary.id
+            ));
+        }
+    }
     // A backup of some keys is complete only if no other keys were ever asked for.
     let own = &found.backup.summary;
     let other = catalog.newest_first().into_iter().find(|other| {

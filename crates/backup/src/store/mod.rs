@@ -96,3 +96,10 @@ pub enum StoreError {
         reason: String,
     },
 }
+
+impl StoreError {
+    /// Returns whether the object exists, but a lifecycle rule has moved it out of reach.
+    pub fn is_archived(&self) -> bool {
+        matches!(self, Self::Failed { reason, .. } if reason.contains("the object is archived"))
+    }
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_backup::format::{Summary, backup_id};
 use holdfast_backup::prune::{self, Plan};
-use holdfast_backup::store::Store;
+use holdfast_backup::store::{Store, StoreError};
 use holdfast_backup::verify::{Depth, verify};
 use tokio::time::sleep;
 
@@ -134,4 +134,20 @@ async fn only_old_leftovers_with_known_names_are_deleted() {
     assert_eq!(plan.leftovers, [(old, 3)]);
     prune::carry_out(&world.catalog().await, &plan).await.unwrap();
     assert!(world.store.inner.objects() == before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn successor_that_cannot_be_read_counts_only_if_it_is_archived() {
+    let world = World::new();
+    let chains = chains(&world).await;
+    for (reason, expired) in [("I/O error", None), ("the object is archived", Some(1))] {
+        let object = format!("{}/000001.data", chains[1].directory());
+        *world.store.on_get.lock() = Some(Box::new(move |name| {
+            let error =
+                StoreError::Failed { action: "read", object: name.into(), reason: reason.into() };
+            (name == object).then_some((error, false))
+        }));
+        let plan = prune::plan(&world.catalog().await, 15 * HOUR, u64::MAX, None).await;
+        assert_eq!(plan.ok().map(|plan| plan.expired().count()), expired);
+    }
 }

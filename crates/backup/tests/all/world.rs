@@ -37,6 +37,7 @@ pub struct World {
 pub struct Flaky {
     pub inner: MemoryStore,
     pub on_put: Mutex<Option<Trouble>>,
+    pub on_get: Mutex<Option<Trouble>>,
     pub on_delete: Mutex<Option<Trouble>>,
     pub server: Mutex<Option<String>>,
     pub bytes_read: AtomicU64,
@@ -172,6 +173,9 @@ impl Store for Flaky {
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
         assert!(!range.is_empty());
+        if let Some((error, _)) = self.on_get.lock().as_mut().and_then(|trouble| trouble(name)) {
+            return Box::pin(ready(Err(error)));
+        }
         Box::pin(async move {
             let content = self.inner.get(name, range).await?;
             self.bytes_read.fetch_add(content.len() as u64, Ordering::Relaxed);

@@ -7,7 +7,9 @@ use holdfast_admin::{cluster_at, network};
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::create::report_store;
 use holdfast_backup::format::cluster_name;
+use holdfast_stores::Access;
 
+use super::store::{ArchiveArgs, ClusterChoice, failure};
 use crate::args::Cli;
 use crate::{output, profile, session};
 
@@ -16,10 +18,28 @@ const ENDPOINT_LIMIT: Duration = Duration::from_secs(2);
 /// The time for which a cluster without a quorum is waited for.
 const QUORUM_LIMIT: Duration = Duration::from_secs(3);
 
+/// Lists the backups of the chosen cluster. Among several, the default is that of the endpoints, so
+/// that a nightly job continues after a restore into a new cluster.
+pub async fn catalog(cli: &Cli, store: &ArchiveArgs, choice: &ClusterChoice) -> Result<Catalog> {
+    let archive = store.open(Access::Read)?;
+    let mut cluster = choice.cluster.clone();
+    let clusters = archive.clusters().await.map_err(failure)?;
+    if cluster.is_none() && clusters.len() > 1 {
+        cluster = connected(cli).await.filter(|own| clusters.contains(own));
+        if let Some(own) = &cluster {
+            output::note(&format!(
+                "note: using the backups of the connected cluster {own}; choose another one with \
+                 --cluster"
+            ));
+        }
+    }
+    ClusterChoice { cluster }.catalog(&archive).await
+}
+
 /// Reports the damage and the verifications that the store of `catalog` records now. It does
 /// nothing unless the endpoints belong to the cluster of these backups.
 pub async fn cluster(cli: &Cli, catalog: &Catalog) {
-    if !is_reachable(cli, catalog.cluster()).await {
+    if connected(cli).await.as_deref() != Some(catalog.cluster()) {
         return;
     }
     if let Err(error) = report(cli, catalog).await {
@@ -37,13 +57,13 @@ pub fn configure(cli: &mut Cli, names_endpoints: bool) {
     }
 }
 
-async fn is_reachable(cli: &Cli, cluster: &str) -> bool {
+async fn connected(cli: &Cli) -> Option<String> {
     for address in &cli.endpoints {
         if let Some(found) = cluster_at(address, ENDPOINT_LIMIT).await {
-            return cluster_name(&found.to_bytes()) == cluster;
+            return Some(cluster_name(&found.to_bytes()));
         }
     }
-    false
+    None
 }
 
 async fn report(cli: &Cli, catalog: &Catalog) -> Result<()> {

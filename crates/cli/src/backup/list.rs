@@ -66,7 +66,13 @@ pub fn problems(catalog: &Catalog) -> Vec<String> {
             Error::WrongKey { needed, .. } => keys.push(needed),
             _ => {}
         }
-        problems.push(backup.error.to_string());
+        problems.push(match backup.error.is_damage() {
+            true => format!(
+                "{}; repair it, or delete that file so that pruning removes the rest",
+                backup.error
+            ),
+            false => backup.error.to_string(),
+        });
     }
     for Backup { summary, .. } in catalog.backups().iter().filter(|one| !one.summary.is_full()) {
         if let Err(error @ Error::Store(StoreError::Missing { .. })) =

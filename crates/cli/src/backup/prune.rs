@@ -18,7 +18,7 @@ use crate::output::{self, Table};
 /// Prints the plan, asks, and deletes.
 pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
     let form = cli.output;
-    let catalog = arguments.archive.catalog(&arguments.choice).await?;
+    let catalog = inform::catalog(cli, &arguments.archive, &arguments.choice).await?;
     list::require_key(&catalog)?;
     let schedule = arguments.name.as_deref();
     let plan = prune::plan(&catalog, arguments.keep, now_ms(), schedule).await.map_err(failure)?;

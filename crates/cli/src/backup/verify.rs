@@ -21,7 +21,7 @@ struct Bar(ProgressBar);
 /// Verifies backups, and records the result in their store.
 pub async fn run(cli: &Cli, arguments: &VerifyArgs) -> Result<Exit> {
     let form = cli.output;
-    let catalog = arguments.archive.catalog(&arguments.choice).await?;
+    let catalog = inform::catalog(cli, &arguments.archive, &arguments.choice).await?;
     list::require_key(&catalog)?;
     let ids = chosen(&catalog, arguments.backup.as_deref())?;
     let depth = if arguments.quick { Depth::Quick } else { Depth::Complete };
@@ -89,7 +89,7 @@ fn print(report: &Report, depth: Depth) -> Result<()> {
     let partial = report.backups.iter().filter(|verdict| verdict.missing_spans > 0);
     for Verdict { id, missing_spans, .. } in partial.clone() {
         output::line(&format!(
-            "salvage {id} lacks {}; `holdfast restore --salvage` takes them from a backup",
+            "salvage {id} lacks {}; `holdfast restore --salvage` looks for them in the backups",
             counted(*missing_spans, "range")
         ))?;
     }
