@@ -12,7 +12,7 @@
 //! | 3 | as 2, and the records and calls by which nodes join and leave, and replicas move |
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
-//! | 6 | as 5, apply behaviour 4, and a bootstrap whose first map requires authentication |
+//! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
 //! behaviour 3, with which they can split.

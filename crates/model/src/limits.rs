@@ -15,7 +15,7 @@ pub const VALUE_BYTES_MAX: usize = 10 * 1024 * 1024;
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest message between nodes, bytes (17 MiB): the largest request plus overhead.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
-/// Largest answer assembled from several reads, bytes (128 MiB).
+/// Most memory that one response reserves, bytes (128 MiB).
 pub const ANSWER_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Maximum number of operations in a batch.
 pub const BATCH_OPERATIONS_MAX: usize = 1_000;

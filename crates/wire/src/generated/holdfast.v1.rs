@@ -1774,7 +1774,7 @@ pub struct WhoamiResponse {
     /// disabled.
     #[prost(bool, tag = "5")]
     pub administers: bool,
-    /// What the cluster's roles allow the caller to do with all keys of the requested keyspace. Nodes
+    /// The permission that the cluster's roles give the caller on the whole requested keyspace. Nodes
     /// of version 0.2.0 leave it out.
     #[prost(message, optional, tag = "6")]
     pub permission: ::core::option::Option<Permission>,
