@@ -155,6 +155,7 @@ groups:
         expr: >-
           min by (job, schedule) (resets(holdfast_backup_age_seconds[14d])) > 1
           unless min by (job, schedule) (holdfast_backup_verified_age_seconds) < 14 * 86400
+          unless on (job) holdfast_cluster_version < 6
         for: 1h
         labels: { severity: warning }
         annotations:

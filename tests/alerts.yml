@@ -301,6 +301,8 @@ tests:
       - { series: 'holdfast_backup_age_seconds{instance="a",schedule="never"}', values: 300 60 300 60+240x17 }
       - { series: 'holdfast_backup_age_seconds{instance="a",schedule="main"}', values: 300 60 300 60+240x17 }
       - { series: 'holdfast_backup_verified_age_seconds{instance="a",schedule="main"}', values: 0+240x20 }
+      - { series: 'holdfast_backup_age_seconds{job="old",schedule="main"}', values: 300 60 300 60+240x17 }
+      - { series: 'holdfast_cluster_version{job="old"}', values: 5x20 }
     promql_expr_test:
       - expr: *firing
         eval_time: 75m

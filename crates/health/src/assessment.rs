@@ -95,7 +95,7 @@ impl Assessment {
     /// Returns the IDs of the ranges that are not known to accept all writes.
     pub fn unwritable(&self) -> Vec<u64> {
         self.ranges_where(|range| {
-            range.availability != Availability::Writable || range.suspension.is_some()
+            range.availability != Availability::Writable || range.is_blocked()
         })
     }
 
@@ -118,9 +118,9 @@ impl Assessment {
     /// Describes how many ranges do not accept writes; `None` if all do.
     pub fn outage(&self) -> Option<String> {
         let all = count(self.ranges.len(), "range");
-        let for_clients = |range: &RangeHealth| match range.suspension {
-            Some(_) => Availability::Stalled,
-            None => range.availability,
+        let for_clients = |range: &RangeHealth| match range.is_blocked() {
+            true => Availability::Stalled,
+            false => range.availability,
         };
         let share = |state: &str, is_so: fn(Availability) -> bool| {
             let found = self.ranges_where(|range| is_so(for_clients(range))).len();

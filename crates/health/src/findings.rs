@@ -54,7 +54,8 @@ pub(crate) fn of(
         findings.extend(texts.into_iter().map(|text| Finding { kind, text }));
     };
     add(Kind::Outage, outages(observations, assessment));
-    add(Kind::Suspended, suspended_ranges(map, assessment));
+    add(Kind::Suspended, suspended_ranges(map, assessment, false));
+    add(Kind::Warning, suspended_ranges(map, assessment, true));
     add(Kind::Quota, quotas(map, assessment));
     for (id, observation) in observations {
         add(Kind::Node, of_node(map, assessment, *id, observation));

@@ -30,7 +30,7 @@ pub use assessment::{
 pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
-pub use ranges::{RangeHealth, can_commit, voters};
+pub use ranges::{EXPORTED, RangeHealth, can_commit, voters};
 pub use readiness::{growth_warning, is_ready};
 pub use suspensions::{awaits_restore, unfinished_keyspaces};
 pub use view::View;

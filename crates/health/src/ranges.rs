@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaRole};
+use holdfast_model::{ClusterMap, KeyspaceKind, NodeId, RangeDescriptor, RangeId, ReplicaRole};
 use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse};
 
 use crate::assessment::{NodeHealth, Observations, Presence};
@@ -24,7 +24,21 @@ pub struct RangeHealth {
     pub missing_voters: usize,
     /// The reason why it is suspended although its keyspace is in service, with the remedy.
     pub suspension: Option<String>,
+    /// Whether an export has suspended it. That is intended, and can last.
+    pub is_exported: bool,
 }
+
+impl RangeHealth {
+    /// Whether it is suspended until some command finishes its work.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.suspension.is_some() && !self.is_exported
+    }
+}
+
+/// The start of the reason that a node gives for the suspension of an exported range.
+pub const EXPORTED: &str = "it was exported";
+/// The reason for a suspension on a node of version 0.2.0, which gives none.
+const UNEXPLAINED: &str = "finish the recovery, replacement or export that has suspended it";
 
 /// Whether a range commits log entries, even if it rejects some kinds of writes.
 pub fn can_commit(availability: Availability) -> bool {
@@ -89,9 +103,13 @@ pub(crate) fn judge(
         let reports = reports.get(&range.id.0).map_or(&[][..], Vec::as_slice);
         let found = by_leader(range, reports);
         let found = found.unwrap_or_else(|| by_followers(range, reports, &is_unobserved));
-        let is_in_service = map.keyspace_with_id(range.keyspace).is_some_and(|one| !one.suspended);
-        let suspension = suspension(reports).filter(|_| is_in_service);
-        (range.id, RangeHealth { voters: voters(range).count(), suspension, ..found })
+        let keyspace = map.keyspace_with_id(range.keyspace).filter(|one| !one.suspended);
+        let suspension = suspension(reports).filter(|_| keyspace.is_some());
+        let is_exported = keyspace.is_some_and(|one| one.kind == KeyspaceKind::Etcd)
+            && suspension
+                .as_ref()
+                .is_some_and(|why| why.starts_with(EXPORTED) || why == UNEXPLAINED);
+        (range.id, RangeHealth { voters: voters(range).count(), suspension, is_exported, ..found })
     });
     judged.collect()
 }
@@ -101,7 +119,7 @@ fn suspension(reports: &[Report<'_>]) -> Option<String> {
     let replicas = reports.iter().map(|report| report.replica);
     let newest = replicas.max_by_key(|one| (one.applied_index, !one.suspension.is_empty()))?;
     newest.suspended.then(|| match newest.suspension.as_str() {
-        "" => "finish the recovery, replacement or export that has suspended it".to_owned(),
+        "" => UNEXPLAINED.to_owned(),
         reason => reason.to_owned(),
     })
 }

@@ -37,10 +37,15 @@ pub fn unfinished_keyspaces(map: &ClusterMap) -> Vec<String> {
     map.keyspaces.values().filter_map(sentence).collect()
 }
 
-/// Returns a sentence for each keyspace in service that has suspended ranges.
-pub(crate) fn suspended_ranges(map: &ClusterMap, assessment: &Assessment) -> Vec<String> {
+/// Returns a sentence for each keyspace in service that has suspended ranges: those that were
+/// `exported`, or the others.
+pub(crate) fn suspended_ranges(
+    map: &ClusterMap,
+    assessment: &Assessment,
+    exported: bool,
+) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<u64>> = BTreeMap::new();
-    for (id, range) in &assessment.ranges {
+    for (id, range) in assessment.ranges.iter().filter(|one| one.1.is_exported == exported) {
         if let Some((reason, keyspace)) = range.suspension.as_ref().zip(map.keyspace_of_range(*id))
         {
             groups.entry((&keyspace.name, reason)).or_default().push(id.0);

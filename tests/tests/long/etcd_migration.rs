@@ -42,6 +42,8 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
 
         let exported = json(&cli, &format!("etcd export {file} --suspend --yes"))?;
         ensure!(exported["keys"] == 3 && exported["suspended"] == true, "{exported}");
+        let waited = cli.run("cluster wait --timeout 30s")?.expect_code(0)?;
+        ensure!(waited.stderr.contains("it was exported"), "{waited:?}");
         ensure!(path.metadata()?.permissions().mode() & 0o777 == 0o600);
         let backups = Client::builder([node.client.clone()]).build()?.backups();
         let cut = CutRequest { holder: "test".into(), keep_ms: 60_000, ..<_>::default() };

@@ -1,6 +1,6 @@
 //! Work that an operator's command has begun, and that only another command finishes.
 
-use holdfast_health::awaits_restore;
+use holdfast_health::{EXPORTED, awaits_restore};
 use holdfast_model::{KeyspaceKind, RangeId};
 use holdfast_replica::Hosted;
 
@@ -15,9 +15,11 @@ impl Health {
         ]
     }
 
-    /// Returns the number of ranges led here that are suspended in a keyspace that is in service.
+    /// Returns the number of ranges led here that are suspended in a keyspace that is in service,
+    /// other than by an export.
     pub fn suspended(&self) -> usize {
-        self.count(|hosted| hosted.leads() && self.suspension(hosted).is_some())
+        let is_unfinished = |reason: String| !reason.starts_with(EXPORTED);
+        self.count(|hosted| hosted.leads() && self.suspension(hosted).is_some_and(is_unfinished))
     }
 
     /// Returns why a range is suspended although its keyspace is in service, with the remedy.
@@ -36,7 +38,7 @@ impl Health {
         } else if keyspace.kind == KeyspaceKind::Etcd {
             let name = &keyspace.name;
             format!(
-                "it was exported; only if no etcd is serving its data, run `holdfast --keyspace \
+                "{EXPORTED}; only if no etcd is serving its data, run `holdfast --keyspace \
                  {name} etcd resume`"
             )
         } else {
