@@ -5,7 +5,7 @@
 //! * A backup is offered only after it was read back.
 //! * Newer data that a plan does not restore is listed in [`Plan::gaps`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_client::{Client, RangeRecovery, RecoveryAction, RecoveryPlan};
 use holdfast_model::limits::NAME_BYTES_MAX;
@@ -16,7 +16,7 @@ use holdfast_wire::v1::{
 };
 
 use crate::catalog::{Backup, Catalog};
-use crate::format::KeyspaceSummary;
+use crate::format::{KeyspaceBackup, KeyspaceSummary};
 use crate::merge::overlap;
 use crate::restore::RangeSource;
 use crate::{Error, Result, Snapshot};
@@ -97,6 +97,7 @@ pub async fn plan(
     for range in cluster.ranges.iter().filter(|range| range.range != RangeId(0)) {
         planner.judge(range, &mut plan).await?;
     }
+    planner.judge_prefixes(&map, &mut plan).await;
     planner.judge_system_range(&map, &mut plan);
     Ok(Plan { gaps: planner.gaps, ..plan })
 }
@@ -115,7 +116,9 @@ pub async fn restore_names(client: &Client, catalog: &Catalog) -> Result<Vec<Str
     let backups = client.backups();
     let map = backups.current_map().await?;
     let mut notes = Vec::new();
-    for (_, KeyspaceSummary { id, name, .. }) in newest_keyspaces(catalog) {
+    // The newest backup has the interim name if it was made before the recovery was continued.
+    let saved = catalog.backups().iter().flat_map(|backup| &backup.summary.keyspaces);
+    for (id, name) in saved.map(|one| (&one.id, &one.name)).collect::<BTreeSet<_>>() {
         let with = format!("{name:.0$}-{id}", NAME_BYTES_MAX / 2);
         let newer = map.keyspaces.iter().find(|one| (one.id, &one.name) == (*id, &with));
         let older = map.keyspaces.iter().find(|one| one.name == *name && one.id < *id);
@@ -205,6 +208,8 @@ impl Planner<'_> {
                 source.gaps.iter().for_each(|gap| self.gap(gap.clone()));
                 plan.sources.insert(range.range, source);
                 plan.is_newer.extend(range.survivor.map(|_| (range.range, true)));
+            } else if let Err(error) = self.newest(range).await {
+                self.gap(format!("keyspace {:?} may have backups, but {error}", range.keyspace));
             }
             return Ok(());
         }
@@ -241,6 +246,39 @@ impl Planner<'_> {
         }
         plan.is_newer.insert(range.range, is_newer);
         Ok(())
+    }
+
+    /// Notes the backups of prefixes that are newer than the result. They cannot fill a range.
+    async fn judge_prefixes(&mut self, map: &MapResponse, plan: &mut Plan) {
+        let mut seen = BTreeSet::new();
+        for backup in self.catalog.newest_first() {
+            let (id, scope) = (&backup.summary.id, &backup.summary.scope);
+            if scope.prefix.is_empty() || !seen.insert((&scope.keyspaces, &scope.prefix)) {
+                continue;
+            }
+            let manifest = self.catalog.manifest(id).await.ok();
+            for saved in &backup.summary.keyspaces {
+                let found = manifest.as_ref().and_then(|manifest| manifest.keyspace(saved.id));
+                let ranges = plan.cluster.ranges.iter().filter(|one| one.keyspace_id.0 == saved.id);
+                let mut is_newer = ranges.clone().count() == 0 && is_forgotten(map, backup, saved);
+                for range in ranges.filter(|range| lacks_data(range) || !range.is_lossless) {
+                    let filled = plan.sources.get(&range.range).map(|source| source.revision);
+                    let kept = range.survivor.filter(|_| !lacks_data(range));
+                    let revision = filled.or(kept.map(|kept| kept.revision.0)).unwrap_or(0);
+                    if found.is_none_or(|found| has_later(found, range.span, revision)) {
+                        is_newer = true;
+                        plan.is_newer.extend(kept.map(|_| (range.range, true)));
+                    }
+                }
+                if is_newer {
+                    self.gap(format!(
+                        "a prefix of keyspace {0:?} has a newer backup; restore that afterwards \
+                         with `holdfast restore STORE --at {id} --keyspace {0} --as NAME`",
+                        saved.name
+                    ));
+                }
+            }
+        }
     }
 
     /// Notes what the store knows of range 0, and its survivor does not.
@@ -286,8 +324,7 @@ impl Planner<'_> {
             let Ok(manifest) = self.catalog.manifest(&backup.summary.id).await else {
                 return false;
             };
-            let mut spans = manifest.keyspace(id).into_iter().flat_map(|saved| &saved.spans);
-            if spans.any(|one| one.upto > revision && overlap(one.span(), range.span).is_some()) {
+            if manifest.keyspace(id).is_some_and(|saved| has_later(saved, range.span, revision)) {
                 return false;
             }
         }
@@ -331,6 +368,11 @@ impl Planner<'_> {
             self.gaps.push(gap);
         }
     }
+}
+
+/// Returns whether a backup has a part of `span` at a later revision than `revision`.
+fn has_later(saved: &KeyspaceBackup, span: Span, revision: u64) -> bool {
+    saved.spans.iter().any(|one| one.upto > revision && overlap(one.span(), span).is_some())
 }
 
 /// Returns the keyspaces that the store does not show to be dropped, each with its newest backup.

@@ -65,6 +65,7 @@ fn salvage_adds_to_a_backup_and_never_hides_it() {
         };
         restore("--keyspace shop", 2, "combine the two with --salvage")?;
         restore(&format!("--at {salvage}"), 2, "lacks all keys of")?;
+        restore(&format!("--at {salvage} --salvage"), 2, "must name a backup")?;
         says(&cli, store, "backup verify STORE --backup latest", 1, "ranges are missing")?;
 
         let one = "--keyspace shop --ranges 1 --as";
@@ -152,6 +153,9 @@ fn newer_backup_of_one_keyspace_is_not_passed_over() {
         cli.run("put key new")?.expect_code(0)?;
         create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
         says(&cli, &store, restore, 2, "has a newer backup of its own")?;
+        cli.run("put key newer")?.expect_code(0)?;
+        create(&cli, &store, "--keyspace default --prefix k --timeout 30s", 0)?;
+        says(&cli, &store, &format!("{restore} --keyspace default"), 2, "of a prefix")?;
         Ok(())
     });
 }

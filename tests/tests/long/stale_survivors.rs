@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, NodeId, Unrecoverable};
 use holdfast_tests::{Cli, Cluster, Finished, Options, eventually, http_get, scenario, split_into};
-use holdfast_wire::v1::CreateKeyspaceRequest;
+use holdfast_wire::v1::{CreateKeyspaceRequest, ImportRequest};
 use serde_json::{Value, json};
 
 /// Longest wait on a busy machine.
@@ -227,5 +227,71 @@ fn unfinished_restore_is_reported_and_a_finished_one_raises_new_keyspaces() {
         let metrics = http_get(&cluster.node(1).http, "/metrics")?.body;
         ensure!(metrics.contains("holdfast_unfinished{operation=\"restore\"} 1"));
         Ok(())
+    });
+}
+
+#[test]
+fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let path = cluster.folder().join("store");
+        let (store, cli) = (path.display(), cluster.cli_at(1));
+        let recover = format!("{RECOVER} --from {store} --yes");
+        let client = Client::connect([cluster.node(1).client.clone()]).await?;
+        let client = client.with_deadline(PATIENCE)?;
+        run(&cli, "keyspace create shop --ranges 8 --replication-factor 1", 0)?;
+        fill(&client, "shop", "old").await?;
+        run(&cli, &format!("backup create {store}"), 0)?;
+        fill(&client, "shop", "new").await?;
+        run(&cli, &format!("backup create {store} --keyspace shop --prefix k"), 0)?;
+        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        first_plan(&cli).await?;
+        let refuses = |flags: &str, reason: &str| {
+            let refused = run(&cli, &format!("{recover}{flags}"), 2)?;
+            ensure!(refused.stderr.contains(reason), "{refused:?}");
+            Ok(())
+        };
+        refuses("", "a prefix of keyspace")?;
+        invert_objects(&path)?;
+        refuses(" --allow-partial", "no backup of it can be read")?;
+        invert_objects(&path)?;
+
+        // A fill has begun with a backup that the store no longer has.
+        let lost = [NodeId(2), NodeId(3)];
+        let plan = client.recovery().plan(&lost).await?;
+        client.recovery().recover(&plan, Unrecoverable::Suspended).await?;
+        let plan = client.recovery().plan(&lost).await?;
+        let waiting = plan.ranges.iter().find(|range| range.keyspace == "shop");
+        let range_id = waiting.context("a lost range")?.range.0;
+        let cursor = vec![1; 61].into();
+        client.backups().import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
+        refuses(" --allow-partial", "with --empty in place of --from")?;
+        run(&cli, &format!("{RECOVER} --empty --yes"), 0)?;
+        run(&cli, &format!("restore {store} --keyspace shop --prefix k --replace --yes"), 0)?;
+        expect(&client, "shop", "new").await
+    });
+}
+
+#[test]
+fn backup_of_an_interim_name_does_not_keep_a_keyspace_from_its_own() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let (store, cli) =
+            (cluster.folder().join("store").display().to_string(), cluster.cli_at(1));
+        let client = Client::connect([cluster.node(1).client.clone()]).await?;
+        let client = client.with_deadline(PATIENCE)?;
+        run(&cli, "keyspace create older --ranges 1", 0)?;
+        run(&cli, "keyspace create shop --ranges 1", 0)?;
+        fill(&client, "shop", "new").await?;
+        run(&cli, &format!("backup create {store}"), 0)?;
+        // A recovery leaves these names if it stops before its last step.
+        let id = document(&cli, "keyspace show shop")?["id"].clone();
+        run(&cli, &format!("keyspace replace shop-{id} --with shop --yes"), 0)?;
+        run(&cli, "keyspace replace shop --with older --yes", 0)?;
+        eventually(PATIENCE, async || run(&cli, "check", 0)).await?;
+        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        first_plan(&cli).await?;
+        run(&cli, &format!("{RECOVER} --yes"), 0)?;
+        run(&cli, &format!("backup create {store}"), 0)?;
+        run(&cli, &format!("{RECOVER} --from {store} --yes"), 0)?;
+        expect(&client, "shop", "new").await
     });
 }

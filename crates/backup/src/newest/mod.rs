@@ -15,11 +15,9 @@ mod tests;
 pub(crate) use search::Search;
 pub(crate) use sources::Sources;
 
-use std::collections::BTreeSet;
-
 use crate::catalog::{Backup, Catalog, Moment};
-use crate::format::{SpanBackup, Summary, backup_time_ms};
-use crate::{Error, Result, Snapshot};
+use crate::format::{Summary, backup_time_ms};
+use crate::{Error, Result};
 
 /// A recovery of the system range raises its revision to the wall time in microseconds. Ordinary
 /// writes reach neither such a revision nor such a step.
@@ -138,36 +136,6 @@ impl Catalog {
             ))
         });
         unreadable(found.cut.wall_ms, until_ms).or(doubt)
-    }
-
-    /// Returns the keyspaces that have newer data than `base` in a backup of only some keyspaces.
-    pub(crate) async fn newer_apart(&self, base: Moment<'_>, at_ms: u64) -> Result<Vec<&str>> {
-        let (mut seen, mut newer) = (BTreeSet::new(), Vec::new());
-        for backup in self.newest_first() {
-            let Summary { scope, keyspaces, .. } = &backup.summary;
-            let is_apart = !scope.keyspaces.is_empty() && scope.prefix.is_empty();
-            let is_later = backup.summary.rank() > base.backup.summary.rank();
-            if !is_apart || !is_later || backup.summary.wall_ms() > at_ms {
-                continue;
-            }
-            for keyspace in keyspaces {
-                if !seen.insert(&keyspace.name) {
-                    continue;
-                }
-                if base.keyspace(&keyspace.name).is_some_and(|own| own.id == keyspace.id) {
-                    let own = Snapshot::open(self, base, keyspace.id).await?;
-                    let other = self.manifest(&backup.summary.id).await.ok();
-                    let other = other.as_ref().and_then(|other| other.keyspace(keyspace.id));
-                    let is_equal =
-                        |span: &SpanBackup| span.upto == own.point_at(span.start).revision;
-                    if other.is_some_and(|other| other.spans.iter().all(is_equal)) {
-                        continue;
-                    }
-                }
-                newer.push(keyspace.name.as_str());
-            }
-        }
-        Ok(newer)
     }
 
     /// Returns the backups in a period of which only the time in the ID is known.

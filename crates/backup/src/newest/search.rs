@@ -7,7 +7,7 @@ use holdfast_model::Span;
 
 use super::Sources;
 use crate::catalog::{Catalog, Moment};
-use crate::format::KeyspaceSummary;
+use crate::format::{KeyspaceSummary, SpanBackup, Summary};
 use crate::{Error, Result, Snapshot};
 
 /// The condition that a cut has to meet.
@@ -85,6 +85,40 @@ impl<'a> Search<'a, '_> {
             salvages.remove(at.ok_or_else(|| error.clone())?);
             self.gap(error)?;
         }
+    }
+
+    /// Returns the IDs of the backups that `is_apart` accepts and that have newer data than `base`,
+    /// each with the name of the keyspace.
+    pub async fn newer_apart(
+        &self,
+        base: Moment<'_>,
+        is_apart: Suitable<'_>,
+    ) -> Result<Vec<(&'a str, &'a str)>> {
+        let (mut seen, mut newer) = (BTreeSet::new(), Vec::new());
+        for backup in self.catalog.newest_first() {
+            let Summary { id, keyspaces, .. } = &backup.summary;
+            let is_later = backup.summary.rank() > base.backup.summary.rank();
+            if !is_later || backup.summary.wall_ms() > self.at_ms || !is_apart(&backup.moment()) {
+                continue;
+            }
+            for keyspace in keyspaces {
+                if !(self.is_wanted)(keyspace) || !seen.insert(&keyspace.name) {
+                    continue;
+                }
+                if base.keyspace(&keyspace.name).is_some_and(|own| own.id == keyspace.id) {
+                    let own = Snapshot::open(self.catalog, base, keyspace.id).await?;
+                    let other = self.catalog.manifest(id).await.ok();
+                    let other = other.as_ref().and_then(|other| other.keyspace(keyspace.id));
+                    let is_equal =
+                        |span: &SpanBackup| span.upto == own.point_at(span.start).revision;
+                    if other.is_some_and(|other| other.spans.iter().all(is_equal)) {
+                        continue;
+                    }
+                }
+                newer.push((id.as_str(), keyspace.name.as_str()));
+            }
+        }
+        Ok(newer)
     }
 
     /// Notes a backup that cannot be read, and may be newer than `found`.

@@ -140,8 +140,8 @@ pub async fn plan(
     let (sources, gaps) = match unfinished {
         None => select::choose(catalog, options, clock.wall()).await?,
         Some(restore) => {
-            let sources = Sources::find(catalog, restore.cut);
-            (sources.ok_or_else(|| cannot_continue(&survey.map, restore))?, Vec::new())
+            let found = select::again(catalog, options, clock.wall(), restore.cut).await;
+            found.ok_or_else(|| cannot_continue(&survey.map, restore))?
         }
     };
     let moment = with_users(catalog, &sources).await?;

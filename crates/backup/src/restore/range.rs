@@ -117,6 +117,15 @@ pub async fn fill_range(
         return Ok(None);
     }
     let begun = Cursor::decode(state.cursor).map(|cursor| cursor.restore.cut);
+    if let Some((hash, chosen)) = begun.zip(chosen).filter(|(hash, chosen)| *hash != chosen.hash)
+        && !is_as_good(catalog, hash, target, chosen).await
+    {
+        return Err(Error::Invalid(format!(
+            "range {range_id} is partly filled from a backup that is now unreadable or outdated; \
+             repair the store, or put the waiting ranges into service as they are with --empty in \
+             place of --from, and then get their keys with `holdfast restore --keyspace`"
+        )));
+    }
     let found = match begun.or(chosen.map(|source| source.hash)) {
         None => newest(catalog, target.keyspace_id, span).await?,
         Some(hash) => match Sources::find(catalog, hash) {
@@ -150,6 +159,16 @@ pub async fn fill_range(
     }
     backups.resume(FillRequest { range_id }).await?;
     Ok(Some((source, keys)))
+}
+
+/// Returns whether the sources with `hash` are sound, and not older than `chosen`.
+async fn is_as_good(catalog: &Catalog, hash: u64, target: Target, chosen: &RangeSource) -> bool {
+    let Some(sources) = Sources::find(catalog, hash) else { return false };
+    let opened = Found::open(catalog, &sources, target.keyspace_id, target.span).await;
+    let Ok(Found { source, snapshot }) = opened else { return false };
+    source.revision >= chosen.revision
+        && source.revision_min >= chosen.revision_min
+        && snapshot.read_back(target.span).await.is_ok()
 }
 
 async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<Found>> {

@@ -33,6 +33,10 @@ pub(super) async fn choose<'a>(
     };
     let named = named(catalog, options).await?;
     let base = match named {
+        Some(named) if options.salvage && named.backup.summary.is_salvage => {
+            let text = "with --salvage, --at must name a backup; omit one of the two options";
+            return Err(Error::Invalid(text.into()));
+        }
         Some(named) => search.check(named).await.map(|()| named)?,
         None => newest(&mut search, selection).await?,
     };
@@ -51,6 +55,22 @@ pub(super) async fn choose<'a>(
         }));
     }
     Ok((sources, search.gaps))
+}
+
+/// Returns the sources with `hash` that an interrupted restore has chosen, and what they lack.
+pub(super) async fn again<'a>(
+    catalog: &'a Catalog,
+    options: &Options,
+    now: Duration,
+    hash: u64,
+) -> Option<(Sources<'a>, Vec<String>)> {
+    let sources = Sources::find(catalog, hash)?;
+    if !options.allow_partial {
+        return Some((sources, Vec::new()));
+    }
+    let same = choose(catalog, options, now).await.ok().filter(|found| found.0.hash() == hash);
+    let gap = "the restore continues with its earlier choice, and may skip newer backups";
+    Some(same.unwrap_or_else(|| (sources, vec![gap.into()])))
 }
 
 /// Returns whether a restore with `options` includes `keyspace`.
@@ -120,11 +140,12 @@ async fn newest<'a>(
         None => none_found(catalog, selection, search.at_ms),
         Some(gap) => Error::Invalid(format!("no backup can be restored; {gap}")),
     })?;
-    if selection.is_none() && whole.is_some() && !found.backup.summary.is_salvage {
-        for name in catalog.newer_apart(found, search.at_ms).await? {
+    if whole.is_some() && !found.backup.summary.is_salvage {
+        let is_apart = |one: &Moment<'_>| has_part(one, selection) && !has_all(one, selection);
+        for (id, name) in search.newer_apart(found, &is_apart).await? {
             search.gaps.push(format!(
-                "keyspace {name:?} has a newer backup of its own; restore the cluster with --at \
-                 {}, and then that keyspace with --keyspace {name} --replace",
+                "keyspace {name:?} has a newer backup of its own or of a prefix; restore with --at \
+                 {}, and then take those keys from --at {id}",
                 found.backup.summary.id
             ));
         }

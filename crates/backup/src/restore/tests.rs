@@ -307,3 +307,15 @@ fn futures_are_send(client: &Client, catalog: &Catalog, plan: &mut Plan, clock: 
     is_send(super::fill_range(client, catalog, 1, None, &()));
     is_send(crate::verify::verify(catalog, &[], crate::verify::Depth::Quick, &()));
 }
+
+#[tokio::test]
+async fn partial_restore_that_continues_still_reports_what_it_skips() {
+    let chain = Chain::random(3).await;
+    let object = format!("{}/000001.data", chain.backups.last().unwrap().directory());
+    chain.archive.store().delete(&object).await.unwrap();
+    let catalog = chain.catalog().await;
+    let options = Options { allow_partial: true, ..Options::default() };
+    let (sources, gaps) = select::choose(&catalog, &options, Duration::ZERO).await.unwrap();
+    let again = select::again(&catalog, &options, Duration::ZERO, sources.hash()).await.unwrap();
+    assert!(!gaps.is_empty() && again.1 == gaps, "{gaps:?}");
+}

@@ -229,6 +229,9 @@ impl Recovery<'_> {
         }
         let loss = report.total_losses().next().filter(|_| !empty)?;
         let remedy = match from {
+            Some(_) if !report.plan.gaps.is_empty() => {
+                "no backup of it can be read; see `holdfast backup verify`, or add --empty"
+            }
             Some(_) => "the store has no backup of it; add --empty",
             None => "add --from STORE to restore it from the last backup, or --empty",
         };

@@ -42,7 +42,10 @@ pub async fn drain<E: Etcd, D: Destination>(
             break;
         }
         if deadline.has_passed() {
-            return Err(Error::Failed(format!("etcd is still running at {}", running.join(", "))));
+            return Err(Error::Failed(format!(
+                "etcd is still running at {}; if that is a proxy, stop it too",
+                running.join(", ")
+            )));
         }
         if extension.has_passed() {
             migration.observer.step(Step::Drain);
