@@ -1,6 +1,6 @@
 //! The revision at which a range continues after a restore, an import or a recovery.
 //!
-//! Nobody knows the revisions of lost writes, so the floor follows the wall time, at a rate that no
+//! The revisions of lost writes are unknown, so the floor follows the wall time, at a rate that no
 //! range sustains on average. It is therefore above all of them, and two restores of one backup
 //! differ.
 

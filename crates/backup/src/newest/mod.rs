@@ -4,8 +4,8 @@
 //! rises with every backup. A salvage has no place in that order, since each of its spans is as old
 //! as the replica that it was read from. It competes span by span, by revision.
 //!
-//! Wall time only translates a time that the user asks for, and dates a manifest that cannot be
-//! read.
+//! Wall time only translates a time that the user asks for, dates a manifest that cannot be read,
+//! and orders concurrent cuts that have the same revision.
 
 mod search;
 mod sources;

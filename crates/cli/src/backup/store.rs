@@ -43,7 +43,7 @@ pub struct ArchiveOptions {
 #[derive(Clone, Debug, Args)]
 pub struct ClusterChoice {
     /// Use the backups of the cluster whose ID starts with this; required if the store has backups
-    /// of several clusters.
+    /// of several clusters, unless the command defaults to the connected one.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
 }
