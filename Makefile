@@ -9,8 +9,8 @@ GIVEN = $(if $(value CARGO_TARGET_DIR),CARGO_TARGET_DIR='$(value CARGO_TARGET_DI
 BIN = $(TARGET)/release
 HOLDFAST = "$(BIN)/holdfast"
 # Without the program: names the local nodes that run, and fails if there are any.
-RUNNING := sh crates/local/src/running.sh .cluster
-DELETE := sh crates/local/src/delete.sh .cluster
+RUNNING := sh crates/tools/local/src/running.sh .cluster
+DELETE := sh crates/tools/local/src/delete.sh .cluster
 # Stops targets that need the program if it is not there, with the remedy.
 BUILT = test -x $(HOLDFAST) || \
 	{ echo 'nothing is built yet: run `make cluster` to build and start three nodes' >&2; exit 2; }

@@ -91,7 +91,7 @@ func writeReport(
 	return os.WriteFile(filepath.Join(o.report, "plot.svg"), []byte(plot(cells)), 0o644)
 }
 
-// writeJSON writes the medians of etcd and Holdfast for crates/benchpage.
+// writeJSON writes the medians of etcd and Holdfast for crates/dev/benchpage.
 func writeJSON(o *options, r *result, cells []cell) error {
 	type object = map[string]any
 	figures := func(one cell, system int) object {

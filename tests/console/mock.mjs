@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 
-const sources = fileURLToPath(new URL("../../crates/console/", import.meta.url));
+const sources = fileURLToPath(new URL("../../crates/serving/console/", import.meta.url));
 const TYPES = { html: "text/html", css: "text/css", js: "text/javascript", svg: "image/svg+xml" };
 const HOUR = 60;
 

@@ -2,7 +2,7 @@
 //!
 //! Clients return tokens as they received them, but some tokens come from files or were edited by
 //! hand. They contain no secret, so their numbers are treated like those of a request. The layout
-//! is described in `crates/gateway/src/token`.
+//! is described in `crates/sharding/gateway/src/token`.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;

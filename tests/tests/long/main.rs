@@ -4,7 +4,7 @@
 // The same authority as in the tests of the crate that encrypts.
 mod alerts;
 #[allow(clippy::unwrap_used)]
-#[path = "../../../crates/runtime/tests/all/authority.rs"]
+#[path = "../../../crates/base/runtime/tests/all/authority.rs"]
 mod authority;
 mod backup_jobs;
 mod balance;

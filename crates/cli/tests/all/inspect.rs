@@ -24,12 +24,12 @@ fn data() -> TempDir {
         fs::create_dir_all(to.parent().unwrap()).unwrap();
         fs::copy(golden(from), to).unwrap();
     };
-    copy("lsm/tests/golden/v1/CURRENT", "ranges/1-1/CURRENT");
-    copy("lsm/tests/golden/v1/gen-0000000001-0000000001.tbl", TABLE);
-    copy("lsm/tests/golden/v1/gen-0000000001-0000000002.blob", BLOB);
-    copy("lsm/tests/golden/v1/gen-0000000001-MANIFEST", MANIFEST);
-    copy("journal/tests/golden/segment-v1.bin", SEGMENT);
-    copy("journal/tests/golden/witness-v1.bin", WITNESS);
+    copy("storage/lsm/tests/golden/v1/CURRENT", "ranges/1-1/CURRENT");
+    copy("storage/lsm/tests/golden/v1/gen-0000000001-0000000001.tbl", TABLE);
+    copy("storage/lsm/tests/golden/v1/gen-0000000001-0000000002.blob", BLOB);
+    copy("storage/lsm/tests/golden/v1/gen-0000000001-MANIFEST", MANIFEST);
+    copy("storage/journal/tests/golden/segment-v1.bin", SEGMENT);
+    copy("storage/journal/tests/golden/witness-v1.bin", WITNESS);
     // A segment has the length that its header states.
     let segment = fs::OpenOptions::new().write(true).open(dir.path().join(SEGMENT)).unwrap();
     segment.set_len(32 * 1024).unwrap();

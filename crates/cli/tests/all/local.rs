@@ -257,7 +257,7 @@ fn make_cluster_says_that_the_first_build_takes_long_and_shows_its_progress() {
 fn without_the_program_nodes_that_run_are_named_before_anything_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     node(dir.path(), 1, "127.0.0.1:1");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../local/src/running.sh");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/local/src/running.sh");
     let ask = || Command::new("sh").arg(script).arg(dir.path()).output().unwrap();
     assert!(ask().status.success());
     let mut process = Command::new("sleep").arg("60").spawn().unwrap();
@@ -280,7 +280,7 @@ fn without_the_program_its_verbs_name_the_remedy_and_a_wipe_leaves_what_is_not_o
         refused(&without(verb).output().unwrap(), "`make cluster`");
     }
     refused(&without("kill").arg("NODE=1").output().unwrap(), "`make cluster`");
-    let script = "crates/local/src/delete.sh";
+    let script = "crates/tools/local/src/delete.sh";
     let planned = without("wipe").arg("-n").output().unwrap().stdout;
     assert!(String::from_utf8(planned).unwrap().contains(&format!("sh {script} .cluster")));
     let dir = tempfile::tempdir().unwrap();

@@ -18,7 +18,7 @@
 //!   hangs or does not exist catches nothing.
 
 mod process;
-#[path = "../../../../crates/testkit/examples/search/mod.rs"]
+#[path = "../../../../crates/dev/testkit/examples/search/mod.rs"]
 mod search;
 mod table;
 

@@ -25,10 +25,10 @@ pub mod probe;
 pub mod seeds;
 
 // The same worlds and models as in the crates' own tests, so that there is only one definition.
-#[path = "../../../../crates/journal/tests/all/rig.rs"]
+#[path = "../../../../crates/storage/journal/tests/all/rig.rs"]
 pub mod rig;
-#[path = "../../../../crates/journal/tests/all/world.rs"]
+#[path = "../../../../crates/storage/journal/tests/all/world.rs"]
 pub mod world;
 // The model of the engine.
-#[path = "../../../../crates/lsm/tests/long/harness.rs"]
+#[path = "../../../../crates/storage/lsm/tests/long/harness.rs"]
 pub mod harness;

@@ -1,0 +1,41 @@
+//! The facts about a migration from etcd on which the server and `holdfast etcd` must agree.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{ClusterId, KeyspaceId};
+
+/// The beginning of the cursor of a migration. `crates/tools/migrate/src/cursor.rs` has the layout.
+pub const CURSOR_MAGIC: &[u8] = b"etcd\x01";
+/// The offsets of the stage and the position, after the magic.
+const STAGE_OFFSET: usize = 17;
+const POSITION_OFFSET: usize = 35;
+
+/// A cut-over whose copy is complete, and about to be resumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Switch {
+    /// The range time until which the copy confirms lease renewals, in milliseconds. It is 0 while
+    /// the cut-over can roll back, because etcd would not honor them.
+    pub renews_until_ms: u64,
+}
+
+impl Switch {
+    /// Returns `None` unless `cursor` is that of a cut-over which has reached its switch.
+    pub fn of(cursor: &[u8]) -> Option<Self> {
+        let fields = cursor.strip_prefix(CURSOR_MAGIC)?;
+        let position = u64::from_be_bytes(*fields.get(POSITION_OFFSET..)?.first_chunk()?);
+        match fields.get(STAGE_OFFSET)? {
+            2 => Some(Self { renews_until_ms: 0 }),
+            3 => Some(Self { renews_until_ms: position }),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the cluster ID that the etcd API reports for a keyspace. It is never 0.
+pub fn etcd_cluster_id(cluster: ClusterId, keyspace: KeyspaceId) -> u64 {
+    let mut bytes = [0; 24];
+    let (head, tail) = bytes.split_at_mut(16);
+    head.copy_from_slice(&cluster.to_bytes());
+    tail.copy_from_slice(&keyspace.0.to_be_bytes());
+    xxh3_64(&bytes).max(1)
+}
