@@ -1,4 +1,4 @@
-//! A disk is replaced as `docs/how-to/replace-a-node.md` says, and no advice on the way loses data.
+//! A disk is replaced as `docs/how-to/manage-nodes.md` says, and no advice on the way loses data.
 
 use std::fs;
 use std::time::Duration;

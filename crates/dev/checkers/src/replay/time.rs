@@ -1,5 +1,5 @@
 //! Judges TTLs, leases and locks in true time, by the promises of `docs/concepts/guarantees.md` and
-//! `docs/internals/range-time.md`.
+//! `docs/internals/raft.md`.
 //!
 //! The model expires everything by range time, so what remains is range time itself.
 //!

@@ -9,7 +9,7 @@
 //! * The mark is appended after [`Gate::open`], or never.
 //! * A mark counts only if it commits in the term that the replica led before the close.
 //!
-//! `docs/internals/cuts.md` explains why these make a cut consistent.
+//! `docs/internals/backups.md` explains why these make a cut consistent.
 
 use std::sync::Arc;
 use std::time::Duration;

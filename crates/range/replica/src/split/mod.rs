@@ -8,7 +8,7 @@
 //! * A `Split` or a membership is proposed only after the previous one is applied.
 //! * Until the map has its child, a parent sends no snapshot and proposes no membership.
 //!
-//! `docs/internals/splits.md` gives the schedule that needs each of these.
+//! `docs/internals/moves-and-splits.md` gives the schedule that needs each of these.
 
 pub(crate) mod child;
 pub(crate) mod holds;

@@ -51,6 +51,6 @@ pub(super) fn with_remedy(reason: &str) -> String {
     format!(
         "{reason}; no data was deleted: if this refusal is wrong, stop all copies of the cluster's \
          nodes and run `holdfastd --clear-refusal` with this node's configuration (see \
-         docs/how-to/resume-a-refused-node.md)"
+         docs/how-to/handle-failures.md)"
     )
 }

@@ -2,7 +2,7 @@
 //!
 //! Any node accepts a request, and forwards it to the leader of range 0. That node is the
 //! `coordinator`. It sends three steps to the `participant` of each node that leads ranges of the
-//! cut, and checks their marks against the `scope`. `docs/internals/cuts.md` has the protocol.
+//! cut, and checks their marks against the `scope`. `docs/internals/backups.md` has the protocol.
 //!
 //! Invariants:
 //! * No gate is opened for a mark before the gates of all ranges of the cut have closed.

@@ -2,7 +2,7 @@
 //!
 //! The [`MovePlanner`] on the leader of range 0 writes a move, the [`MoveExecutor`] on the leader
 //! of the range takes its steps, and the [`ReplicaCleanup`] of each node destroys what was removed.
-//! `docs/internals/moves.md` follows one move from start to finish.
+//! `docs/internals/moves-and-splits.md` follows one move from start to finish.
 
 mod cancelled;
 mod cleanup;
