@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_client::{Client, Entry, PutAnswer, ReadLevel, Staleness};
 use holdfast_model::limits::VALUE_BYTES_MAX;
-use holdfast_model::{RangeId, Revision, position};
+use holdfast_model::{RangeId, Revision, millis, position};
 use serde_json::{Value, json};
 
 use crate::args::{Cli, Command, Output, ReadArgs};
@@ -229,7 +229,7 @@ pub fn staleness_note(staleness: &Staleness) -> String {
 /// Adds to a document how far a follower's answer may be behind.
 fn with_staleness(mut document: Value, staleness: Option<&Staleness>) -> Value {
     if let Some(staleness) = staleness {
-        let bound = u64::try_from(staleness.bound.as_millis()).unwrap_or(u64::MAX);
+        let bound = millis(staleness.bound);
         document["staleness_ms"] = json!(bound);
         document["staleness_clock_based"] = json!(staleness.clock_based);
     }

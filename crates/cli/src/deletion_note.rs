@@ -15,7 +15,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use holdfast_backup::undelete::current_points;
 use holdfast_client::{Client, ReadPoint};
-use holdfast_model::{ClusterId, ClusterMap, KeyspaceId};
+use holdfast_model::{ClusterId, ClusterMap, KeyspaceId, millis};
 use holdfast_terminal::files::state_directory;
 use serde::{Deserialize, Serialize};
 
@@ -187,7 +187,7 @@ struct Recorder {
 impl Recorder {
     /// Writes the first note; `None` if the keyspace is not known.
     async fn begin(client: &Client, prefix: &[u8]) -> Option<Self> {
-        let wall_ms = u64::try_from(wall().as_millis()).unwrap_or(u64::MAX);
+        let wall_ms = millis(wall());
         // Without these, only the acknowledged steps of an interrupted deletion are known.
         let points = tokio::time::timeout(POINTS_TIMEOUT, current_points(client, prefix)).await;
         let points = points.ok().and_then(Result::ok).unwrap_or_default();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select;
-use holdfast_model::{LeaseId, position};
+use holdfast_model::{LeaseId, millis, position};
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
@@ -16,7 +16,6 @@ use crate::error::Error;
 use crate::method;
 use crate::options::{awaitable, with_deadline};
 use crate::tenure::{Renewed, Tenure};
-use crate::types::millis;
 
 /// A lease is renewed after this fraction of its remaining time.
 pub(crate) const BEATS_PER_TTL: u32 = 3;

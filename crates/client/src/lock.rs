@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::position;
+use holdfast_model::{millis, position};
 use holdfast_runtime::{Handle, sleep};
 use holdfast_wire::v1;
 
@@ -18,7 +18,6 @@ use crate::method;
 use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
 use crate::tenure::{Renewed, Tenure};
-use crate::types::millis;
 
 /// TTL of a lock that does not set one.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{LeaseId, Revision};
+use holdfast_model::{LeaseId, Revision, millis};
 use holdfast_wire::v1;
-
-use crate::types::millis;
 
 /// One operation of a transaction or a batch.
 #[derive(Clone, Debug, PartialEq)]

@@ -23,7 +23,7 @@ macro_rules! with_read_options {
 
         /// Rejects a result that may be staler than `bound`. Applies only to follower reads.
         pub fn max_staleness(mut self, bound: std::time::Duration) -> Self {
-            self.read.max_staleness_ms = $crate::types::millis(bound).max(1);
+            self.read.max_staleness_ms = holdfast_model::millis(bound).max(1);
             self
         }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use holdfast_model::{RangeId, position};
+use holdfast_model::{RangeId, millis, position};
 use holdfast_runtime::{Deadline, Elapsed, timeout};
 use holdfast_wire::v1;
 use tonic::Streaming;
@@ -19,7 +19,7 @@ use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
 use crate::streams::{Break, Way, open, shared_position};
 use crate::transport::Failure;
-use crate::types::{Entry, ReadPoint, Staleness, millis};
+use crate::types::{Entry, ReadPoint, Staleness};
 
 impl Client {
     /// Reads all keys that start with `prefix`, in key order. An empty prefix matches all keys.

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_model::ClusterId;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
+use holdfast_model::{ClusterId, millis};
 use holdfast_runtime::{BoxFuture, Deadline, Elapsed, spawn, timeout};
 use holdfast_wire::cluster_id;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -343,7 +343,7 @@ impl Connection {
 
     fn is_before(&self, until_ms: &AtomicU64) -> bool {
         let until = until_ms.load(Ordering::Relaxed);
-        until != 0 && crate::types::millis(self.environment.clock.monotonic()) < until
+        until != 0 && millis(self.environment.clock.monotonic()) < until
     }
 
     /// Checks that the cluster which the node has named is the client's, if it has one. Otherwise
@@ -354,7 +354,7 @@ impl Connection {
             return Ok(());
         };
         let until = self.environment.clock.monotonic() + FOREIGN_PERIOD;
-        let before = self.foreign_until_ms.swap(crate::types::millis(until), Ordering::Relaxed);
+        let before = self.foreign_until_ms.swap(millis(until), Ordering::Relaxed);
         self.reachability.doubt();
         self.calls.open.store(None);
         self.streams.open.store(None);
@@ -368,7 +368,7 @@ impl Connection {
     pub(crate) fn suspect(&self) {
         self.reachability.doubt();
         let until = self.environment.clock.monotonic() + SUSPECT_PERIOD;
-        self.suspect_until_ms.store(crate::types::millis(until), Ordering::Relaxed);
+        self.suspect_until_ms.store(millis(until), Ordering::Relaxed);
     }
 
     fn trust(&self) {

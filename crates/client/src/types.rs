@@ -177,7 +177,3 @@ pub enum FollowerChoice {
     /// Uses this node if it hosts the range and responds, and otherwise each replica in turn.
     Node(NodeId),
 }
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}

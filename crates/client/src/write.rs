@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{LeaseId, Revision, position};
+use holdfast_model::{LeaseId, Revision, millis, position};
 use holdfast_wire::v1;
 
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{awaitable, with_condition, with_deadline};
-use crate::types::{Condition, Entry, Origin, millis};
+use crate::types::{Condition, Entry, Origin};
 
 impl Client {
     /// Sets `key` to `value`.

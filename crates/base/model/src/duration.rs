@@ -28,6 +28,12 @@ pub enum DurationError<'a> {
     TooLong(&'a str),
 }
 
+/// Returns `duration` in whole milliseconds, rounded down; `u64::MAX` if it is longer than that.
+#[inline]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Parses `1500ms`, `2s`, `5m`, `1h`, `7d`, `1.5s` or `1h30m`. A whole number alone is in seconds.
 /// Units may be spelled out and set off by spaces, as in `1 hour 30 min`.
 ///
@@ -68,6 +74,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn milliseconds_are_rounded_down_and_saturate() {
+        assert_eq!([Duration::from_micros(1_999), Duration::MAX].map(millis), [1, u64::MAX]);
+    }
 
     #[test]
     fn durations_are_read_as_people_write_them() {

@@ -19,7 +19,7 @@ pub mod setting;
 mod size;
 mod span;
 
-pub use duration::{DurationError, parse_duration};
+pub use duration::{DurationError, millis, parse_duration};
 pub use evenness::parted_milli;
 pub use floor::revision_floor;
 pub use ids::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceId, KeyspaceKind,
     KeyspaceLimits, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch, RangeId,
-    ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span, Splits,
+    ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span, Splits, millis,
 };
 
 use crate::v1;
@@ -60,9 +60,7 @@ impl From<History> for v1::History {
         use v1::history::Kind;
         let kind = match history {
             History::Latest => Kind::Latest(true),
-            History::Duration(d) => {
-                Kind::DurationMs(u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
-            }
+            History::Duration(d) => Kind::DurationMs(millis(d)),
             History::Revisions(n) => Kind::Revisions(n),
             History::Manual => Kind::Manual(true),
         };

@@ -30,6 +30,7 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use holdfast_model::millis;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, set_child_subreaper,
     set_parent_process_death_signal, wait,
@@ -151,7 +152,7 @@ fn uptime() -> Duration {
 /// Tells the keeper that the lock is held for `remaining`. It does not matter if the
 /// keeper has already ended.
 pub fn beat(pipe: &mut PipeWriter, remaining: Duration) {
-    let until_ms = u64::try_from((uptime() + remaining).as_millis()).unwrap_or(u64::MAX);
+    let until_ms = millis(uptime() + remaining);
     let _ = pipe.write(&until_ms.to_le_bytes());
 }
 

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_wire::v1;
 
 use super::Cluster;
 use crate::call::{Kind, Plan, Prefer, Target};
 use crate::error::Error;
 use crate::method;
-use crate::types::millis;
 
 /// The replica moves in progress and the membership state of all nodes, as seen by one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

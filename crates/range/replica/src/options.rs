@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::defect;
-use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId};
+use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, millis};
 use openraft::SnapshotPolicy;
 
 use crate::error::{Error, Result};
@@ -188,14 +188,13 @@ impl ReplicaOptions {
 
     /// openraft's configuration.
     pub(crate) fn to_raft(&self) -> Result<Arc<openraft::Config>> {
-        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         let t = &self.timings;
         let config = openraft::Config {
             cluster_name: format!("{}/{}", self.range, self.replica),
-            heartbeat_interval: ms(t.heartbeat),
-            heartbeat_min_interval: Some(ms(t.heartbeat_min)),
-            election_timeout_min: ms(t.election_min),
-            election_timeout_max: ms(t.election_max),
+            heartbeat_interval: millis(t.heartbeat),
+            heartbeat_min_interval: Some(millis(t.heartbeat_min)),
+            election_timeout_min: millis(t.election_min),
+            election_timeout_max: millis(t.election_max),
             // Elections wait until leases granted before the start have certainly run out.
             enable_elect: false,
             enable_pre_vote: Some(true),

@@ -7,8 +7,8 @@ use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
     Answer, AnswerHeld, ApiError, Lease as _, LeaseGrant, LeaseRemaining, Operation, RequiredRole,
 };
-use holdfast_model::LeaseId;
 use holdfast_model::limits::{LEASE_TTL_MAX, LEASES_LISTED_MAX};
+use holdfast_model::{LeaseId, millis};
 use holdfast_wire::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -114,7 +114,7 @@ impl Service {
         }
         let grant = LeaseGrant {
             keyspace: asked.keyspace.clone(),
-            ttl_ms: u64::try_from(ttl.max(TTL_MIN).as_millis()).unwrap_or(u64::MAX),
+            ttl_ms: millis(ttl.max(TTL_MIN)),
             key: bytes::Bytes::new(),
             id: LeaseId(id.cast_unsigned()),
             session: None,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use holdfast_gateway::api::Staleness;
 use holdfast_gateway::excerpt::Quoting;
 use holdfast_kv::Entry;
+use holdfast_model::millis;
 use serde::de::{
     Deserialize, DeserializeOwned, Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor,
 };
@@ -91,7 +92,7 @@ impl Serialize for EntryJson<'_> {
             object.serialize_entry("previous", &previous)?;
         }
         if let Some(staleness) = staleness {
-            let bound_ms = u64::try_from(staleness.bound.as_millis()).unwrap_or(u64::MAX);
+            let bound_ms = millis(staleness.bound);
             object.serialize_entry("staleness_ms", &bound_ms)?;
             object.serialize_entry("staleness_clock_based", &staleness.clock_based)?;
         }

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use holdfast_gateway::api::{Get, GetResult, History, Kv, Operation, Scan, ScanPage, Staleness};
 use holdfast_kv::{Entry, EventKind, Versions};
-use holdfast_model::Revision;
+use holdfast_model::{Revision, millis};
 use serde::Serialize;
 
 use crate::asked::{ApiRequest, accepts_json};
@@ -76,7 +76,7 @@ fn headers_of(entry: &Entry, tag: Tag, now_ms: u64, staleness: Option<Staleness>
         headers.insert(TTL, entry.expires_at_ms.saturating_sub(now_ms).into());
     }
     if let Some(staleness) = staleness {
-        let bound_ms = u64::try_from(staleness.bound.as_millis()).unwrap_or(u64::MAX);
+        let bound_ms = millis(staleness.bound);
         headers.insert(STALENESS, bound_ms.into());
     }
     headers

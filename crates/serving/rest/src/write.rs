@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_gateway::api::{Answer, ApiError, Get, Operation, Write};
 use holdfast_kv::command::{Condition, Delete, Increment, Put};
 use holdfast_kv::{self as kv, Entry, Outcome};
-use holdfast_model::{LeaseId, RangeId};
+use holdfast_model::{LeaseId, RangeId, millis};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -236,7 +236,7 @@ fn ttl(asked: &ApiRequest) -> Result<u64, Problem> {
 /// too short.
 pub(crate) fn ttl_from(text: &str) -> Result<u64, Problem> {
     let time = duration("ttl", text)?;
-    let ttl_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let ttl_ms = millis(time);
     let checked = holdfast_gateway::limits::ttl(ttl_ms);
     checked.map(|()| ttl_ms).map_err(|error| Problem::invalid(error.to_string()))
 }

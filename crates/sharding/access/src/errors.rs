@@ -8,13 +8,11 @@ use std::time::Duration;
 
 use holdfast_kv::{AuthRefusal, Refusal};
 use holdfast_model::limits::REQUEST_BYTES_MAX;
-use holdfast_model::{NodeId, RangeEpoch};
+use holdfast_model::{NodeId, RangeEpoch, millis};
 use holdfast_runtime::request::RequestId;
 use holdfast_wire::ErrorInfoExt;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Status;
-
-use crate::millis;
 
 /// The leader of a range, as far as the answering node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -23,12 +23,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{RangeId, Span, parted_milli, position};
+use holdfast_model::{RangeId, Span, millis, parted_milli, position};
 use holdfast_wire::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::call_history::{CallHistory, Calls};
-use crate::millis;
 
 /// One call in 2 to this power is counted.
 const SAMPLING_BITS: u32 = 6;

@@ -26,10 +26,4 @@ pub mod rates;
 pub mod roles;
 pub mod users;
 
-use std::time::Duration;
-
 pub use interval::Interval;
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}

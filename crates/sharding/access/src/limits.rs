@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_model::limits as ceiling;
+use holdfast_model::millis;
 use serde::{Deserialize, Serialize};
 
 use crate::errors::ApiError;
-use crate::millis;
 
 /// Maximum number of read points a request may carry: one for each range of a keyspace.
 pub const MIN_POINTS_MAX: usize = ceiling::RANGES_AFTER_SPLITS_MAX as usize;

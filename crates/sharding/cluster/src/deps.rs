@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::MapCache;
-use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
+use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId, millis};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
@@ -93,8 +93,7 @@ pub struct CheckOptions {
 impl CheckOptions {
     /// Returns the bytes that may be read in `time`.
     pub(crate) fn bytes_in(&self, time: Duration) -> u64 {
-        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        self.bytes_per_second.saturating_mul(millis) / 1_000
+        self.bytes_per_second.saturating_mul(millis(time)) / 1_000
     }
 }
 

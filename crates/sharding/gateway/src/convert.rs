@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_model::{ClusterId, LeaseId, NodeId, RangeEpoch, RangeId, Revision, Term};
+use holdfast_model::{ClusterId, LeaseId, NodeId, RangeEpoch, RangeId, Revision, Term, millis};
 use holdfast_wire::v1;
 
 use crate::api::{ApiError, Header, Point, ReadLevel, Staleness};
@@ -81,7 +81,7 @@ pub(crate) fn entry_from(message: v1::Entry) -> kv::Entry {
 
 /// Converts the staleness of an answer.
 pub fn staleness(staleness: Staleness) -> v1::Staleness {
-    let bound_ms = u64::try_from(staleness.bound.as_millis()).unwrap_or(u64::MAX);
+    let bound_ms = millis(staleness.bound);
     v1::Staleness { bound_ms, clock_based: staleness.clock_based }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;
+use holdfast_model::millis;
 
 use crate::catalog::{Backup, Catalog};
 pub use crate::damage::record_verdicts;
@@ -92,7 +93,7 @@ pub async fn plan(
     now_ms: u64,
     schedule: Option<&str>,
 ) -> Result<Plan> {
-    let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+    let keep_ms = millis(keep);
     let mut plan = Plan::default();
     let mut series = BTreeMap::<_, Vec<Vec<&Backup>>>::new();
     for backups in catalog.chains().into_values() {

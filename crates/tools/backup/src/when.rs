@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use holdfast_model::parse_duration;
+use holdfast_model::{millis, parse_duration};
 use time::{Date, Month, PrimitiveDateTime, Time};
 
 const FORMS: &str = "write a time with its zone, such as 2026-05-04T12:30:00Z or \
@@ -23,7 +23,7 @@ impl When {
     pub fn wall_ms(self, now: Duration) -> u64 {
         match self {
             Self::At(wall_ms) => wall_ms,
-            Self::Ago(age) => now.saturating_sub(age).as_millis().try_into().unwrap_or(u64::MAX),
+            Self::Ago(age) => millis(now.saturating_sub(age)),
         }
     }
 }

@@ -33,6 +33,7 @@ mod utf16;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holdfast_client::Error;
+use holdfast_model::millis;
 
 pub use dump::run as dump;
 pub use format::Format;
@@ -55,5 +56,5 @@ fn next_turn(error: &Error) -> Option<Duration> {
 /// Returns the wall time in milliseconds since the Unix epoch.
 fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    millis(since)
 }

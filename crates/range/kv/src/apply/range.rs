@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_lsm::{Family, ReadPoint};
-use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span};
+use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span, millis};
 
 use super::{Applier, OrStop};
 use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_APPLY_VERSION};
@@ -173,7 +173,6 @@ impl Applier<'_> {
 }
 
 fn spacing_ms(kept: Duration) -> u64 {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     (millis(kept) / MARKS_PER_HISTORY).max(millis(MARK_SPACING_MIN))
 }
 
@@ -191,7 +190,7 @@ pub(crate) fn compactable(
         History::Latest => Some(newest),
         History::Revisions(count) => newest.checked_sub(count),
         History::Duration(kept) => {
-            let kept_ms = u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
+            let kept_ms = millis(kept);
             let horizon_ms = now_ms.checked_sub(kept_ms)?;
             let mark = marks.iter().rev().find(|mark| mark.clock_ms <= horizon_ms);
             // Nothing has changed since the horizon.

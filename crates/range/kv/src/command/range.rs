@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span};
+use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Span, millis};
 use prost::Message;
 
 /// Removes everything that is due: keys, leases, locks, idle sessions, in order of time.
@@ -111,9 +111,7 @@ impl From<History> for HistorySetting {
     fn from(history: History) -> Self {
         match history {
             History::Latest => Self::Latest(()),
-            History::Duration(d) => {
-                Self::DurationMs(u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
-            }
+            History::Duration(d) => Self::DurationMs(millis(d)),
             History::Revisions(count) => Self::Revisions(count),
             History::Manual => Self::Manual(()),
         }

@@ -1,8 +1,9 @@
 //! Checks of marks, imports and advances before they are proposed.
 
 use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_model::millis;
 
-use super::{Checked, Limits, at_least, at_most, lease, millis, rule, too_large, too_small};
+use super::{Checked, Limits, at_least, at_most, lease, rule, too_large, too_small};
 use crate::command::{
     AUTH_TOKEN_KEY_BYTES, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KeyVersion,
     MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, SavedLease,

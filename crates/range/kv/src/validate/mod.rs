@@ -8,7 +8,7 @@ mod split;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::limits;
+use holdfast_model::{limits, millis};
 use prost::Message;
 
 pub(crate) use split::split;
@@ -426,8 +426,4 @@ fn too_small(what: &'static str, limit: u64, given: u64) -> Checked {
 
 fn rule(rule: &'static str) -> Checked {
     Err(Invalid::Rule(rule))
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_model::{RangeId, ReplicaId};
+use holdfast_model::{RangeId, ReplicaId, millis};
 use holdfast_replica::{PeerAddress, PeerError, SESSION_REQUESTS_MAX, Session};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::message::Body;
@@ -338,7 +338,7 @@ impl Forward {
             return None;
         }
         if let Some(Body::Forward(request)) = &mut self.message.body {
-            request.deadline_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+            request.deadline_ms = millis(left);
         }
         Some(std::mem::take(&mut self.message))
     }

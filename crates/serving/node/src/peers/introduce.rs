@@ -37,7 +37,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use futures_util::future::join_all;
 use holdfast_cluster::versions::AnnouncedVersions;
-use holdfast_model::{ClusterId, NodeId};
+use holdfast_model::{ClusterId, NodeId, millis};
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::{Frame, HandshakeRequest, HandshakeResponse};
@@ -364,5 +364,5 @@ pub(super) fn introduction(inner: &Inner, to: NodeId) -> HandshakeRequest {
 }
 
 pub(super) fn wall_ms(inner: &Inner) -> u64 {
-    u64::try_from(inner.clock.wall().as_millis()).unwrap_or(u64::MAX)
+    millis(inner.clock.wall())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use holdfast_env::lock::Mutex;
-use holdfast_model::NodeId;
+use holdfast_model::{NodeId, millis};
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
@@ -260,7 +260,7 @@ async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Cha
 }
 
 fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
-    let most = u64::try_from(inner.options.clock_offset_max.as_millis()).unwrap_or(u64::MAX);
+    let most = millis(inner.options.clock_offset_max);
     if let Some(offset_ms) = node.wall.note(reading, own_ahead_ms(&*inner.clock), most) {
         tracing::error!(
             node = %node.id,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
+use holdfast_model::millis;
 
 /// The lead of a wall clock over this node's monotonic one, as measured by one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl Reading {
         let half = after.saturating_sub(before) / 2;
         Self {
             ahead_ms: i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(middle_ms),
-            doubt_ms: u64::try_from(half.as_millis()).unwrap_or(u64::MAX),
+            doubt_ms: millis(half),
         }
     }
 

@@ -17,13 +17,13 @@ use holdfast_env::Clock;
 use holdfast_env::lock::{Condvar, Mutex};
 use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::{Engine, Job, JobKind, Shared};
+use holdfast_model::millis;
 use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
 
 use super::Fatal;
 use super::scrub::{Engines, Scrub};
 use super::sectors::{Access, Sectors};
 use super::shortlist::Shortlist;
-use super::space::millis;
 
 /// Longest pause before workers look for work again: a flush may have waited for the journal.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_lsm::Engine;
+use holdfast_model::millis;
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::Room;
 
@@ -264,10 +265,6 @@ impl Registry {
             }
         }
     }
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the room of a disk with `available` bytes whose room was `before`.

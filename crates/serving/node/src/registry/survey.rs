@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::stream::{self, StreamExt};
 use holdfast_journal::GroupId;
+use holdfast_model::millis;
 use holdfast_replica::{Hosted, MembershipInfo, highest_term};
 use holdfast_wire::peer::v1::replica_survey::State;
 use holdfast_wire::peer::v1::{
@@ -89,7 +90,7 @@ impl Registry {
             applied_index: status.point.index.0,
             revision: status.point.revision.0,
             suspended: replica.reader().is_suspended(),
-            heard_ago_ms: heard_ago.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+            heard_ago_ms: heard_ago.map(millis),
             leads: hosted.leads(),
             bytes: hosted.data_bytes(),
             ..logged

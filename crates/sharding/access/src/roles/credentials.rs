@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use holdfast_env::Entropy;
+use holdfast_model::millis;
 use sha2::{Digest, Sha256};
 
 use super::Rules;
@@ -115,7 +116,7 @@ impl Rules {
     /// Makes a token for `user`, whose password was right under these rules; `None` if the cluster
     /// never had users.
     pub fn token_for(&self, user: &str, wall: Duration, entropy: &dyn Entropy) -> Option<String> {
-        let issued_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let issued_ms = millis(wall);
         let revision = self.revision();
         let nonce = entropy.u64();
         let said = Statement { user: user.to_owned(), revision, issued_ms, nonce };

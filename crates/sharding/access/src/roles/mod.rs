@@ -23,12 +23,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
-use holdfast_model::{ClusterMap, Revision};
+use holdfast_model::{ClusterMap, Revision, millis};
 use holdfast_wire::system::v1::AuthRecord;
 use tokio::sync::watch;
 
 use crate::auth::Identity;
-use crate::millis;
 
 pub use change::{Drawn, UserChange, apply, listed};
 pub(crate) use credentials::is_of_cluster;

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use holdfast_env::{Clock, Entropy};
 use holdfast_kv::AuthStore;
 use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_model::millis;
 use holdfast_runtime::{Deadline, Pool};
 
 use crate::auth::Identity;
@@ -105,7 +106,7 @@ impl Users {
         clock: &dyn Clock,
         entropy: &dyn Entropy,
     ) -> Option<String> {
-        let issued_ms = u64::try_from(clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let issued_ms = millis(clock.wall());
         let revision = auth.revision();
         let nonce = entropy.u64();
         let said = Statement { user: user.to_owned(), revision, issued_ms, nonce };

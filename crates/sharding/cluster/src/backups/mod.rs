@@ -20,13 +20,13 @@ use holdfast_env::Clock;
 use holdfast_gateway::api::{ApiError, Lease, LeaseGrant};
 use holdfast_kv::command::{Compare, Put, TxnOperation, TxnStep};
 use holdfast_model::limits::TTL_MIN;
-use holdfast_model::{LeaseId, SYSTEM_KEYSPACE};
+use holdfast_model::{LeaseId, SYSTEM_KEYSPACE, millis};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use self::schedule::{describe, millis, owned, reported, updated};
+use self::schedule::{describe, owned, reported, updated};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::system_range::layout::{Records, Versioned, backup_key, backup_runner_key};

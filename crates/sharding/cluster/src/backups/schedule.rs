@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{MARK_KEEP_MS, MARK_KEEP_MS_MAX};
+use holdfast_model::millis;
 use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 
@@ -120,11 +121,6 @@ pub(super) fn describe(
         condition: record.condition.clone(),
         verified_age_ms: (verified_ms != 0).then(|| now_ms.saturating_sub(verified_ms)),
     }
-}
-
-/// Returns a duration in milliseconds.
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

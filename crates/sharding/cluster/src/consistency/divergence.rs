@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Compare, TxnStep};
-use holdfast_model::{RangeId, ReplicaId};
+use holdfast_model::{RangeId, ReplicaId, millis};
 use holdfast_placement::Doubt;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{DivergenceRecord, ReplacementRecord};
@@ -237,7 +237,7 @@ impl Verdicts {
         divergence: &Divergence,
         baseline: &Baseline,
     ) -> Result<Option<String>, ApiError> {
-        let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let now_ms = millis(self.clock.wall());
         let (compares, steps, consequence) = divergence.writes(baseline, now_ms);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let is_written = self.system_range.store()?.transact(compares, steps, deadline).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::MARK_KEEP_MS;
-use holdfast_model::{RangeId, Revision};
+use holdfast_model::{RangeId, Revision, millis};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, Pool, sleep};
 use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
@@ -234,7 +234,7 @@ impl Coordinator {
             hold.note_expired(held);
         }
         scope.check_step(&opened.failures)?;
-        let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let wall_ms = millis(wall);
         Ok(Marks { id: cut_id, wall_ms, ranges: opened.ranges })
     }
 

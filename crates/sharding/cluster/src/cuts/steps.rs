@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use holdfast_env::Clock;
-use holdfast_model::NodeId;
+use holdfast_model::{NodeId, millis};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::cut_step_request::Step;
 use holdfast_wire::peer::v1::{
@@ -134,7 +134,7 @@ impl Steps {
         }
         let request = CutStepRequest {
             cluster_id: self.own.cluster().to_bytes().to_vec().into(),
-            timeout_ms: u64::try_from(before(deadline).remaining().as_millis()).unwrap_or(u64::MAX),
+            timeout_ms: millis(before(deadline).remaining()),
             step: Some(step),
         };
         let response = self.transport.cut_step(node, request)?;

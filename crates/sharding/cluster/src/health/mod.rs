@@ -15,7 +15,7 @@ use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::roles::Roles;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
@@ -116,7 +116,7 @@ impl Health {
             version: VERSION.into(),
             state: self.own.phase().name().into(),
             replicas: self.replicas(),
-            uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: millis(uptime),
             connected_node_ids: self.transport.connected().into_iter().map(|n| n.0).collect(),
             disk_full: self.fitness.is_disk_full(),
             room_bytes: self.registry.space().room_bytes.unwrap_or_default(),

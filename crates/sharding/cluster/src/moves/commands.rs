@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_placement as placement;
 use holdfast_placement::{ClusterView, Decision, NodeState, can_drain, can_remove};
 use holdfast_runtime::Deadline;
@@ -124,7 +124,7 @@ impl MoveCommands {
             )));
         }
         let until = if duration.is_zero() { duration } else { self.clock.wall() + duration };
-        let maintained_until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+        let maintained_until_ms = millis(until);
         self.decide_on(deadline, |records, _| {
             let known = member(records, node)?;
             let next = NodeRecord { maintained_until_ms, ..known.clone() };

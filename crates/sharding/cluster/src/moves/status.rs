@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_env::Clock;
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{NodeId, RangeId, ReplicaId, millis};
 use holdfast_placement::{Cause, NodeState, PlannedMove};
 use holdfast_replica::SnapshotProgress;
 use holdfast_wire::system::v1::{NodeRecord, ReplicaRecord};
@@ -132,7 +132,7 @@ pub(super) fn describe_move(
         add: planned_move.add.iter().map(|(id, node)| replica(*id, node.0, false)).collect(),
         remove: planned_move.remove.iter().map(|id| replica(*id, host(id), true)).collect(),
         cause: cause_name(planned_move.cause).into(),
-        since_ms: u64::try_from(planned_move.since.as_millis()).unwrap_or(u64::MAX),
+        since_ms: millis(planned_move.since),
         snapshot: None,
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::{ADDRESS_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
-use holdfast_model::{NodeId, StoreId};
+use holdfast_model::{NodeId, StoreId, millis};
 use holdfast_placement::NodeState;
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
@@ -215,7 +215,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
         newest_version: request.newest_version,
         state: node_record::State::Joining.into(),
         // 0 stands for a founder.
-        joined_at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1),
+        joined_at_ms: millis(now).max(1),
         maintained_until_ms: 0,
         weight_changed_at_ms: 0,
     };

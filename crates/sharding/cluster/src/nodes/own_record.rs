@@ -8,6 +8,7 @@ use futures_util::future::join;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
+use holdfast_model::millis;
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
@@ -150,7 +151,7 @@ fn next_record(
     let is_new = |recorded: &v1::Node| recorded.weight_milli != node.weight_milli;
     let weight_changed_at_ms = match known.node.as_ref().is_some_and(is_new) {
         // 0 stands for a weight that never changed.
-        true => u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1),
+        true => millis(now).max(1),
         false => known.weight_changed_at_ms,
     };
     NodeRecord { node: Some(node), newest_version, weight_changed_at_ms, ..known.clone() }

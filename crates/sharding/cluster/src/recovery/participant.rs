@@ -15,7 +15,7 @@ use futures_util::stream::{self, StreamExt};
 use holdfast_env::Clock;
 use holdfast_gateway::roles::Roles;
 use holdfast_gateway::{MapCache, ShownRevisions};
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{NodeId, RangeId, ReplicaId, millis};
 use holdfast_replica::GroupId;
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::force_result::Outcome;
@@ -376,10 +376,6 @@ fn highest_ids(survey: &NodeSurvey, records: &Records) -> HighestIds {
     let nodes = nodes.chain(survey.refused_node_ids.iter().copied());
     ids.node_id = nodes.fold(ids.node_id.max(survey.node_id), u64::max);
     ids
-}
-
-fn millis(time: std::time::Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

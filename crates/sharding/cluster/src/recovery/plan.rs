@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
+use holdfast_model::{NodeId, RangeId, ReplicaId, Span, millis};
 use holdfast_placement::recovery::{EntryId, Fate, Survivor};
 use holdfast_wire::v1::{self, BackupComparison, RecoveryAction};
 
@@ -62,7 +62,7 @@ pub(super) fn plan(
     v1::RecoveryPlan {
         cluster_id: surveys.best_map().map(|map| map.cluster_id.clone()).unwrap_or_default(),
         lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
-        silent_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
+        silent_ms: millis(silence),
         range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
         ranges,
         backups: Some(surveys.backups.clone()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
-use holdfast_model::{NodeId, ReplicaId};
+use holdfast_model::{NodeId, ReplicaId, millis};
 use holdfast_placement::split::is_overloaded;
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
@@ -82,7 +82,7 @@ impl Reporter {
             hosted.values().map(Arc::as_ref).filter(|hosted| has_foreign_tables(hosted)).collect();
         NodeReport {
             room_bytes: reported_room(space.room_bytes),
-            stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
+            stalled_ms: millis(space.logs_stand_still_for),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,

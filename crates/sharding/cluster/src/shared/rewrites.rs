@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
-use holdfast_model::{RangeEpoch, ReplicaId};
+use holdfast_model::{RangeEpoch, ReplicaId, millis};
 use holdfast_placement::split::FOREIGN_BYTES_IGNORED;
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Rewrite;
@@ -26,7 +26,7 @@ impl Rewrites {
         *begun = large.iter().map(|key| (*key, begun.get(key).copied().unwrap_or(now))).collect();
         let rewrites = begun.iter().map(|((replica, _), since)| Rewrite {
             replica_id: replica.0,
-            age_ms: u64::try_from(now.saturating_sub(*since).as_millis()).unwrap_or(u64::MAX),
+            age_ms: millis(now.saturating_sub(*since)),
         });
         rewrites.collect()
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
-use holdfast_model::{RangeId, Span, Splits};
+use holdfast_model::{RangeId, Span, Splits, millis};
 use holdfast_placement::split::SplitWait;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::SplitRecord;
@@ -53,7 +53,7 @@ impl SplitCommands {
             return Err(ApiError::NotReady(recovery));
         }
         let (range, mut epoch) = (RangeId(request.range_id), request.epoch);
-        let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let now_ms = millis(self.clock.wall());
         for _ in 0..ATTEMPTS_MAX {
             let records = self.system_range.current_records(true, deadline).await?;
             let (transaction, split) = record_request(&records, range, epoch, now_ms)?;

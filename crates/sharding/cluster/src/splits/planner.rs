@@ -12,7 +12,7 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
-use holdfast_model::{KeyspaceDescriptor, RangeId};
+use holdfast_model::{KeyspaceDescriptor, RangeId, millis};
 use holdfast_placement::split::{ROUND_PAUSE, SplitCause};
 use holdfast_runtime::{Deadline, Pool, Stop, sleep, timeout};
 
@@ -170,7 +170,7 @@ impl SplitPlanner {
         self.failed.observe(&records, self.clock.monotonic());
         let mut heard = NodeReports::default();
         self.reporter.gather(&records, &mut heard).await;
-        let now_ms = u64::try_from(heard.now.as_millis()).unwrap_or(u64::MAX);
+        let now_ms = millis(heard.now);
         let (known, resting) = (records.clone(), self.automatic.resting(self.clock.monotonic()));
         let is_between_rounds = !resting.is_empty();
         let failures = self.failed.by_range(self.clock.monotonic());

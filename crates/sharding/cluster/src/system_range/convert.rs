@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, millis};
 use holdfast_placement::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
 use holdfast_wire::system::v1 as system;
 use holdfast_wire::system::v1::{move_record, node_record, replica_record};
@@ -87,7 +87,7 @@ pub(crate) fn move_record(planned_move: &PlannedMove) -> system::MoveRecord {
         remove_replica_ids: planned_move.remove.iter().map(|id| id.0).collect(),
         planned_on: planned_move.planned_on.0,
         cause: cause.into(),
-        since_ms: u64::try_from(planned_move.since.as_millis()).unwrap_or(u64::MAX),
+        since_ms: millis(planned_move.since),
     }
 }
 

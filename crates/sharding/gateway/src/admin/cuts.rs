@@ -1,6 +1,7 @@
 //! Checks the requests about consistent cuts, their marks, and backup schedules.
 
 use holdfast_kv::command::MARK_KEEP_MS;
+use holdfast_model::millis;
 use holdfast_wire::v1;
 
 use super::AdminService;
@@ -61,7 +62,7 @@ impl AdminService {
     ) -> Result<v1::ClaimScheduleResponse, ApiError> {
         self.topology.local.admit()?;
         self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
-        let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let now_ms = millis(self.clock.wall());
         claim(&request, now_ms)?;
         self.topology.require_backups("a backup schedule")?;
         self.cluster.claim_schedule(&self.as_owner(call), request).await

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use holdfast_access::Interval;
+use holdfast_model::millis;
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, LoginResponse};
@@ -32,7 +33,7 @@ impl AdminService {
             self.authorizer.token_of_cluster(call, name, &password).await?.ok_or_else(|| {
                 ApiError::Unauthenticated("the user name or password is incorrect".into())
             })?;
-        let expires_in_ms = u64::try_from(LOGIN_TTL.as_millis()).unwrap_or(u64::MAX);
+        let expires_in_ms = millis(LOGIN_TTL);
         Ok(LoginResponse { token, expires_in_ms })
     }
 
@@ -46,7 +47,7 @@ impl AdminService {
             return None;
         }
         let token = rules.token_for(who.name(), self.clock.wall(), &*self.entropy)?;
-        let expires_in_ms = u64::try_from(LOGIN_TTL.as_millis()).unwrap_or(u64::MAX);
+        let expires_in_ms = millis(LOGIN_TTL);
         Some(LoginResponse { token, expires_in_ms })
     }
 
@@ -200,7 +201,7 @@ impl AdminService {
             token_key: self.authorizer.draw_token_key(),
             password_hash,
             key: NewKey::draw(&*self.entropy),
-            now_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX),
+            now_ms: millis(self.clock.wall()),
             is_always_administrator: call.identity.is_always_administrator(),
         }
     }

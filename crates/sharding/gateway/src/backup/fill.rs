@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Advance, Resume, Suspend};
-use holdfast_model::{KeyspaceKind, RangeId, revision_floor};
+use holdfast_model::{KeyspaceKind, RangeId, millis, revision_floor};
 use holdfast_wire::v1;
 
 use super::{BackupService, messages, system_range};
@@ -58,7 +58,7 @@ impl BackupService {
             self.mark_keyspace(call, range, true).await?;
         }
         (header.revision, header.clock_ms) = (revision, clock_ms);
-        let wall_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let wall_ms = millis(self.clock.wall());
         Ok(v1::FillResponse {
             header: Some(convert::header(&header)),
             suspended,

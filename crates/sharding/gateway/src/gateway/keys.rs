@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{KeyspaceKind, RangeId, position};
+use holdfast_model::{KeyspaceKind, RangeId, millis, position};
 
 use super::Gateway;
 use crate::api::{
@@ -161,7 +161,7 @@ impl Gateway {
         if told_ms > 0 {
             return told_ms.max(header.clock_ms);
         }
-        let wall = || u64::try_from(self.shared.parts.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let wall = || millis(self.shared.parts.clock.wall());
         let here = self.shared.topology.voter(header.range).map(|replica| replica.range_time_ms());
         here.unwrap_or_else(wall).max(header.clock_ms)
     }
@@ -170,7 +170,7 @@ impl Gateway {
     /// `range_ms`, milliseconds: that for which the whole cluster was down, for example. 0 if
     /// `range_ms` is 0, which stands for an unknown time.
     pub fn ahead_ms(&self, range_ms: u64) -> i64 {
-        let wall = u64::try_from(self.shared.parts.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let wall = millis(self.shared.parts.clock.wall());
         let ahead = wall.cast_signed().saturating_sub(range_ms.cast_signed());
         if range_ms == 0 { 0 } else { ahead }
     }

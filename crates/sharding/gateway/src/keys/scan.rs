@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::KeyspaceId;
+use holdfast_model::{KeyspaceId, millis};
 use holdfast_runtime::Deadline;
 
 use super::KvService;
@@ -156,7 +156,7 @@ impl Cursor {
     /// The range's time, milliseconds, at the monotonic time `now` of this node; 0 if unknown.
     fn now_ms(&self, now: Duration) -> u64 {
         let Some((range_ms, at)) = self.clock else { return 0 };
-        let since = u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
+        let since = millis(now.saturating_sub(at));
         range_ms.saturating_add(since)
     }
 

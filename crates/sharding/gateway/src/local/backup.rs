@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_kv as kv;
-use holdfast_model::{RangeEpoch, Revision};
+use holdfast_model::{RangeEpoch, Revision, millis};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
 use holdfast_wire::v1;
@@ -68,7 +68,7 @@ impl Executor {
 
     fn timeline(&self, replica: &Replica, access: PageAccess) -> v1::DeletionTimeline {
         let wall = self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall());
-        let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let wall_ms = millis(wall);
         let marks = replica.reader().time_marks(replica.range_time_ms(), wall_ms);
         let marks = marks.into_iter().map(|mark| v1::TimeMark {
             revision: mark.revision,

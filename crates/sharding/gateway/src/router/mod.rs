@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_kv as kv;
-use holdfast_model::{NodeId, RangeId, ReplicaRole};
+use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
 use holdfast_replica::{Replica, ReplicationState, Role};
 use holdfast_runtime::{Deadline, apart};
 use holdfast_wire::peer::v1 as peer;
@@ -451,7 +451,7 @@ impl Router {
         };
         let request = peer::ForwardRequest {
             range_id: range.0,
-            deadline_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+            deadline_ms: millis(left),
             user: self.authorizer.vouched(&call.identity).to_owned(),
             token: call.identity.token().map(Bytes::copy_from_slice),
             users_revision: self.authorizer.roles.revision(),

@@ -1,11 +1,10 @@
 //! Finds the ranges and the backups that a selection concerns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_client::ReadPoint;
-use holdfast_model::{RangeId, Span};
+use holdfast_model::{RangeId, Span, millis};
 use holdfast_wire::v1::{BackupReadRequest, DeletionTimeline};
 
 use super::sources::{Incarnation, Join, Part, Track};
@@ -178,10 +177,6 @@ impl Undelete<'_> {
         };
         Ok(DeletionTimeline { marks: Vec::new(), oldest_revision, wall_ms: millis((self.wall)()) })
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Refuses a revision that a range has not reached, which a read would wait for.

@@ -17,7 +17,7 @@ use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
-use holdfast_model::{ClusterId, NodeId, RangeId};
+use holdfast_model::{ClusterId, NodeId, RangeId, millis};
 use holdfast_replica::PeerError;
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::{Pool, Reactors, Tasks};
@@ -248,7 +248,7 @@ impl Inner {
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX)
+        millis(self.clock.monotonic())
     }
 
     pub(super) fn node(&self, id: NodeId) -> Result<Arc<PeerNode>, PeerError> {
@@ -285,7 +285,7 @@ impl Transport {
             identity_pool,
         } = deps;
         let inner = Inner {
-            started_at_ms: u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX),
+            started_at_ms: millis(clock.monotonic()),
             arrivals: Mutex::default(),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
