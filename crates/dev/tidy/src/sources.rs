@@ -19,6 +19,10 @@ const GROUPS: [&str; 7] = ["base", "storage", "range", "sharding", "serving", "t
 /// Extensions of text files; files without an extension are read too.
 const TEXT: [&str; 9] = ["rs", "toml", "md", "proto", "yml", "yaml", "sh", "lock", "json"];
 
+/// Extensions of the console, the other SDKs, the chart's templates and the units.
+const OTHER_TEXT: [&str; 11] =
+    ["go", "py", "pyi", "js", "mjs", "html", "tpl", "txt", "service", "conf", "env"];
+
 /// A text file of the repository.
 #[derive(Clone, Debug)]
 pub struct SourceFile {
@@ -57,6 +61,18 @@ pub fn root() -> PathBuf {
 /// # Panics
 /// If the repository cannot be read.
 pub fn sources() -> Vec<SourceFile> {
+    files_with(&TEXT)
+}
+
+/// The files of [`sources`], and those in languages that have linters of their own.
+///
+/// # Panics
+/// If the repository cannot be read.
+pub fn sources_in_all_languages() -> Vec<SourceFile> {
+    files_with(&[TEXT.as_slice(), OTHER_TEXT.as_slice()].concat())
+}
+
+fn files_with(extensions: &[&str]) -> Vec<SourceFile> {
     let root = root();
     let mut files = Vec::new();
     let mut open = vec![root.clone()];
@@ -71,7 +87,7 @@ pub fn sources() -> Vec<SourceFile> {
             }
             if path.is_dir() {
                 open.extend(Some(path).filter(|path| !path.join(BUILD_MARK).exists()));
-            } else if path.extension().is_none_or(|end| TEXT.iter().any(|text| end == *text)) {
+            } else if path.extension().is_none_or(|end| extensions.iter().any(|e| end == *e)) {
                 files.extend(read(&root, &path));
             }
         }

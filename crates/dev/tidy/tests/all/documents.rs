@@ -1,10 +1,34 @@
-//! Pages that lead nowhere, and pages that are named and do not exist.
+//! The manual: its size, its links, and the references to it from other files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_tidy::{SourceFile, Workspace, root, sources};
+use holdfast_tidy::{SourceFile, Workspace, root, sources, sources_in_all_languages};
 
 use crate::none;
+
+/// The size of a manual that a newcomer can read in a day. Words are counted as by `wc -w`.
+const PAGES_MAX: usize = 48;
+const WORDS_MAX: usize = 68_000;
+
+/// The words of each directory. They add up to more than the total, so that a part can grow a
+/// little at the expense of another.
+const DIRECTORY_WORDS_MAX: [(&str, usize); 5] = [
+    ("docs", 6_400),
+    ("docs/concepts", 6_700),
+    ("docs/how-to", 28_500),
+    ("docs/internals", 14_500),
+    ("docs/reference", 13_500),
+];
+
+/// Generated pages, which do not count towards the budget.
+const GENERATED: [&str; 2] = ["docs/reference/cli.md", "docs/reference/grpc.md"];
+
+/// Files that are not in the repository: a benchmark's output, a page of an npm package, and a
+/// path in the tarball.
+const EXTERNAL: [&str; 3] = ["engine.md", "readme.md", "share/holdfast/CHANGELOG.md"];
+
+/// The files of a release are kept as they were, and this file has broken references as examples.
+const UNCHECKED: [&str; 2] = ["tests/released/", "crates/dev/tidy/tests/all/documents.rs"];
 
 /// Returns the targets of the links in a page of Markdown.
 fn links(page: &str) -> impl Iterator<Item = &str> {
@@ -18,7 +42,61 @@ fn anchors(page: &str) -> BTreeSet<String> {
         let kept = heading.trim_start_matches('#').trim().chars().filter(is_kept);
         kept.map(|c| if c == ' ' { '-' } else { c.to_ascii_lowercase() }).collect()
     };
-    page.lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+    // A comment in a code block looks like a heading.
+    let prose = page.split("```").step_by(2).flat_map(str::lines);
+    prose.filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+/// Returns the pages that a line of any language names, each with its anchor, which may be empty.
+fn references(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    let is_separator = |c: char| !c.is_alphanumeric() && !"_-./#$".contains(c);
+    // The rest of a URL begins with two slashes.
+    line.split(is_separator).filter(|word| !word.starts_with("//")).filter_map(|word| {
+        let (path, anchor) = word.split_once('#').unwrap_or((word, ""));
+        // A shell variable stands for a directory.
+        let path = match path.rsplit_once('$') {
+            Some((_, rest)) => rest.split_once('/')?.1,
+            None => path,
+        };
+        let path = path.trim_matches(['.', '/']);
+        path.ends_with(".md").then_some((path, anchor.trim_end_matches('.')))
+    })
+}
+
+/// Returns the references in `files` that lead to no page or heading among `files`.
+fn broken_references(files: &[SourceFile]) -> Vec<String> {
+    let exists = |name: &str, anchor: &str| {
+        let is_directory = |rest: &str| rest.is_empty() || rest.ends_with('/');
+        files.iter().any(|page| {
+            page.path.strip_suffix(name).is_some_and(is_directory)
+                && (anchor.is_empty() || anchors(&page.text).contains(anchor))
+        })
+    };
+    let mut found = Vec::new();
+    for file in files.iter().filter(|f| !UNCHECKED.iter().any(|start| f.path.starts_with(start))) {
+        for (number, line) in (1..).zip(file.text.lines()).filter(|(_, l)| l.contains(".md")) {
+            for (name, anchor) in references(line) {
+                // Relative links have a test of their own.
+                let is_exempt = is_page(file) && !name.starts_with("docs/");
+                if !is_exempt && !EXTERNAL.contains(&name) && !exists(name, anchor) {
+                    found.push(format!("{}:{number}: {}", file.path, line.trim()));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Returns the directory and the number of words of each page of the manual that is not generated.
+fn written_pages() -> Vec<(String, usize)> {
+    let mut pages = sources();
+    pages.retain(|f| is_page(f) && f.path.starts_with("docs/") && !GENERATED.contains(&&*f.path));
+    assert!(pages.len() > 30, "pages are found: {}", pages.len());
+    let measure = |page: &SourceFile| {
+        let (directory, _) = page.path.rsplit_once('/').unwrap_or_default();
+        (directory.to_owned(), page.text.split_whitespace().count())
+    };
+    pages.iter().map(measure).collect()
 }
 
 fn is_page(file: &SourceFile) -> bool {
@@ -57,31 +135,50 @@ fn every_link_leads_to_a_place_that_exists() {
 
 #[test]
 fn every_page_that_is_named_in_the_code_exists() {
-    let files = sources();
-    let pages: Vec<&str> = files.iter().filter(|f| is_page(f)).map(|f| f.path.as_str()).collect();
-    let is_folder = |rest: &str| rest.is_empty() || rest.ends_with('/');
-    let exists =
-        |name: &str| pages.iter().any(|page| page.strip_suffix(name).is_some_and(is_folder));
-    let is_separator = |c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '.' | '/');
-    let (mut found, mut count) = (Vec::new(), 0);
-    // The files of a release are kept as they were.
-    let is_checked = |file: &&SourceFile| {
-        (file.is_rust() || file.path.ends_with(".toml"))
-            && !file.path.starts_with("tests/released/")
-    };
-    for file in files.iter().filter(is_checked) {
-        for (number, line) in (1..).zip(file.text.lines()) {
-            let words = line.split(is_separator).map(|word| word.trim_matches(['.', '/']));
-            for name in words.filter(|word| word.ends_with(".md")) {
-                count += 1;
-                if !exists(name) {
-                    found.push(format!("{}:{number}: {name}", file.path));
-                }
-            }
-        }
+    let files = sources_in_all_languages();
+    for kind in ["alerts.yml", ".tpl", ".service", "deploy/package", ".proto", ".js", ".py", ".go"]
+    {
+        assert!(files.iter().any(|file| file.path.ends_with(kind)), "{kind} is not read");
     }
-    assert!(count > 5, "pages are named: {count}");
-    none(found, "pages that do not exist:");
+    none(broken_references(&files), "pages or headings that do not exist:");
+}
+
+#[test]
+fn reference_to_a_missing_page_or_heading_is_found() {
+    let file = |path: &str, text: &str| SourceFile { path: path.into(), text: text.into() };
+    let page = file("docs/set-up.md", "# Set up\n```sh\n# comment\n```\n## 2. Use `ca.crt`\n");
+    for (line, broken) in [
+        ("# See docs/set-up.md#2-use-cacrt.", 0),
+        ("cat \"$root/../docs/set-up.md\" https://example.org/other.md", 0),
+        ("(see docs/set-up.md#missing)", 1),
+        ("runbook: docs/set-up.md#comment", 1),
+        ("// See up.md, and `docs/missing.md`.", 2),
+        ("cat $root/docs/missing.md", 1),
+    ] {
+        let found = broken_references(&[page.clone(), file("script", line)]);
+        assert_eq!(found.len(), broken, "{line}");
+    }
+}
+
+#[test]
+fn manual_is_within_its_budget() {
+    let pages = written_pages();
+    let words: usize = pages.iter().map(|(_, words)| words).sum();
+    assert!(pages.len() <= PAGES_MAX, "{} pages exceed the limit of {PAGES_MAX}", pages.len());
+    assert!(words <= WORDS_MAX, "{words} words exceed the limit of {WORDS_MAX}");
+}
+
+#[test]
+fn every_directory_of_the_manual_is_within_its_budget() {
+    let (limits, mut sums) = (BTreeMap::from(DIRECTORY_WORDS_MAX), BTreeMap::new());
+    for (directory, words) in written_pages() {
+        *sums.entry(directory).or_insert(0_usize) += words;
+    }
+    let over = sums.into_iter().filter_map(|(directory, words)| {
+        let limit = limits.get(directory.as_str()).copied().unwrap_or(0);
+        (words > limit).then(|| format!("{directory}: {words} words, limit {limit}"))
+    });
+    none(over.collect(), "directories over their budget; state each fact only once:");
 }
 
 #[test]
