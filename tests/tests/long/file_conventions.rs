@@ -1,4 +1,4 @@
-//! The conventions of docs/reference/files.md, with real processes in a shell.
+//! The conventions of docs/reference/limits.md#files-and-pipes, with real processes in a shell.
 
 use std::fs;
 use std::path::PathBuf;

@@ -39,7 +39,7 @@ const INTRODUCTION: &str = "\
 
 This page describes every service, message and enum of `holdfast.v1`, the native API. It is for
 those who write their own client, and it assumes that you know gRPC and
-[keyspaces and ranges](../concepts/keyspaces-and-ranges.md).
+[keyspaces and ranges](../concepts/data-model.md).
 [Use Holdfast from other languages](../how-to/other-languages.md) lists the existing clients, and
 the rules that a new one must follow.
 
@@ -73,11 +73,11 @@ rejects the request with `UNAVAILABLE`, and returns its own cluster ID under the
 
 An error status from the server carries an [`ErrorInfo`](#errorinfo) with the details. A write that
 failed may still have been applied, so read [Errors](errors.md) before you retry writes. A
-[session](../concepts/sessions.md) makes retries safe.
+[session](../concepts/consistency.md#sessions) makes retries safe.
 
 In the descriptions below, a write is *proposed* when the leader of its range adds it to the Raft
 log. A write that was not proposed has no effect. *Range time* is the time on the replicated clock
-of a range, which is explained in [TTLs and leases](../concepts/ttls-and-leases.md).
+of a range, which is explained in [TTLs and leases](../concepts/leases-and-locks.md).
 ";
 
 #[test]
