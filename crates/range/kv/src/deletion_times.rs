@@ -4,6 +4,10 @@
 //! nothing adds none. Marks outlast the history, which shows whether a compaction has removed a
 //! deletion of some period, and dates the deletions in backups.
 //!
+//! A full record drops the mark that leaves the shortest interval relative to its age. Both halves
+//! of a split inherit the marks. An import or an advance discards them, because the range then has
+//! a past that it did not record.
+//!
 //! Invariants:
 //! * Each mark is true by itself, so dropping one only makes times less precise.
 //! * Marks ascend by revision.

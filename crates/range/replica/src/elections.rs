@@ -1,4 +1,7 @@
 //! Elections: the boot delay, quick campaigns after the leader is lost, leadership transfer.
+//!
+//! A successor's vote request identifies the leader that asked it to take over. That of an older
+//! version identifies none, which is taken to mean the leader of the previous term.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -15,6 +15,11 @@
 //! more tables in spite of point reads: these pay one filter for each, but a write would pay for
 //! compressing its share of the next level again and again. A scan or a lack of space ends that.
 //!
+//! Cutting begins after four such memtables in a row, except in ranges that consist mostly of blob
+//! files. A restart or an exhausted quota also restores the weights. The price is that watches that
+//! catch up and searches for leases read more tables, and that a record without history is flushed
+//! more often. A memtable is quiet after 10 to 20 s with almost no writes.
+//!
 //! Invariants:
 //! * A memtable is sealed early only while neither flushes nor compactions are behind. So it slows
 //!   writers down only if its flush takes longer than they need to fill the next one.

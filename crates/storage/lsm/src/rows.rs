@@ -5,6 +5,9 @@
 //! every write looks for the record that it replaces. Rows answer these look-ups, and reads of
 //! single keys, with one search in a hash table.
 //!
+//! CLOCK evicts first the rows that were neither read nor replaced since its last pass. A bulk load
+//! therefore displaces those of rarely read keys, whose reads then use blocks.
+//!
 //! Invariants:
 //! * A row is the newest record of its key in its set. Only the engine's writer changes rows,
 //!   before it publishes the batch. Readers add none: theirs could be outdated by then.

@@ -3,6 +3,10 @@
 //! Each schedule and scope is pruned by itself. A chain is deleted only after a newer full backup
 //! has been read back, however often that was verified before. Salvages always stay, as does
 //! everything that cannot be read or has an unknown name.
+//!
+//! If the store has archived that full backup, a later one must be sound instead. The retention
+//! period is counted back from the earlier of the local clock and the last cut, so one clock that
+//! is ahead does not shorten it. A schedule also checks the cluster's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,13 @@
 //! The suspended keyspace that a migration fills: its state, its creation and its changes.
+//!
+//! A keyspace that is empty but has revisions, or whose copy must start over, is *exchanged*. A
+//! suspended keyspace `migration-<hash>-<ID>` is created with the same settings, unless a crash has
+//! left an unused one. `ReplaceKeyspace` with `discard_id` then swaps the names and starts to drop
+//! the old keyspace, in one transaction. `abort` does the same, and resumes the new keyspace only
+//! if the copy was that of a file.
+//!
+//! `Backup.Suspend` marks an empty etcd keyspace as suspended, or a copy that has lost its mark.
+//! `Backup.Resume` clears the mark first, so no keyspace serves clients while backups leave it out.
 
 use std::time::Duration;
 

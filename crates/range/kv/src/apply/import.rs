@@ -5,6 +5,11 @@
 //! the key's newest version, which may be a deletion. Replicas drop deletions below the compacted
 //! revision at different times, so a version that might be older than such a deletion is refused
 //! without looking.
+//!
+//! Such a batch invalidates the engine's rows and becomes visible record by record, which no client
+//! of a suspended range sees. For a migration, an import can also raise the revision and the
+//! compacted revision, and remove a lease without keys, which makes no revision. A version's lease
+//! must exist, even if etcd has revoked it since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Range time as this replica knows it, and the clock of its own leadership.
+//!
+//! A new leader whose process was stalled may have gained on the old leader's clock, so it accepts
+//! an earlier time from a voter. While the range holds anything that can expire, an idle leader
+//! writes an entry within five seconds if the lag behind the agreed wall time has grown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,21 @@
 //! openraft's interfaces as this crate implements them: types, storage and network.
+//!
+//! The version of openraft is pinned, because this crate compensates for these details. Each has a
+//! test in `tests/long`.
+//! * It has separate switches for the heartbeat and election timers, so `timers.rs` owns both.
+//! * It counts a lease from the time at which a heartbeat was due. One that became due during a
+//!   slow round trip is therefore replaced with a new one.
+//! * It sends each member one heartbeat at a time. A read does not wait for the response to an
+//!   earlier one, unless the lease would expire without that response.
+//! * It responds to a heartbeat without waiting for earlier entries. A follower whose entries have
+//!   waited an election timeout for a sync rejects heartbeats, so that it keeps no leader in
+//!   office.
+//! * It reads a thousand committed entries ahead of apply, so a follower accepts no entries while
+//!   16 MiB are waiting to be applied.
+//! * It reads a replication session to the end after closing it, so the session is terminated when
+//!   its leader steps down or its member is removed.
+//! * It skips the joint membership if the old and new quorums intersect. This crate always uses
+//!   one.
 
 pub(crate) mod answers;
 pub(crate) mod codec;

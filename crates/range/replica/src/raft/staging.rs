@@ -1,5 +1,8 @@
 //! The staging area for the files of a snapshot that this replica receives.
 //!
+//! Data is written to the device as it arrives, so that no sync has a large backlog. Each step of
+//! the verification is followed by a pause of the same length, but of at most 50 ms.
+//!
 //! Owns: the parts of the latest snapshot that have arrived, and the offsets at which
 //! its sender goes on.
 //! Invariants:

@@ -5,6 +5,10 @@
 //! * an empty child, whose staged links the node has removed. It seeds the child;
 //! * a child whose engine has switched. That child makes its log begin after the seed when it is
 //!   opened, like a replica that has installed a snapshot, and is left alone.
+//!
+//! A parent with an empty child does not replay `Split` while its node starts, because the child
+//! may be opened later: it waits until a leader reports the commit. Below level 0, a seeded child
+//! loads indexes and filters only when reads need them.
 
 use std::io;
 use std::sync::Arc;

@@ -10,6 +10,10 @@
 //! A snapshot holds back the log of its sender, and is given up once that is too long. So once the
 //! log fills its space, the snapshot takes the configured rate at both ends, and all others give
 //! way to it.
+//!
+//! The configured rate also applies once no range has applied a command for 5 s, apart from range
+//! 0, which records the moves themselves. That does not hold while a sync takes half a second or
+//! longer, because clients may be waiting for it.
 
 use std::time::Duration;
 

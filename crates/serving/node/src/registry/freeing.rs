@@ -1,5 +1,9 @@
 //! Frees the space of removed replicas, and of snapshots never installed, in the background.
 //!
+//! A replica counts as destroyed, and its range can return, once its directory has been renamed to
+//! `RANGE-REPLICA.gone` and the journal has dropped its log. Each step here frees 2 MiB, and is
+//! followed by a pause of the same length, but of at most 50 ms.
+//!
 //! Invariants:
 //! * One step at a time on the whole node, without any lock of a range.
 //! * The directories on the disk are the only queue: the task finds there what a destruction, or

@@ -1,5 +1,12 @@
 //! The changes of a recovery to this node's replicas: holding, forcing, creating and discarding.
 //!
+//! A survivor gets its span and epoch from `Configure` commands among the entries that force it.
+//! Its old log may contain splits that the survey did not show, and they must not take back such a
+//! half. So the first has the epoch that the range would have reached by splitting down to the
+//! span, which a range that has split further refuses. If a split is undone, a second one raises
+//! the epoch above those of the children. It is planned for the epoch of the first, and is refused
+//! with it.
+//!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and
 //!   snapshot transfers, drops the messages that it has queued, and ends the lease of a leader.

@@ -3,6 +3,14 @@
 //! They do not fit one transaction. The coordinator writes a prefix of them, and computes them
 //! again from a new read of range 0 and new surveys, until none is left.
 //!
+//! * The count of recoveries rises above that of all maps and offered backups, once for each set of
+//!   lost nodes. New keyspaces start at the floor of its time.
+//! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
+//! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
+//! * Drops are completed. A creation is abandoned if a range is missing and none has data.
+//! * A replacement whose successor has lost all replicas of a range is canceled before that range
+//!   is created again.
+//!
 //! Invariants:
 //! * After any prefix, the [`Inventory`] is the same.
 //! * The ranges of a keyspace are written before the keyspace, so no map shows a part of it.

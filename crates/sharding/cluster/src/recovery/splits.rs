@@ -3,6 +3,11 @@
 //! Range 0, the maps and the replicas can each be at another step of a split. This module collects
 //! what they know, and [`divide_ring`] decides on the spans.
 //!
+//! Before anything is discarded, created or mended, a survivor that is the only member already is
+//! forced again if its span or epoch differs from the result, if it is replaying its log, or if it
+//! has an empty child and this coordinator has not forced it. Otherwise a `Split` could seed a
+//! child that is about to be removed.
+//!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
 //! * A planned split is left to its leader only if neither the parent nor range 0 is rebuilt.

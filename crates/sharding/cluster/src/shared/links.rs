@@ -17,6 +17,11 @@
 //! Nodes notice at different times that another one has failed or is back. Therefore a link counts
 //! against a node only after [`BROKEN_MIN`], and for the node that it is compared with from the
 //! first moment until [`REMEMBERED`] after its repair.
+//!
+//! A node of an older version reports no links, and is assumed to reach the same nodes as this one.
+//! A leader that only such nodes cannot reach keeps its leaderships. They would also transfer
+//! leaderships back. So until they are upgraded, a node that is poorly connected or cannot flush
+//! rejects all transfers while any node is better, even one without a replica of the range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

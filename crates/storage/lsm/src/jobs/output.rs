@@ -1,5 +1,9 @@
 //! The tables and blob files that a job writes: several if they grow long, deleted if the
 //! job fails.
+//!
+//! A flush adds its data to the block cache if the memtable was read, and always adds the records
+//! of leases, locks, sessions and expiry. A compaction replaces cached blocks with its output, but
+//! for user data only if the input table was read. Neither adds blocks with only old versions.
 
 use std::collections::VecDeque;
 use std::io;

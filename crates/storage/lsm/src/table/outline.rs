@@ -8,6 +8,9 @@
 //! one only if it is small beside the data: otherwise, scanning the data costs little more.
 //!
 //! Storing values apart from their keys was the alternative. Every get would then read two blocks.
+//!
+//! Without an outline, or at a revision older than the table's newest, a scan steps over at most
+//! eight versions of a key and then seeks past it.
 
 use std::ops::Range;
 

@@ -7,6 +7,11 @@
 //! of blocks and partitions can be stored in the indexes.
 //!
 //! A number of live keys per block would not do, because a block does not know what hides its keys.
+//!
+//! The state machine supplies the bit, since it has read the previous version anyway. When a
+//! compaction drops versions, the survivor takes the bit of the oldest one. A key's version number
+//! cannot replace the bit, because compactions drop creations. Replicas compact at different times,
+//! so the bit is part of no hash. Rewriting an older table derives it from the next older version.
 
 use std::ops::Range;
 

@@ -6,6 +6,10 @@
 //!
 //! Wall time only translates a time that the user asks for, dates a manifest that cannot be read,
 //! and orders concurrent cuts that have the same revision.
+//!
+//! A manifest of version 0.2.0 has no lineage, and inherits that of an earlier one whose revision
+//! it reaches. A recovery that was not counted still shows in the jump of the revision. If the
+//! times and revisions of such manifests disagree otherwise, the operator must choose.
 
 mod search;
 mod sources;

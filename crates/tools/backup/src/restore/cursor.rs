@@ -9,6 +9,12 @@
 //!
 //! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings. The
 //! highest bit of `entries` says whether `left out` is present.
+//!
+//! The two hashes let the same command find its keyspaces again, and keep their cut if a newer
+//! backup appears. `base` is the highest keyspace ID from before the restore, which tells a filled
+//! keyspace from the replaced one that gets its name. The cursor of that one finally records that
+//! the restore is complete, so that the same command then starts a new one. In service, a restore
+//! recognizes its own keyspaces by the name that they were created with.
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::NAME_BYTES_MAX;

@@ -1,4 +1,8 @@
 //! Forwarding requests and watches of clients to the node that can serve them.
+//!
+//! The commands of a batch are passed to the streams for all ranges at once, unless the batch
+//! returns previous values. A frame holds up to 640 commands or 1 MiB. A command above 256 KiB is
+//! sent as a separate request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -3,6 +3,11 @@
 //! They run when nothing else is due, one at a time, and each frees its input before the next one
 //! begins. The space of a shared file is free once both halves have rewritten it, so at worst the
 //! disk holds the whole and both halves.
+//!
+//! Level 0 is merged down, and other tables are rewritten in their level. The remaining values of
+//! older blob files move to new ones, about 256 MiB per compaction. A file that is no longer shared
+//! is freed in steps of 512 KiB. A job stops waiting for the rate of rewrites after two flushes on
+//! its node, because other compactions may need its worker by then.
 
 use crate::blob_map::UsedBlob;
 use crate::early::is_level0_due;
