@@ -65,7 +65,11 @@ impl Span {
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "[{:016x}, {:016x})", self.start, self.end)
+        match self.end {
+            // An end of 0 would read as an empty interval.
+            0 => write!(f, "[{:016x}, {:016x}]", self.start, u64::MAX),
+            end => write!(f, "[{:016x}, {end:016x})", self.start),
+        }
     }
 }
 
