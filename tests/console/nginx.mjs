@@ -15,7 +15,7 @@ export const missing = ["nginx", "openssl"].find((name) => !find(name));
 
 /** Returns the configuration that the manual shows. */
 export function documented() {
-  const page = new URL("../../docs/how-to/reverse-proxy.md", import.meta.url);
+  const page = new URL("../../docs/how-to/proxies.md", import.meta.url);
   return /```nginx\n(.*?)```/s.exec(readFileSync(page, "utf8"))[1];
 }
 

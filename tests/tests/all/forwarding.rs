@@ -11,7 +11,7 @@ use holdfast_tests::{Cli, Cluster, Nginx, Options, scenario};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-const MANUAL: &str = include_str!("../../../docs/how-to/connect-through-nat.md");
+const MANUAL: &str = include_str!("../../../docs/how-to/proxies.md");
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Starts the nodes. The first advertises a closed port, and the others one that never responds.
@@ -34,9 +34,10 @@ async fn start_hidden(cluster: &mut Cluster) -> Result<(TcpSocket, [TcpListener;
     Ok((closed, mute))
 }
 
-/// Returns the manual's configuration number `index`, for `cluster` and the address `listen`.
-fn configuration(index: usize, cluster: &Cluster, listen: &str) -> Result<String> {
-    let block = MANUAL.split("```nginx\n").nth(index + 1).and_then(|rest| rest.split("```").next());
+/// Returns the manual's configuration of `upstream`, for `cluster` and the address `listen`.
+fn configuration(upstream: &str, cluster: &Cluster, listen: &str) -> Result<String> {
+    let mut blocks = MANUAL.split("```").filter_map(|block| block.strip_prefix("nginx\n"));
+    let block = blocks.find(|block| block.contains(upstream));
     let block = block.context("the manual has no such configuration")?;
     let mut text = block.replace("listen 7401", &format!("listen {listen}"));
     for (i, address) in (1..).zip(cluster.endpoints()) {
@@ -50,10 +51,10 @@ fn configuration(index: usize, cluster: &Cluster, listen: &str) -> Result<String
 async fn balance(cluster: &Cluster) -> Result<(Option<Nginx>, Vec<String>)> {
     let Some(mut nginx) = Nginx::prepare()? else { return Ok((None, Vec::new())) };
     let mut addresses = vec![nginx.address(0)];
-    if nginx.add_stream_block(&configuration(1, cluster, &nginx.address(1))?) {
+    if nginx.add_stream_block(&configuration("holdfast_tcp", cluster, &nginx.address(1))?) {
         addresses.push(nginx.address(1));
     }
-    nginx.start(&configuration(0, cluster, &nginx.address(0))?).await?;
+    nginx.start(&configuration("holdfast_grpc", cluster, &nginx.address(0))?).await?;
     Ok((Some(nginx), addresses))
 }
 

@@ -14,7 +14,7 @@ use holdfast_client::Client;
 use holdfast_tests::{Cluster, Nginx, Options, Running, eventually, scenario, shared};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../../../docs/how-to/reverse-proxy.md");
+const PAGE: &str = include_str!("../../../docs/how-to/proxies.md");
 /// The public name on that page.
 const NAME: &str = "kv.example.org";
 /// Longest wait for the node, or for an event.
