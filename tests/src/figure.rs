@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// One result of a runner.
+/// One result of a campaign.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figure {
     /// The name by which the scorecard finds the figure.
@@ -38,6 +38,16 @@ pub(crate) enum Verdict {
     NoLimit,
 }
 
+impl Limit {
+    /// Sets the limit of the figure `name`. If there is none, it is added as not measured.
+    pub fn apply(self, name: &str, figures: &mut Vec<Figure>) {
+        match figures.iter_mut().find(|figure| figure.name == name) {
+            Some(figure) => figure.limit = Some(self),
+            None => figures.push(Figure { limit: Some(self), ..Figure::measured(name, None, "") }),
+        }
+    }
+}
+
 impl Figure {
     /// Returns a figure without a limit. A value that is not finite counts as not measured.
     pub fn measured(name: impl Into<String>, value: impl Into<Option<f64>>, unit: &str) -> Self {
@@ -48,6 +58,11 @@ impl Figure {
     /// Returns a count without a limit.
     pub fn count(name: impl Into<String>, count: usize) -> Self {
         Self::measured(name, count as f64, "")
+    }
+
+    /// Returns a count that must be 0.
+    pub fn zero(name: &str, count: usize) -> Self {
+        Self::at_most(name, count as f64, 0.0, "")
     }
 
     pub fn at_most(

@@ -6,7 +6,7 @@
 //! line, or the public messages.
 //! Invariants:
 //! * Only processes that this program started are signalled, and none outlives it.
-//! * Every cluster has ports and a folder of its own; nothing outside `target/` is written.
+//! * Every cluster has ports and a folder of its own, below `target/` or `TMPDIR`.
 //! * A scenario that fails prints the end of every node's log.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
@@ -14,6 +14,7 @@
 mod address;
 mod binaries;
 pub mod borders;
+pub mod campaign;
 mod cli;
 mod cluster;
 mod disk;
@@ -29,9 +30,7 @@ mod node;
 pub mod noise;
 mod report;
 mod rpc;
-pub mod runner;
 mod scenario;
-pub mod score;
 pub mod sdk;
 mod seaweed;
 mod splits;
@@ -40,6 +39,7 @@ pub mod trials;
 mod wait;
 mod writers;
 
+pub use address::directory;
 pub use binaries::{binary, example, keep};
 pub use cli::{Cli, Finished, Running};
 pub use cluster::{Cluster, Options};
@@ -51,13 +51,13 @@ pub use load::{
     read_beside,
 };
 pub use nginx::Nginx;
-pub use node::{Node, WrongClock};
+pub use node::{Node, WrongClock, copy_directory, files};
 pub use report::Report;
 pub use rpc::{RawCodec, Rpc, refusal};
-pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
+pub use scenario::scenario;
 pub use seaweed::Seaweed;
 pub use splits::split_into;
-pub use wait::eventually;
+pub use wait::{PATIENCE, WAIT_MAX, eventually, in_some_round, until};
 
 /// Records from Debian's package index (key TAB value), as a sample of input for `holdfast load`.
 pub const SAMPLE: &str = include_str!("../data/sample.tsv");

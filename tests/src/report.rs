@@ -1,4 +1,4 @@
-//! The result of a runner: its figures, printed for people and stored as JSON for the scorecard.
+//! The result of a campaign: its figures, printed for people and stored as JSON.
 
 use std::fmt;
 use std::fs;
@@ -17,7 +17,7 @@ pub struct Report {
     /// Facts about the whole run, such as its seed.
     pub(crate) notes: Vec<String>,
     #[serde(serialize_with = "with_verdicts")]
-    figures: Vec<Figure>,
+    pub(crate) figures: Vec<Figure>,
 }
 
 /// Adds the verdict to each figure. Readers derive it again, so it cannot contradict the value.
@@ -34,17 +34,19 @@ impl Report {
         Self { runner: runner.to_owned(), ..Self::default() }
     }
 
+    /// Prints `figures`, and returns their report.
+    pub(crate) fn of(runner: &str, figures: Vec<Figure>) -> Self {
+        let mut report = Self::new(runner);
+        report.record(figures);
+        report
+    }
+
     /// Adds `figures` and prints them at once, because a run can take hours.
     pub(crate) fn record(&mut self, figures: impl IntoIterator<Item = Figure>) {
         for figure in figures {
             println!("  {figure}");
             self.figures.push(figure);
         }
-    }
-
-    /// Returns the value of the figure `name`, if it was measured.
-    pub(crate) fn value(&self, name: &str) -> Option<f64> {
-        self.figures.iter().find(|figure| figure.name == name)?.value
     }
 
     fn count(&self, verdict: Verdict) -> usize {

@@ -31,15 +31,16 @@ mod users;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use futures_util::future::LocalBoxFuture;
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
 use holdfast_client::Splits;
 use holdfast_testkit::Random;
 
+use crate::campaign::one_of;
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
 use crate::report::Report;
-use crate::sdk::{LEFT_OUT, Sdk};
+use crate::sdk::{Defect, LEFT_OUT, Language, Sdk};
 
 use order::Order;
 
@@ -50,7 +51,7 @@ pub use run::{Strike, run};
 pub use sdk::run_sdk;
 pub use sum::RunCounts;
 pub(crate) use sum::Sum;
-pub use upgrade::upgrade;
+pub(crate) use upgrade::upgrade;
 
 /// Number of runs on one cluster before a fresh one is started.
 const RUNS_PER_CLUSTER: usize = 5;
@@ -61,26 +62,39 @@ pub const SIZED_FROM: u64 = 1_000;
 /// The first seed with which ranges split even if no kinds are selected.
 pub const SPLITS_FROM: u64 = 2_000;
 
-/// The parameters of a torture.
-#[derive(Clone, Debug)]
-pub struct Torture {
-    /// The seed of every random choice.
-    pub seed: u64,
-    /// Time after which no further run starts, unless events are missing.
-    pub time: Duration,
-    /// Number of events for which it goes on, for at most twice the time.
-    pub events: usize,
-    /// The kinds of nemeses to use; empty for all.
-    pub kinds: Vec<Kind>,
-    /// If there are any, each of the kinds strikes together with each of these, and never alone.
-    /// The torture does not end before.
-    pub partners: Vec<Kind>,
-    /// Duration of each strike.
-    pub stand: Duration,
-    /// Number of strikes in a run.
-    pub strikes: usize,
-    /// The SDK through which the load goes; `None` for the Rust SDK.
-    pub sdk: Option<Sdk>,
+#[derive(Parser)]
+pub(crate) struct Torture {
+    /// Time after which no further run starts
+    #[arg(long, default_value_t = 10)]
+    minutes: u32,
+    /// The same time in seconds
+    #[arg(long, conflicts_with = "minutes")]
+    seconds: Option<u32>,
+    /// Continue until watches have delivered this many events, for at most twice the time
+    #[arg(long, default_value_t = 0)]
+    events: usize,
+    /// Seed of every random choice; below 2000, ranges split only if those faults are selected
+    #[arg(long, default_value_t = SPLITS_FROM)]
+    seed: u64,
+    /// Faults to inject (comma-separated) [default: all]
+    #[arg(long = "only", value_delimiter = ',', value_parser = one_of(&Kind::ALL))]
+    kinds: Vec<Kind>,
+    /// Inject each of those faults together with each of these, however long that takes
+    #[arg(long = "with", value_delimiter = ',', value_parser = one_of(&Kind::ALL))]
+    #[arg(hide_possible_values = true)]
+    partners: Vec<Kind>,
+    /// Duration of each fault, in seconds
+    #[arg(long, default_value_t = 4)]
+    stand: u64,
+    /// Number of faults, or pairs of faults, in each run
+    #[arg(long, default_value_t = 2)]
+    strikes: usize,
+    /// Send the load through this SDK instead of the Rust SDK; see clients/DRIVER.md
+    #[arg(long, value_parser = one_of(&Language::ALL))]
+    sdk: Option<Language>,
+    /// Add a defect to that SDK; the torture must then fail
+    #[arg(long, requires = "sdk", value_parser = one_of(&Defect::ALL))]
+    defect: Option<Defect>,
 }
 
 /// Returns the options of a cluster that supports every nemesis.
@@ -120,23 +134,24 @@ impl Torture {
 
     /// Whether no further run starts, `elapsed` after the beginning and with `events` so far.
     fn is_over(&self, elapsed: Duration, events: usize) -> bool {
-        elapsed >= self.time && (events >= self.events || elapsed >= 2 * self.time)
+        let time =
+            Duration::from_secs(self.seconds.map_or(u64::from(self.minutes) * 60, u64::from));
+        elapsed >= time && (events >= self.events || elapsed >= 2 * time)
     }
 
-    /// Runs the torture; passes the result of every run to `say`. The future is in a box, so that
-    /// it is not compiled again for the program that awaits it.
+    /// Runs the torture, and prints the result of every run.
     ///
     /// # Errors
     /// If a cluster cannot be started, which is not a result of the torture.
-    pub fn go<'a>(&'a self, say: &'a mut dyn FnMut(&str)) -> LocalBoxFuture<'a, Result<Report>> {
-        Box::pin(async {
-            let mut report = self.all_runs(say).await?.report("torture");
-            if let Some(sdk) = &self.sdk {
-                report.notes.push(format!("SDK for {}", sdk.language));
-                report.notes.extend(LEFT_OUT.map(|check| format!("not checked: {check}")));
-            }
-            Ok(report)
-        })
+    pub async fn run(self) -> Result<Report> {
+        let Some(language) = self.sdk else { return self.all_runs(None).await };
+        let missing = || format!("a tool is missing; see `clients/{language}/check driver`");
+        let mut sdk = Sdk::prepare(language)?.with_context(missing)?;
+        sdk.defect = self.defect;
+        let mut report = self.all_runs(Some(&sdk)).await?;
+        report.notes.push(format!("SDK for {language}"));
+        report.notes.extend(LEFT_OUT.map(|check| format!("not checked: {check}")));
+        Ok(report)
     }
 
     /// Returns the kinds of nemeses to use.
@@ -153,8 +168,8 @@ impl Torture {
         Ok(if self.kinds.is_empty() { all } else { self.kinds.clone() })
     }
 
-    async fn all_runs(&self, say: &mut dyn FnMut(&str)) -> Result<Sum> {
-        ensure!(self.strikes > 0, "strikes of a run: at least 1, given 0");
+    async fn all_runs(&self, sdk: Option<&Sdk>) -> Result<Report> {
+        ensure!(self.strikes > 0, "--strikes must be at least 1, given 0");
         let began = Instant::now();
         let mut random = Random::new(self.seed);
         let mut order = Order::of(self.chosen_kinds()?, &self.partners, &mut random)?;
@@ -184,21 +199,22 @@ impl Torture {
                 let is_last = nodes == 1 || strikes.iter().any(Strike::is_destructive);
                 let names: Vec<String> = strikes.iter().map(ToString::to_string).collect();
                 let names = names.join(", ");
-                let done = match &self.sdk {
-                    Some(sdk) => run_sdk(&mut cluster, sdk, seed, &strikes, self.stand).await,
-                    None => run(&mut cluster, seed, &strikes, self.stand).await,
+                let stand = Duration::from_secs(self.stand);
+                let done = match sdk {
+                    Some(sdk) => run_sdk(&mut cluster, sdk, seed, &strikes, stand).await,
+                    None => run(&mut cluster, seed, &strikes, stand).await,
                 };
                 let is_good = done.is_ok();
-                say(&sum.add(seed, nodes, &names, done));
+                println!("{}", sum.add(seed, nodes, &names, done));
                 if !is_good {
-                    cluster.keep_logs(seed)?.iter().for_each(|path| say(path));
+                    cluster.keep_logs(seed)?.iter().for_each(|path| println!("{path}"));
                 }
                 if is_last || !is_good {
                     break;
                 }
             }
         }
-        Ok(sum)
+        Ok(sum.report("torture"))
     }
 
     /// Returns the strikes of one run; a destructive one is always the last, and one that needs a
@@ -239,17 +255,7 @@ mod tests {
     use super::*;
 
     fn torture(seed: u64) -> Torture {
-        let (time, stand) = (Duration::from_secs(60), Duration::ZERO);
-        Torture {
-            seed,
-            time,
-            events: 10,
-            kinds: Vec::new(),
-            partners: Vec::new(),
-            stand,
-            strikes: 1,
-            sdk: None,
-        }
+        Torture { seed, minutes: 1, events: 10, ..Torture::parse_from(["torture"]) }
     }
 
     #[test]

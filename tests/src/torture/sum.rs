@@ -93,17 +93,17 @@ impl Sum {
         let Turnovers { count, kills, stalls, shares } = self.turnovers;
         report.record([
             Figure::at_least("runs", self.runs as f64, 1.0),
-            Figure::at_most("failed runs", self.failed.len() as f64, 0.0, ""),
-            Figure::count("nemeses", self.nemeses),
+            Figure::zero("failed runs", self.failed.len()),
+            Figure::count("faults", self.nemeses),
             Figure::count("operations", self.operations),
             Figure::count("events", self.events),
-            Figure::count("turnovers", count),
-            Figure::count("parties of moves killed", kills),
+            Figure::count("membership changes and moves", count),
+            Figure::count("nodes killed during a move", kills),
             Figure::count("splits", self.splits.finished),
-            Figure::count("parties of splits killed", self.splits.kills),
+            Figure::count("nodes killed during a split", self.splits.kills),
         ]);
         for (checker, facts) in self.judged {
-            report.record([Figure::count(format!("judged by {checker}"), facts)]);
+            report.record([Figure::count(format!("facts checked by `{checker}`"), facts)]);
         }
         // Only some nemeses measure these, and only the scorecard has limits for them.
         if !stalls.is_empty() {
@@ -152,10 +152,11 @@ mod tests {
             let turnovers = Turnovers { count: 1, kills: 0, stalls, shares: vec![share] };
             sum.add(ms, 3, "", Ok(RunCounts { turnovers, ..RunCounts::default() }));
         }
-        let report = sum.report("torture");
-        assert_eq!(report.value("turnovers"), Some(2.0));
-        assert_eq!(report.value("write stall in moves, p50"), Some(20.0));
-        assert_eq!(report.value("write stall in moves, p99"), Some(40.0));
-        assert_eq!(report.value("most replicas of a joining node"), Some(1.04));
+        let figures = sum.report("torture").figures;
+        let value = |name: &str| figures.iter().find(|figure| figure.name == name)?.value;
+        assert_eq!(value("membership changes and moves"), Some(2.0));
+        assert_eq!(value("write stall in moves, p50"), Some(20.0));
+        assert_eq!(value("write stall in moves, p99"), Some(40.0));
+        assert_eq!(value("most replicas of a joining node"), Some(1.04));
     }
 }

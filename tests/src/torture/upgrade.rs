@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use futures_util::future::LocalBoxFuture;
 use holdfast_client::{SplitChanges, Splits};
 
 use super::etcd::Traffic;
@@ -53,23 +52,12 @@ const SHOWN_MAX: usize = 3;
 const DEFAULT_RANGES: usize = 64;
 
 /// Changes three nodes from `released`, an older `holdfastd`, to the current version, back, and
-/// forward again. Passes the result of every step to `say`. No call may fail that the client can
-/// retry. The future is in a box, so that it is not compiled again for the program that awaits it.
+/// forward again. Prints the result of every step. No call may fail that the client can retry.
 ///
 /// # Errors
 /// If the directory of `released` lacks the `holdfast` or an example of that version, the cluster
 /// cannot be started, or a step after the last change of version fails.
-pub fn upgrade<'a>(
-    released: &'a Path,
-    seed: u64,
-    say: &'a mut dyn FnMut(&str),
-) -> LocalBoxFuture<'a, Result<Report>> {
-    Box::pin(
-        async move { Ok(roll(released, seed, say).await?.report("upgrade, back, and upgrade")) },
-    )
-}
-
-async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<Sum> {
+pub async fn upgrade(released: &Path, seed: u64) -> Result<Report> {
     let cli = released.with_file_name("holdfast");
     let examples = built_with(released);
     for path in examples.iter().map(|example| &example.program).chain([&cli]) {
@@ -86,29 +74,32 @@ async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<S
     let version = cluster.status(1).await?.cluster_version;
     let older = cluster.cli().with_program(&cli);
     older.run("put before-upgrade yes")?.expect_code(0)?;
-    say(&back_up_as_documented(&older, version, &cluster.folder())?);
+    println!("{}", back_up_as_documented(&older, version, &cluster.folder())?);
     let mut sum = Sum::new(seed);
     for number in 1..=ROLLS * NODES {
         let seed = seed.wrapping_mul(1_000_003).wrapping_add(number as u64);
         let done = exchange(&mut cluster, users.as_mut(), seed).await;
         let is_good = done.is_ok();
-        say(&sum.add(seed, NODES, &KINDS.map(|kind| kind.to_string()).join(", "), done));
+        println!("{}", sum.add(seed, NODES, &KINDS.map(|kind| kind.to_string()).join(", "), done));
         if !is_good {
-            cluster.keep_logs(seed)?.iter().for_each(|path| say(path));
-            return Ok(sum);
+            cluster.keep_logs(seed)?.iter().for_each(|path| println!("{path}"));
+            return Ok(sum.report("upgrade-test"));
         }
     }
     match &mut users {
-        Some(users) => say(&users.migrate(&cluster, finalize).await?),
-        None => say(&finalize(&cluster.cli())?),
+        Some(users) => println!("{}", users.migrate(&cluster, finalize).await?),
+        None => println!("{}", finalize(&cluster.cli())?),
     }
-    say(&stays_out(&mut cluster).await?);
+    println!("{}", stays_out(&mut cluster).await?);
     if let Some(users) = &mut users {
         users.change_and_check(&cluster).await.context("users after the restart")?;
     }
-    say(&runs_through_splits(&cluster, &cli).await.inspect_err(|_| cluster.print_logs())?);
-    say(&run_examples(&cluster, &examples).await.inspect_err(|_| cluster.print_logs())?);
-    Ok(sum)
+    println!(
+        "{}",
+        runs_through_splits(&cluster, &cli).await.inspect_err(|_| cluster.print_logs())?
+    );
+    println!("{}", run_examples(&cluster, &examples).await.inspect_err(|_| cluster.print_logs())?);
+    Ok(sum.report("upgrade-test"))
 }
 
 /// Lets the keyspace `default` split, and runs the examples of the older version meanwhile; returns

@@ -1,6 +1,5 @@
 //! Memory use of nodes whose clients misbehave.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -17,7 +16,7 @@ use crate::nemesis::{Field, Kind, Nemesis};
 /// recent log entries, pending proposals.
 pub(super) const BUDGET_MIB: u64 = 256 + 256 + 128 + 64 + 256;
 /// Maximum resident memory of such a node, in MiB: the budget and 20 %.
-pub(crate) const RSS_MAX_MIB: f64 = (BUDGET_MIB * 6 / 5) as f64;
+pub(super) const RSS_MAX_MIB: f64 = (BUDGET_MIB * 6 / 5) as f64;
 /// Number of clients that put large values as fast as they can.
 const WRITERS: u64 = 8;
 /// Keys of each client; together their values soon exceed every cache.
@@ -37,9 +36,7 @@ pub(super) fn bounded() -> Options {
 
 /// Returns the resident memory of a process in bytes.
 pub(super) fn resident(process: u32) -> Result<u64> {
-    let text = fs::read_to_string(format!("/proc/{process}/statm"))?;
-    let pages: u64 = text.split(' ').nth(1).context("a resident size")?.parse()?;
-    Ok(pages * rustix::param::page_size() as u64)
+    Ok(super::counter(process, "status", "VmRSS")? << 10)
 }
 
 /// Abuses three nodes for `time` in every way open to clients: watches that are never read, floods
@@ -47,7 +44,7 @@ pub(super) fn resident(process: u32) -> Result<u64> {
 ///
 /// # Errors
 /// If a nemesis had no effect, or nothing could be written.
-pub(super) async fn trial(time: Duration, seed: u64) -> Result<Vec<Figure>> {
+pub(crate) async fn trial(time: Duration, seed: u64) -> Result<Vec<Figure>> {
     let mut cluster = Cluster::start(&bounded()).await?;
     let admin = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&admin, "abuse", 4).await?.with_deadline(DEADLINE)?;
@@ -85,19 +82,15 @@ pub(super) async fn trial(time: Duration, seed: u64) -> Result<Vec<Figure>> {
             rss_bytes = rss_bytes.max(resident(process)?);
         }
     }
-    let written_mib = writers.join_all().await.into_iter().sum();
+    let written_mib: u64 = writers.join_all().await.into_iter().sum();
     ensure!(written_mib > 0, "no evidence: nothing was written");
     for (kind, mut nemesis) in nemeses {
         let proof = nemesis.heal(&mut field).await?;
         ensure!(proof.installed, "no evidence: {kind}: {}", proof.words);
         println!("  {kind}: {}", proof.words);
     }
-    Ok(figures(rss_bytes >> 20, written_mib))
-}
-
-pub(crate) fn figures(rss_mib: u64, written_mib: u64) -> Vec<Figure> {
-    vec![
-        Figure::at_most("highest RSS of a node", rss_mib as f64, RSS_MAX_MIB, "MiB"),
+    Ok(vec![
+        Figure::at_most("highest RSS of a node", (rss_bytes >> 20) as f64, RSS_MAX_MIB, "MiB"),
         Figure::measured("acknowledged puts", written_mib as f64, "MiB"),
-    ]
+    ])
 }

@@ -13,6 +13,7 @@ use holdfast_model::RangeId;
 use super::Figure;
 use crate::cluster::{Cluster, Options};
 use crate::load::Load;
+use crate::report::Report;
 use crate::writers::{Writes, flows, stall};
 
 /// Minimum duration of an event.
@@ -20,7 +21,7 @@ const EVENT_MIN: Duration = Duration::from_millis(1_500);
 /// Longest wait for a node to exit after SIGTERM.
 const EXIT_MAX: Duration = Duration::from_secs(20);
 /// Limit of the median time without a write after a kill, in milliseconds.
-pub(crate) const KILL_P50_MAX_MS: f64 = 1_000.0;
+const KILL_P50_MAX_MS: f64 = 1_000.0;
 
 /// An event at a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Event {
     pub const ALL: [Self; 5] = [Self::Kill, Self::Pause, Self::Isolate, Self::Transfer, Self::Stop];
 
     /// Returns the limit of the 99th percentile of the time without a write, in milliseconds.
-    pub(crate) fn p99_max_ms(self) -> f64 {
+    fn p99_max_ms(self) -> f64 {
         match self {
             // An unreachable leader must cost no more than a dead one.
             Self::Kill | Self::Pause | Self::Isolate => 2_500.0,
@@ -57,11 +58,20 @@ impl fmt::Display for Event {
     }
 }
 
+/// Causes each of `events` `count` times, and prints the figures.
+pub(crate) async fn run(events: Vec<Event>, count: usize) -> Result<Report> {
+    let mut report = Report::new("availability");
+    for event in events {
+        report.record(trial(event, count).await?);
+    }
+    Ok(report)
+}
+
 /// Causes `event` `count` times on three nodes with the default configuration.
 ///
 /// # Errors
 /// If the cluster does not start or recover, or an event did not take effect.
-pub(super) async fn trial(event: Event, count: usize) -> Result<Vec<Figure>> {
+async fn trial(event: Event, count: usize) -> Result<Vec<Figure>> {
     let mut cluster = Cluster::start(&Options::nodes(3).linked()).await?;
     let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&client, "availability", 1).await?;
@@ -73,16 +83,9 @@ pub(super) async fn trial(event: Event, count: usize) -> Result<Vec<Figure>> {
         gaps.push(happens(&mut cluster, &client, &writes, event).await?);
     }
     writes.stop(writers).await?;
-    Ok(figures(event, gaps))
-}
-
-/// Returns the figures for the longest gap after each event.
-pub(crate) fn figures(event: Event, gaps: Vec<Duration>) -> Vec<Figure> {
-    let mut figures = vec![Figure::count(format!("{event} events"), gaps.len())];
     let p50_max_ms = (event == Event::Kill).then_some(KILL_P50_MAX_MS);
-    let name = format!("no write after {event}");
-    figures.extend(Figure::percentiles(&name, gaps, p50_max_ms, Some(event.p99_max_ms())));
-    figures
+    let name = format!("write outage after {event}, {count} events");
+    Ok(Figure::percentiles(&name, gaps, p50_max_ms, Some(event.p99_max_ms())).into())
 }
 
 /// Causes one event; returns the longest gap between acknowledgements.

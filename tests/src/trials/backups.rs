@@ -64,10 +64,7 @@ async fn run_until(
     let mut running = Running::start(command, b"")?;
     let mut kib = 0.0;
     while running.is_running() {
-        let status = fs::read_to_string(format!("/proc/{}/status", running.pid()));
-        let status = status.unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-        kib = peak.and_then(|peak| peak.trim().parse().ok()).unwrap_or(kib);
+        kib = super::counter(running.pid(), "status", "VmHWM").map_or(kib, |peak| peak as f64);
         if is_done() {
             running.terminate()?;
             break;

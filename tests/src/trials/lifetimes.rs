@@ -52,7 +52,7 @@ async fn hold(mut actor: Actor, rounds: u32) {
 ///
 /// # Errors
 /// If a lease ended early or late, or too few were granted.
-pub(super) async fn trial(grants: usize, seed: u64) -> Result<Vec<Figure>> {
+pub(crate) async fn trial(grants: usize, seed: u64) -> Result<Vec<Figure>> {
     let mut cluster = Cluster::start(&Options::nodes(3)).await?;
     let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&client, "leases", 8).await?.with_deadline(DEADLINE)?;
@@ -106,22 +106,16 @@ fn judged(recorder: &Recorder, grants: usize, kills: usize) -> Result<Vec<Figure
     ensure!(given >= grants, "no evidence: {given} leases of {grants}");
     Witness.check(&history).context("witness")?;
     match Lifetimes(PUNCTUALITY).check(&history) {
-        Ok(judged) if judged >= given => Ok(figures(given, judged, kills)),
+        Ok(judged) if judged >= given => Ok(vec![
+            Figure::at_least("leases granted", given as f64, grants as f64),
+            Figure::count("observations judged", judged),
+            Figure::count("leaders killed", kills),
+            // The checker fails at the first one.
+            Figure::zero("leases that expired early or late", 0),
+        ]),
         Ok(judged) => bail!("no evidence: {judged} sightings of {given} leases"),
         Err(finding) => {
             bail!("{finding}\nhistory: {}", keep_history(recorder)?.display())
         }
     }
-}
-
-/// Returns the figures of a history that the checker has accepted: it fails at the first lease that
-/// expired early or late.
-pub(crate) fn figures(grants: usize, judged: usize, kills: usize) -> Vec<Figure> {
-    vec![
-        Figure::count("grants", grants),
-        Figure::count("observations judged", judged),
-        Figure::count("leaders killed", kills),
-        Figure::at_most("leases that expired early", 0.0, 0.0, ""),
-        Figure::at_most("leases that expired late", 0.0, 0.0, ""),
-    ]
 }

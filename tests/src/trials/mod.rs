@@ -20,19 +20,18 @@ mod recovery;
 mod removal;
 mod restore;
 mod space;
-pub(crate) mod splits;
+mod splits;
 mod stall;
 mod strangers;
 pub(crate) mod turnover;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use clap::ValueEnum;
 use futures_util::{StreamExt, TryStreamExt};
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_testkit::Random;
@@ -41,132 +40,73 @@ use crate::cluster::Cluster;
 use crate::figure::Figure;
 use crate::report::Report;
 
-pub use availability::Event;
 pub use disasters::disasters;
 pub use drops::drops;
 pub use splits::presplit::{Newcomer, Presplit};
 
 /// A kind of run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trial {
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Trial {
     /// Keyspaces are dropped while clients write to them.
     Drops,
     /// Millions of keys are removed while other clients work.
     Removal,
     /// Nodes receive the largest requests of every kind, four at a time.
     Memory,
-    /// A volume is frozen for minutes, then full for as long.
+    /// A volume is frozen for minutes, then full for as long; needs root.
     Stall,
-    /// A large range is transferred to a node that was down.
+    /// A range of 5 GB is transferred to a node that was down.
     Restore,
     /// Deleted data must free its disk space.
     Space,
     /// Large and small values are transferred over slow links between nodes.
     Links,
-    /// Nodes join, leave, and are lost for good.
+    /// Nodes join, leave, and are lost permanently.
     Turnover,
     /// Thousands of clients log in after a restart, and some guess passwords.
     Logins,
-    /// Keyspaces have used up their quota, or get more calls than their rate.
+    /// Keyspaces have used up their quota, or get more requests than their rate limit.
     Limits,
-    /// Callers say nothing, or measure refusals.
+    /// Unauthenticated clients send nothing, or compare how long rejections take.
     Strangers,
-    /// Millions of keys are backed up and restored.
+    /// 1 and 10 million keys are backed up and restored, next to `dump` and `load`.
     Backups,
-    /// Hundreds of ranges are recovered after two of three nodes are lost.
+    /// 256 ranges are recovered after two of three nodes are lost.
     Recovery,
-    /// One range is split into a thousand under every workload.
+    /// One range is split into 1,024 under all workloads, in 2 minutes and with no failed request.
     Splits,
-    /// A large range splits while clients write, and its halves are rewritten.
+    /// A range of 10 GiB splits under load, and both halves rewrite their files; needs 70 GB of
+    /// disk space. Writes may pause for 200 ms in the lower half and for 500 ms in the upper half.
+    /// No snapshot may be sent. Disk usage and the p99 latency of puts may at most double.
     Rewrite,
-    /// A range with data is split into 64 while a node joins.
+    /// 500 MB are split into 64 ranges while a node is added or replaced. No node may read more
+    /// than 15 times the data, or store more than twice its share.
     Presplit,
-    /// A large range spreads over new nodes without a command.
+    /// Three nodes with a range of 5 GB become five, and each gets 0.75 to 1.25 of its share
+    /// without a command. Uses at least 2 GB, because balancing starts at 1 GiB per node.
     Spread,
-    /// Clients send more than nodes can take.
-    Abuse {
-        /// The duration of the abuse.
-        time: Duration,
-        /// The seed of the nemeses.
-        seed: u64,
-    },
-    /// Thousands of leases expire while leaders are killed.
-    Lifetimes {
-        /// The minimum number of leases.
-        grants: usize,
-        /// The seed of the clients.
-        seed: u64,
-    },
-    /// Random backups, damage, losses and repairs are compared with a model.
-    Disasters {
-        /// The seed of the first run.
-        seed: u64,
-        /// The number of runs.
-        runs: u64,
-        /// The number of steps in each.
-        steps: usize,
-    },
-    /// A range loses its leader while clients write.
-    Availability {
-        /// The event at the leader.
-        event: Event,
-        /// The number of these events.
-        count: usize,
-    },
 }
 
-/// Runs `trials` one after the other and prints their figures. `scale` is the size of those in
-/// [`Trial::SCALED`], in per cent. A trial that fails counts as one missed figure. The future is
-/// boxed, so that it is not compiled again for the program that awaits it.
-///
-/// # Errors
-/// If [`Trial::Abuse`] or [`Trial::Availability`] fails: their commands have an exit code for that.
-pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, Result<Report>> {
-    Box::pin(async move {
-        let mut report = Report::new(runner);
-        for trial in trials {
-            let begun = Instant::now();
-            println!("{trial}");
-            if let Trial::Abuse { seed, .. } | Trial::Lifetimes { seed, .. } = trial {
-                report.notes.push(format!("seed {seed}"));
-            }
-            let is_fatal = matches!(trial, Trial::Abuse { .. } | Trial::Availability { .. });
-            match trial.measure(scale).await {
-                Ok(figures) => report.record(figures),
-                Err(error) if is_fatal => return Err(error),
-                Err(error) => {
-                    let failed = Figure::measured(trial.to_string(), None, "");
-                    report.record([failed.with_note(format!("FAILED: {error:#}"))]);
-                }
-            }
-            println!("  {:.0?}", begun.elapsed());
-        }
-        Ok(report)
-    })
+/// Runs `trials` one after the other at `scale` percent of their size, and prints their figures.
+pub(crate) async fn run(trials: &[Trial], scale: u64) -> Report {
+    let mut report = Report::new("trials");
+    for trial in trials {
+        let begun = Instant::now();
+        let name = format!("{trial:?}").to_lowercase();
+        println!("{name}");
+        report.record(or_missed(&name, trial.measure(scale).await));
+        println!("  {:.0?}", begun.elapsed());
+    }
+    report
+}
+
+/// Returns the figures of the trial `name`, or one missed figure if it has failed.
+pub(crate) fn or_missed(name: &str, figures: Result<Vec<Figure>>) -> Vec<Figure> {
+    let missed = Figure::measured(name, None, "");
+    figures.unwrap_or_else(|error| vec![missed.with_note(format!("FAILED: {error:#}"))])
 }
 
 impl Trial {
-    /// The trials of `make trials`, which have no parameter but the scale.
-    pub const SCALED: [Self; 17] = [
-        Self::Drops,
-        Self::Removal,
-        Self::Memory,
-        Self::Stall,
-        Self::Restore,
-        Self::Space,
-        Self::Links,
-        Self::Turnover,
-        Self::Logins,
-        Self::Limits,
-        Self::Strangers,
-        Self::Backups,
-        Self::Recovery,
-        Self::Splits,
-        Self::Rewrite,
-        Self::Presplit,
-        Self::Spread,
-    ];
-
     /// Runs the trial; fails if something cannot be measured, or a response is wrong.
     async fn measure(self, scale: u64) -> Result<Vec<Figure>> {
         match self {
@@ -187,24 +127,6 @@ impl Trial {
             Self::Rewrite => splits::rewrite::trial(scale).await,
             Self::Presplit => splits::presplit::trial(scale).await,
             Self::Spread => splits::spread::trial(scale).await,
-            Self::Abuse { time, seed } => abuse::trial(time, seed).await,
-            Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
-            Self::Disasters { seed, runs, steps } => {
-                Ok(disasters::trial(seed..seed + runs, steps).await)
-            }
-            Self::Availability { event, count } => availability::trial(event, count).await,
-        }
-    }
-}
-
-impl fmt::Display for Trial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Abuse { .. } => write!(f, "abuse"),
-            Self::Lifetimes { .. } => write!(f, "lifetimes"),
-            Self::Disasters { .. } => write!(f, "disasters"),
-            Self::Availability { event, .. } => write!(f, "availability: {event}"),
-            _ => write!(f, "{}", format!("{self:?}").to_lowercase()),
         }
     }
 }
@@ -219,6 +141,14 @@ fn disk_usage(folder: &Path) -> u64 {
         Err(_) => 0,
     };
     entries.map(size).sum()
+}
+
+/// Returns the number after `name` in a file of `/proc/PID`. Those of `status` are in KiB.
+fn counter(pid: u32, file: &str, name: &str) -> Result<u64> {
+    let path = format!("/proc/{pid}/{file}");
+    let text = std::fs::read_to_string(&path)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1));
+    Ok(value.with_context(|| format!("{path} has no {name}"))?.parse()?)
 }
 
 /// Returns the newest term of every range. Each change of its leader begins another one.

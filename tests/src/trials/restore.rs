@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_client::{Client, Error};
 
@@ -58,9 +58,7 @@ async fn write(client: Client, written: Arc<AtomicU64>) -> Result<()> {
 
 /// Returns the number of bytes that a process has written to disks.
 fn written(process: u32) -> Result<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{process}/io"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    Ok(line.context("no write_bytes")?.parse()?)
+    super::counter(process, "io", "write_bytes")
 }
 
 pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {

@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest time until an operator learns that a node can never leave.
 const REFUSED_MAX: Duration = Duration::from_secs(1);
 /// Maximum slowdown of puts compared with those at nodes that do nothing else, as a factor.
-pub(crate) const SLOWER_MAX: f64 = 2.0;
+const SLOWER_MAX: f64 = 2.0;
 /// Longest time without an acknowledged write while a replica moves, in milliseconds.
 pub(crate) const STALL_MAX_MS: f64 = 200.0;
 /// Maximum number of replicas that a joining node takes, as a multiple of the mean.
@@ -39,7 +39,7 @@ const RATE: f64 = 64.0 * 1024.0 * 1024.0;
 const REPAIR_MIN: Duration = Duration::from_secs(20);
 
 /// Returns the bytes that the ranges of node `i` take.
-fn held(cluster: &Cluster, i: usize) -> u64 {
+pub(super) fn held(cluster: &Cluster, i: usize) -> u64 {
     disk_usage(&cluster.node(i).data().join("ranges"))
 }
 
@@ -122,13 +122,13 @@ async fn lose(cluster: &mut Cluster, bytes: u64) -> Result<Vec<Figure>> {
 }
 
 /// Returns the figures for the longest time without a write during each move.
-pub(crate) fn stalls(stalls: Vec<Duration>) -> [Figure; 3] {
+fn stalls(stalls: Vec<Duration>) -> [Figure; 3] {
     let name = format!("write stall in {MOVES} moves of a range");
     Figure::percentiles(&name, stalls, None, Some(STALL_MAX_MS))
 }
 
 /// Returns the figure that compares the p99 latency of puts while nodes join or leave with `quiet`.
-pub(crate) fn slower(what: &str, p99: Duration, quiet: Duration) -> Figure {
+fn slower(what: &str, p99: Duration, quiet: Duration) -> Figure {
     let slower = p99.as_secs_f64() / quiet.as_secs_f64();
     Figure::at_most(format!("p99 of puts while nodes {what}, of quiet"), slower, SLOWER_MAX, "×")
 }

@@ -54,7 +54,7 @@ pub fn disasters(seed: u64, steps: usize) -> LocalBoxFuture<'static, Result<Coun
     })
 }
 
-pub(super) async fn trial(seeds: Range<u64>, steps: usize) -> Vec<Figure> {
+pub(crate) async fn trial(seeds: Range<u64>, steps: usize) -> Vec<Figure> {
     let run = |seed| async move { (seed, Instant::now(), disasters(seed, steps).await) };
     let mut runs = stream::iter(seeds).map(run).buffer_unordered(RUNS_AT_ONCE);
     let mut sums = Counts::new();
@@ -73,10 +73,6 @@ pub(super) async fn trial(seeds: Range<u64>, steps: usize) -> Vec<Figure> {
             }
         }
     }
-    figures(sums, failed)
-}
-
-pub(crate) fn figures(sums: Counts, failed: u32) -> Vec<Figure> {
     let counts = sums.into_iter().map(|(kind, count)| Figure::count(kind, count));
-    counts.chain([Figure::at_most("failed runs", f64::from(failed), 0.0, "")]).collect()
+    counts.chain([Figure::zero("failed runs", failed)]).collect()
 }

@@ -116,14 +116,6 @@ fn watch_peak(process: u32) -> Result<()> {
     fs::write(&file, "5").context(file)
 }
 
-/// Returns the highest memory use of a process since [`watch_peak`], in MiB.
-fn peak(process: u32) -> Result<u64> {
-    let text = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let peak = text.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix(" kB"));
-    let kib: u64 = peak.context("a peak")?.trim().parse()?;
-    Ok(kib >> 10)
-}
-
 /// Returns the highest memory use of a node while requests of a kind are under way, in MiB. What
 /// the kind before has left behind does not count.
 async fn measure(cluster: &Cluster, clients: &Clients, kind: Kind) -> Result<u64> {
@@ -163,7 +155,7 @@ async fn measure(cluster: &Cluster, clients: &Clients, kind: Kind) -> Result<u64
         answered += client??;
     }
     for process in processes {
-        most = most.max(peak(process)?);
+        most = most.max(super::counter(process, "status", "VmHWM")? >> 10);
     }
     eprintln!("{name}: {most} MiB, {answered} requests of {} MiB or more", bytes >> 20);
     Ok(most)

@@ -6,31 +6,25 @@ use anyhow::Result;
 
 use crate::cluster::{Cluster, Options};
 use crate::figure::Figure;
-use crate::torture::{Grown, Growth};
+use crate::torture::Growth;
 
 /// Number of ranges at full scale, and at least.
-pub(crate) const RANGES: u64 = 1_024;
+const RANGES: u64 = 1_024;
 const RANGES_MIN: u64 = 16;
 /// Longest time until the map has all of them.
-pub(crate) const TIME_MAX: Duration = Duration::from_secs(120);
+const TIME_MAX: Duration = Duration::from_secs(120);
 /// Deadline of each request, as in the torture.
 const DEADLINE: Duration = Duration::from_secs(10);
-
-/// Returns the figures of a run that has ended with `ranges` ranges.
-pub(crate) fn figures(ranges: u32, grown: &Grown) -> Vec<Figure> {
-    let failed = Figure::at_most("failed requests", grown.failed.len() as f64, 0.0, "");
-    vec![
-        Figure::count("ranges without a violation", ranges as usize),
-        Figure::seconds("time for all splits", grown.took, TIME_MAX),
-        Figure::count("operations", grown.operations),
-        Figure { note: grown.failed.first().map(|first| format!("such as {first}")), ..failed },
-    ]
-}
 
 pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let ranges = u32::try_from((RANGES * scale / 100).max(RANGES_MIN))?;
     let mut cluster = Cluster::start(&Options::nodes(3)).await?;
     let growth = Growth { seed: 1, ranges, deadline: DEADLINE, has_kill: false };
     let grown = growth.run(&mut cluster).await.inspect_err(|_| cluster.print_logs())?;
-    Ok(figures(ranges, &grown))
+    let failed = Figure::zero("failed requests", grown.failed.len());
+    Ok(vec![
+        Figure::seconds(format!("time to split one range into {ranges}"), grown.took, TIME_MAX),
+        Figure::count("operations", grown.operations),
+        Figure { note: grown.failed.first().map(|first| format!("such as {first}")), ..failed },
+    ])
 }

@@ -56,8 +56,7 @@ impl Presplit {
     /// # Errors
     /// If splits or moves do not finish, keys are missing afterwards, or a figure misses its limit.
     pub async fn check(self, cluster: &mut Cluster) -> Result<()> {
-        let mut report = Report::new("presplit");
-        report.record(self.run(cluster).await?);
+        let report = Report::of("presplit", self.run(cluster).await?);
         ensure!(report.finish(None)?, "{report}");
         Ok(())
     }
@@ -141,9 +140,7 @@ async fn count_keys(client: &Client) -> Result<usize> {
 fn bytes_read(cluster: &Cluster) -> Result<Vec<u64>> {
     let of_node = |i| {
         let pid = cluster.node(i).pid().context("a node has exited")?;
-        let counters = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
-        let read = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
-        Ok(read.context("the kernel does not count reads")?.parse()?)
+        crate::trials::counter(pid, "io", "rchar")
     };
     (1..=cluster.size()).map(of_node).collect()
 }

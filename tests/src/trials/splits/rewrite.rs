@@ -19,45 +19,16 @@ use crate::writers::{Writes, flows, stall};
 /// Size of the range at full scale.
 const BYTES: u64 = 10 << 30;
 /// Longest time without an acknowledged write in the lower and the upper half, in milliseconds.
-pub(crate) const PAUSES_MAX_MS: [(&str, f64); 2] = [("lower", 200.0), ("upper", 500.0)];
+const PAUSES_MAX_MS: [(&str, f64); 2] = [("lower", 200.0), ("upper", 500.0)];
 /// Maximum disk usage, as a multiple of the size of the range.
 pub(crate) const DISK_MAX: f64 = 2.0;
 /// Maximum slowdown of puts during the rewrite, as a factor.
-pub(crate) const SLOWER_MAX: f64 = 2.0;
+const SLOWER_MAX: f64 = 2.0;
 /// Time after the publication of the split in which a pause still counts.
 const AFTERMATH: Duration = Duration::from_secs(1);
 /// Longest time for the rewrite.
 const REWRITE_LIMIT: Duration = Duration::from_secs(3_600);
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The measurements of one split.
-#[derive(Clone, Debug)]
-pub(crate) struct Measured {
-    /// The longest time without an acknowledged write, in the lower and in the upper half.
-    pub pauses: [Duration; 2],
-    /// Number of nodes that did not get the child from their own files alone.
-    pub snapshots: usize,
-    /// The highest disk usage of a node, as a multiple of the size of the range.
-    pub disk: f64,
-    /// The p99 latency of puts during the rewrite, as a multiple of that of quiet nodes.
-    pub slower: f64,
-}
-
-impl Measured {
-    pub fn figures(&self) -> Vec<Figure> {
-        let pause = |((half, limit), pause): ((&str, f64), Duration)| {
-            let name = format!("write pause in the {half} half");
-            Figure::at_most(name, pause.as_secs_f64() * 1e3, limit, "ms")
-        };
-        let mut figures: Vec<_> = PAUSES_MAX_MS.into_iter().zip(self.pauses).map(pause).collect();
-        figures.extend([
-            Figure::at_most("nodes that received a snapshot", self.snapshots as f64, 0.0, ""),
-            Figure::at_most("peak disk usage, of the range's size", self.disk, DISK_MAX, "×"),
-            Figure::at_most("p99 of puts in the rewrite, of quiet", self.slower, SLOWER_MAX, "×"),
-        ]);
-        figures
-    }
-}
 
 /// Splits the range while clients write to both halves, and returns the longest pause of each.
 async fn split(client: &Client) -> Result<[Duration; 2]> {
@@ -98,16 +69,19 @@ pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     // The machine itself becomes faster and slower.
     let quiet = before.and(quiet(&cluster, &client).await?);
     look_at_all(&cluster, &mut disks);
-    let measured = Measured {
-        pauses,
-        snapshots: disks.iter().filter(|disk| disk.has_received || !disk.has_shared).count(),
-        disk: disks.iter().map(Disk::peak).fold(0.0, f64::max),
-        slower: during.permille(990).as_secs_f64() / quiet.permille(990).as_secs_f64(),
-    };
+    let snapshots = disks.iter().filter(|disk| disk.has_received || !disk.has_shared).count();
+    let disk = disks.iter().map(Disk::peak).fold(0.0, f64::max);
+    let slower = during.permille(990).as_secs_f64() / quiet.permille(990).as_secs_f64();
     let mut figures = vec![
         Figure::measured("size of the range", bytes as f64 / f64::from(1 << 30), "GiB"),
         Figure::measured("time for the rewrite", took.as_secs_f64(), "s"),
+        Figure::zero("nodes that received a snapshot", snapshots),
+        Figure::at_most("peak disk usage, of the range's size", disk, DISK_MAX, "×"),
+        Figure::at_most("p99 of puts in the rewrite, of quiet", slower, SLOWER_MAX, "×"),
     ];
-    figures.extend(measured.figures());
+    for ((half, limit), pause) in PAUSES_MAX_MS.into_iter().zip(pauses) {
+        let name = format!("write pause in the {half} half");
+        figures.push(Figure::at_most(name, pause.as_secs_f64() * 1e3, limit, "ms"));
+    }
     Ok(figures)
 }

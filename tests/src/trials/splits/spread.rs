@@ -10,16 +10,16 @@ use super::fill;
 use crate::cluster::{Cluster, Options};
 use crate::figure::Figure;
 use crate::splits::alter_splits;
-use crate::trials::disk_usage;
 use crate::trials::probe::Probe;
+use crate::trials::turnover::held;
 
 /// Size of the range at full scale.
 const BYTES: u64 = 5_000_000_000;
 /// Its smallest size. Balancing evens out bytes only from 1 GiB per node on.
 const BYTES_MIN: u64 = 2_000_000_000;
 /// The bounds of the data on a node, as multiples of its share.
-pub(crate) const SHARE_MIN: f64 = 0.75;
-pub(crate) const SHARE_MAX: f64 = 1.25;
+const SHARE_MIN: f64 = 0.75;
+const SHARE_MAX: f64 = 1.25;
 /// Time without a split or a move after which no more are expected. Automatic splits start once a
 /// minute.
 const REST: Duration = Duration::from_secs(75);
@@ -30,7 +30,7 @@ const LOOK: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the figures of nodes that hold these numbers of bytes.
-pub(crate) fn figures(held: &[u64]) -> [Figure; 2] {
+fn figures(held: &[u64]) -> [Figure; 2] {
     let mean = held.iter().sum::<u64>() as f64 / held.len() as f64;
     let share = |bytes: Option<&u64>| bytes.map(|bytes| *bytes as f64 / mean);
     let (least, most) = (share(held.iter().min()), share(held.iter().max()));
@@ -84,8 +84,7 @@ pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     }
     let took = until_rest(&cluster, &client).await.context("the data is still spreading")?;
     probe.end().await.context("a put failed")?;
-    let held = |i| disk_usage(&cluster.node(i).data().join("ranges"));
-    let held: Vec<u64> = (1..=cluster.size()).map(held).collect();
+    let held: Vec<u64> = (1..=cluster.size()).map(|i| held(&cluster, i)).collect();
     let mut all = vec![
         Figure::measured("size of the data", bytes as f64 / 1e9, "GB"),
         Figure::count("ranges on three nodes", before),

@@ -1,0 +1,158 @@
+//! The scorecard: the latest results of the campaigns, at sizes that suit two cores.
+//!
+//! `tests/score/latest.jsonl` has one [`Record`] per line, and `latest.md` is rendered from it.
+//!
+//! Invariants:
+//! * A part that fails in any way has a missed row.
+//! * Each part is saved when it finishes, with its build and machine.
+
+mod page;
+mod parts;
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use serde::{Deserialize, Serialize};
+
+use super::external::{command, output};
+use super::{ROOT, output_directory};
+use crate::figure::{Figure, Verdict};
+use crate::report::Report;
+use parts::{PARTS, Part};
+
+const RECORDS: &str = "tests/score/latest.jsonl";
+const PAGE: &str = "tests/score/latest.md";
+
+#[derive(Args)]
+pub(super) struct Score {
+    /// Parts to run [default: all]
+    #[arg(value_parser = part_names())]
+    parts: Vec<String>,
+    /// Seed from which the parts derive their own
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+/// The result of a part.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Record {
+    part: String,
+    arguments: String,
+    build: String,
+    machine: String,
+    seconds: u64,
+    notes: Vec<String>,
+    rows: Vec<Figure>,
+}
+
+fn part_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(PARTS.iter().map(|it| PossibleValue::new(it.name).help(it.campaign)))
+}
+
+impl Score {
+    pub fn run(self) -> Result<Report> {
+        let root = Path::new(ROOT);
+        let build = output(command("git".into()).args(["rev-parse", "--short=12", "HEAD"]))?;
+        let directory = output_directory("score")?;
+        let program = std::env::current_exe()?;
+        let mut records = load()?;
+        let mut report = Report::new("score");
+        for part in PARTS {
+            if !self.parts.is_empty() && !self.parts.iter().any(|name| name == part.name) {
+                continue;
+            }
+            println!("{}: {}", part.name, part.arguments(self.seed));
+            let record = measure(part, self.seed, &mut Command::new(&program), &directory)?;
+            let named =
+                |row: Figure| Figure { name: format!("{}: {}", part.name, row.name), ..row };
+            report.record(record.rows.iter().cloned().map(named));
+            records.retain(|old| old.part != part.name);
+            records.push(Record { build: build.clone(), machine: machine(), ..record });
+            let lines: Result<Vec<_>, _> = records.iter().map(serde_json::to_string).collect();
+            fs::write(root.join(RECORDS), lines?.join("\n") + "\n")?;
+            fs::write(root.join(PAGE), page::render(&records))?;
+        }
+        if !self.parts.is_empty() {
+            report.notes.push(format!("only {}", self.parts.join(", ")));
+        }
+        report.notes.push(format!("written to {PAGE}"));
+        Ok(report)
+    }
+}
+
+fn load() -> Result<Vec<Record>> {
+    let text = fs::read_to_string(Path::new(ROOT).join(RECORDS)).context(RECORDS)?;
+    text.lines().map(|line| serde_json::from_str(line).context(RECORDS)).collect()
+}
+
+/// Runs `part` in a process of `runner`, and keeps its output and its report in `directory`.
+fn measure(part: &Part, seed: u64, runner: &mut Command, directory: &Path) -> Result<Record> {
+    let began = Instant::now();
+    let arguments = part.arguments(seed);
+    let json = directory.join(part.name).with_extension("json");
+    // If the process dies, the report of the previous run must not be taken for its own.
+    fs::write(&json, "")?;
+    let log = File::create(json.with_extension("log"))?;
+    runner.arg("--json").arg(&json).args(arguments.split(' '));
+    let status = runner.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()?;
+    let report: Report = serde_json::from_slice(&fs::read(&json)?).unwrap_or_default();
+    let mut rows = part.rows(report.figures);
+    let is_met = rows.iter().all(|row| row.verdict() == Verdict::Met);
+    if rows.is_empty() || (is_met && !status.success()) {
+        rows.push(Figure::measured("result", None, "").with_note(status.to_string()));
+    }
+    let seconds = began.elapsed().as_secs();
+    let part = part.name.to_owned();
+    Ok(Record { part, arguments, seconds, notes: report.notes, rows, ..Record::default() })
+}
+
+/// Describes the CPU and the memory of this machine.
+fn machine() -> String {
+    let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = cpus.lines().find_map(|line| line.strip_prefix("model name\t: "));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let gib = rustix::system::sysinfo().totalram.div_ceil(1 << 30);
+    format!("{cores} cores ({}), {gib} GiB", model.unwrap_or(std::env::consts::ARCH))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_has_a_missed_row_unless_it_succeeds_with_a_complete_report() {
+        let directory = output_directory(&format!("tmp/score-{}", std::process::id())).unwrap();
+        let part = PARTS.iter().find(|part| part.name == "abuse").unwrap();
+        let report = Report::of("abuse", vec![Figure::zero("a", 0), Figure::count("b", 1)]);
+        report.finish(Some(&directory.join("good"))).unwrap();
+        for (script, expected) in [
+            (r#"cp good "$1""#, &[Verdict::Met][..]),
+            ("true", &[Verdict::Missed]),
+            ("kill -9 $$", &[Verdict::Missed]),
+            (r#"head -c 40 good >"$1""#, &[Verdict::Missed]),
+            (r#"cp good "$1"; exit 1"#, &[Verdict::Met, Verdict::Missed]),
+        ] {
+            let mut runner = Command::new("sh");
+            runner.current_dir(&directory).args(["-c", script]);
+            let rows = measure(part, 1, &mut runner, &directory).unwrap().rows;
+            assert_eq!(rows.iter().map(Figure::verdict).collect::<Vec<_>>(), expected, "{script}");
+        }
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn the_page_follows_from_the_records_alone() {
+        let page = page::render(&load().unwrap());
+        let path = Path::new(ROOT).join(PAGE);
+        if std::env::var_os("BLESS").is_some() {
+            fs::write(&path, &page).unwrap();
+        }
+        assert_eq!(fs::read_to_string(path).unwrap(), page, "BLESS=1 rewrites the page");
+        assert_eq!(page::render(&[]).matches("**not run**").count(), PARTS.len());
+    }
+}
