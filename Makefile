@@ -1,7 +1,7 @@
 # Holdfast: `make cluster` for three local nodes, `make test` for the tests, `make help` for more.
 # The targets are thin; the work is in `holdfast local …` and cargo.
 
-CARGO ?= cargo
+export CARGO ?= cargo
 # The directory that cargo builds into. Only targets that need it ask cargo, and each of them once.
 TARGET = $(eval TARGET := $$(shell $$(GIVEN) CARGO="$(CARGO)" tests/target-dir))$(TARGET)
 # Before version 4.4, make hides the variables of its command line from `shell`, but not from cargo.
@@ -22,19 +22,17 @@ SECONDS ?= 10
 KEYS ?= 10000000
 REPORT ?= $(TARGET)/bench-engine-report
 
-# With `PROFILE=quick` on the command line, campaigns check the invariants of openraft.
-CAMPAIGN_PROFILE := $(if $(findstring command,$(origin PROFILE)),$(PROFILE),release)
-# One selection of packages for all programs: with another one cargo would choose other features of
-# libraries, and build most crates once more.
-PROGRAMS := $(CARGO) build --profile $(CAMPAIGN_PROFILE) --workspace --bins --examples --quiet
-PROGRAM = "$(TARGET)/$(CAMPAIGN_PROFILE)/examples"
+BINARIES := -p holdfast-cli -p holdfast-server
+STORAGE = --manifest-path tests/campaigns/Cargo.toml --target-dir "$(TARGET)"
 
-# `cargo doc` checks every crate that another one needs. It takes over what `cargo clippy` has just
-# checked if it names the same compiler with the same arguments, here `-D warnings`. With another
-# toolchain than the default one it checks them again.
-DRIVER = $(wildcard $(shell rustc --print sysroot)/bin/clippy-driver)
-AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPER="$(DRIVER)" \
-	CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__))
+# `PROFILE=dev` on the command line runs a campaign in the build of the tests; `quick` is an alias.
+CAMPAIGN_PROFILE := $(if $(findstring command,$(origin PROFILE)),$(PROFILE:quick=dev),release)
+RUNNER_PROFILE := $(CAMPAIGN_PROFILE)
+# Runs the campaign that is named like the target. Each listed variable that is set becomes an
+# option: SECONDS_EACH=5 is `--seconds-each 5`.
+campaign = PROFILE=$(CAMPAIGN_PROFILE) $(CARGO) run --profile $(RUNNER_PROFILE) --quiet \
+	-p holdfast-tests --bin campaign -- $@ $(strip $(foreach name,$1,$(option)))
+option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
 
 .DEFAULT_GOAL := help
 .PHONY: help help-all build cluster stop wipe start kill pause resume restart pids status logs \
@@ -43,7 +41,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        disasters
+        disasters lint-docs release-check
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -56,14 +54,14 @@ help help-all:
 
 build: ## build holdfast and holdfastd in target/release
 	@test -x $(HOLDFAST) || echo "The first build takes several minutes."
-	@$(CARGO) build --release --workspace --bins
+	@$(CARGO) build --release $(BINARIES)
 	@test -x $(HOLDFAST) -a -x "$(BIN)/holdfastd"
 
 package: ## build a static tarball, a Debian package and an image context in target/package (slow)
-	@CARGO="$(CARGO)" deploy/package
+	@deploy/package
 
 dist: ## build profile-guided production binaries in target/guided (slow)
-	@CARGO="$(CARGO)" bench/profile/guided
+	@bench/profile/guided
 
 ##@ Local cluster
 
@@ -101,27 +99,28 @@ pids: ### print "NODE PID" for each running node
 ##@ Tests
 
 test: ## run the tests of all crates, the three APIs on a real cluster, and a short simulation
-	@CARGO="$(CARGO)" tests/run short
+	@tests/run short
 
 test-long: ## run the slower tests: faults, long simulations, examples, storage campaigns
-	@CARGO="$(CARGO)" tests/run long $(BESIDE)
+	@tests/run long $(BESIDE)
 
 test-clients: ## lint, test and install the SDKs for Python and Go (CHECKS="lint test install")
-	@CARGO="$(CARGO)" tests/clients $(or $(CHECKS),lint test install)
+	@tests/clients $(or $(CHECKS),lint test install)
 
-lint: lint-code ## check formatting, style rules, clippy and documentation without changing files
-	@$(AS_CLIPPY) RUSTDOCFLAGS="-D warnings" \
-		$(CARGO) doc --profile quick --workspace --no-deps --quiet
+lint: lint-code lint-docs ## check formatting, style rules, clippy, dependencies and documentation
+	@$(CARGO) test --quiet -p holdfast-tidy --test all
 
-lint-code: ### the same without building the documentation
+lint-code: ### check formatting, clippy and dependencies
 	@$(CARGO) fmt --all --check
-	@$(CARGO) test --profile quick --quiet -p holdfast-tidy --test all
-	@$(CARGO) clippy --profile quick --workspace --all-targets --quiet -- -D warnings
-	@$(CARGO) clippy --profile quick --manifest-path tests/campaigns/Cargo.toml --workspace \
-		--target-dir "$(TARGET)" --lib --bins --test all --quiet -- -D warnings
+	@$(CARGO) clippy --all-targets --test long --quiet -- -D warnings
+	@$(CARGO) clippy $(STORAGE) --all-targets --quiet -- -D warnings
+	@tests/dependencies
+
+lint-docs: ### check that the documentation of the code builds without warnings
+	@RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --quiet
 
 fix: ## format the code and apply clippy's suggestions
-	@$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged --quiet
+	@$(CARGO) clippy --all-targets --test long --fix --allow-dirty --allow-staged --quiet
 	@$(CARGO) fmt --all
 
 ci: ## run test, test-long, lint-code and test-clients, as CI does
@@ -129,147 +128,132 @@ verify: ### same as ci
 ci verify:
 	@.ci/run
 
+release-check: ## run all checks that CI leaves out (ONLY=)
+	@ONLY="$(ONLY)" tests/release-check
+
 conformance: ## compare the etcd API with a real etcd server (SEEDS=10 ONLY=suite TLS=1)
-	@CARGO="$(CARGO)" tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \
+	@tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \
 		$(if $(filter-out 0 no false,$(TLS)),-tls)
 
-upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=0.2.0 SEED=)
-	@$(PROGRAMS)
-	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
-		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)
-
 test-deploy: ### test the tarball, the Debian package, the image, Compose and the chart (ONLY=)
-	@CARGO="$(CARGO)" ONLY="$(ONLY)" tests/deploy/run
+	@ONLY="$(ONLY)" tests/deploy/run
 
 test-rest: ### test the REST API against its OpenAPI description (EXAMPLES=100 per operation)
-	@CARGO="$(CARGO)" tests/rest/run --max-examples $(or $(EXAMPLES),100)
+	@tests/rest/run --max-examples $(or $(EXAMPLES),100)
 
 test-console: ### test the console in headless Chromium (MOCK=1 uses mock data and skips the build)
-	@CARGO="$(CARGO)" tests/console/run $(if $(MOCK),mock)
+	@tests/console/run $(if $(MOCK),mock)
 
 test-s3: ### back up to a real S3 server, SeaweedFS, restart it meanwhile, and restore
-	@CARGO="$(CARGO)" tests/s3
+	@tests/s3
 
 test-kubernetes: ### run kube-apiserver on Holdfast, and move a running one from etcd (ONLY=)
-	@CARGO="$(CARGO)" tests/conformance/kubernetes/run $(if $(ONLY),-only "$(ONLY)")
+	@tests/conformance/kubernetes/run $(if $(ONLY),-only "$(ONLY)")
 
 test-patroni: ### run Patroni with two PostgreSQL servers through node and leader failures
-	@CARGO="$(CARGO)" tests/patroni/run
+	@tests/patroni/run
 
 check-platforms: ### build a program with the SDK for macOS, and check the errors on other platforms
-	@CARGO="$(CARGO)" tests/platforms
+	@tests/platforms
 
-##@ Campaigns
+##@ Campaigns (`cargo campaign NAME --help` has the details and defaults)
 
-simulate: ## replay one seed of the simulation and print its trace (SEED=7)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate replay $(or $(SEED),1)
+simulate: ## replay one seed of a simulation and print its trace (SEED= OF=)
+	@$(call campaign,SEED OF)
 
-campaign: ## simulate many seeds, saving failures in target/simulate (RUNS= SEED=first SECONDS_EACH=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate campaign $(or $(RUNS),2000) $(or $(SEED),1000) $(SECONDS_EACH)
+campaign: ## simulate many seeds with random faults (RUNS= SEED= SECONDS_EACH=)
+	@$(call campaign,RUNS SEED SECONDS_EACH)
 
-torture: ## test real processes under every workload and fault (MINUTES=10 SEED= ONLY= WITH= SDK=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/torture run --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) \
-		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH)) $(if $(SDK),--sdk $(SDK))
+torture: ## test real processes under every workload and fault (MINUTES= SEED= ONLY= WITH= SDK=)
+	@$(call campaign,MINUTES SEED ONLY WITH SDK)
 
-score: ## write the reliability scorecard to tests/score (PARTS="torture leases …" SEED=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/score --seed $(or $(SEED),1) $(PARTS)
+leases: ### check for stale reads under clock faults, pauses and restarts (SCHEDULES= SEED=)
+	@$(call campaign,SCHEDULES SEED)
 
-leases: ### check for stale reads under clock faults, pauses and restarts (SCHEDULES= SEED=first)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate leases $(or $(SCHEDULES),5000) $(SEED)
+steps: ### kill the driver, leader, source or target at each step of a move (RUNS= SEED=)
+	@$(call campaign,RUNS SEED)
 
-steps: ### kill the driver, leader, source or target at each step of a move (RUNS=200 SEED=first)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate steps $(or $(RUNS),200) $(SEED)
+splits: ### kill or pause any party at each step of a split (RUNS= SEED=)
+	@$(call campaign,RUNS SEED)
 
-splits: ### kill or pause any party at each step of a split (RUNS=200 SEED=first)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate splits $(or $(RUNS),200) $(SEED)
+operator: ### restart, replace and drain nodes whenever all are ready (RUNS= SEED=)
+	@$(call campaign,RUNS SEED)
 
-operator: ### restart, replace and drain nodes whenever all are ready (RUNS=200 SEED=first)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate operators $(or $(RUNS),200) $(SEED)
+determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=)
+	@$(call campaign,SEEDS SEED)
 
-determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=first)
-	@$(PROGRAMS)
-	@$(PROGRAM)/simulate same $(or $(SEEDS),4) $(SEED)
+availability: ### measure write downtime after each kind of fault (EVENTS= ONLY=)
+	@$(call campaign,EVENTS ONLY)
 
-availability: ### measure write downtime after each kind of fault (EVENTS=30 ONLY=kill,pause,…)
-	@$(PROGRAMS)
-	@$(PROGRAM)/torture availability --events $(or $(EVENTS),30) $(if $(ONLY),--only $(ONLY))
+lifetimes: ### check that leases expire on time on real processes (GRANTS= SEED=)
+	@$(call campaign,GRANTS SEED)
 
-lifetimes: ### check that leases expire on time on real processes (GRANTS=5000 SEED=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/torture leases --grants $(or $(GRANTS),5000) --seed $(or $(SEED),1)
+abuse: ### measure the memory use of overloaded nodes (FOR= SEED=)
+	@$(call campaign,FOR SEED)
 
-disasters: ### compare random backups, restores and recoveries with a model (RUNS=30 STEPS=60 SEED=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/torture disasters --runs $(or $(RUNS),30) --steps $(or $(STEPS),60) \
-		--seed $(or $(SEED),1)
+disasters: ### compare random backups, restores and recoveries with a model (RUNS= STEPS= SEED=)
+	@$(call campaign,RUNS STEPS SEED)
 
-trials: ### run large-scale tests of drops, removals, stalls, logins and limits (ONLY= SCALE=100)
-	@$(PROGRAMS)
-	@$(PROGRAM)/trials --scale $(or $(SCALE),100) $(if $(ONLY),--only $(ONLY))
+trials: ### run large-scale tests of drops, removals, stalls, logins and limits (ONLY= SCALE=)
+	@$(call campaign,ONLY SCALE)
 
-abuse: ### measure the memory use of overloaded nodes (FOR=60 seconds, SEED=)
-	@$(PROGRAMS)
-	@$(PROGRAM)/torture abuse --seconds $(or $(FOR),60) --seed $(or $(SEED),1)
+upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM= SEED=)
+	@$(call campaign,FROM SEED)
 
 storm-storage: ### crash and corrupt the engine and journal (IMAGES= FAULTS= KILLS= SEED= REPLAY=)
-	@CARGO="$(CARGO)" IMAGES="$(IMAGES)" FAULTS="$(FAULTS)" KILLS="$(KILLS)" SEED="$(SEED)" \
-		tests/campaigns/storage/run $(REPLAY)
+	@$(call campaign,IMAGES FAULTS KILLS SEED REPLAY PEERS SCHEDULES)
 
-fuzz: ### fuzz the decoders of the engine, journal and etcd snapshots (ROUNDS=20000 per decoder)
-	@ROUNDS=$(or $(ROUNDS),20000) $(CARGO) test --release --quiet -p holdfast-lsm \
-		-p holdfast-journal -p holdfast-bolt -p holdfast-etcdfile --lib fuzz
+fuzz: ### fuzz the decoders of the engine, journal and etcd snapshots (ROUNDS=)
+	@$(call campaign,ROUNDS)
 
-defects: ### check that the tests, or SEEDS=1000 random seeds, catch injected bugs (BUDGET=180)
-	@CARGO="$(CARGO)" tests/campaigns/defects/run \
-		$(if $(SEEDS),--random $(or $(SEED),1000) $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
+defects: ### check that tests, or random seeds, catch injected bugs (NAMES= SEEDS= SEED= BUDGET=)
+	@$(call campaign,NAMES SEEDS SEED BUDGET)
+
+# For these, the runner only starts other builds, so it shares that of the tests.
+storm-storage fuzz defects: RUNNER_PROFILE := dev
+
+score: ## write the reliability scorecard to tests/score (PARTS="torture leases …" SEED=)
+	@$(call campaign,SEED) $(PARTS)
 
 coverage: ### list the functions that random simulations never reach (RUNS=200 SEED=first)
-	@CARGO="$(CARGO)" tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)
+	@tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)
 
 ##@ Benchmarks
 
 bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per measurement, ONLY=)
-	@test -n "$(HOLDFAST_BINARY)" || $(CARGO) build --profile dist --workspace --bins --quiet
+	@test -n "$(HOLDFAST_BINARY)" || $(CARGO) build --profile dist $(BINARIES) --quiet
 	@"$(or $(HOLDFAST_BINARY),$(TARGET)/dist/holdfast)" bench suite --seconds $(SECONDS) \
 		$(if $(ONLY),--only $(ONLY))
 
 bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ETCD_REPORT=)
-	@CARGO="$(CARGO)" bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
+	@bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
 		$(if $(ONLY),-only "$(ONLY)") $(if $(CLIENTS),-clients "$(CLIENTS)")
 
 bench-footprint: ### compare memory and disk space with etcd under Kubernetes' requests (SCALE=100)
-	@CARGO="$(CARGO)" bench/etcd/footprint/run
+	@bench/etcd/footprint/run
 
 bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
-	@CARGO="$(CARGO)" bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
+	@bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
 
 bench-sdk: ### compare the puts per second of the Go SDK and etcd's Go client (ROUNDS=5)
-	@CARGO="$(CARGO)" bench/sdk/run -rounds $(or $(ROUNDS),5)
+	@bench/sdk/run -rounds $(or $(ROUNDS),5)
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
-	@CARGO="$(CARGO)" bench/report
+	@bench/report
 
 bench-engine: ### compare the storage engine with RocksDB and fjall (ONLY= SCALE= ROUNDS= REPORT=)
-	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"
+	@bench/engine/run --keys $(KEYS) --report "$(REPORT)"
 
 bench-scale: ### measure reads, writes, memory and restarts of a large node (KEYS=10000000 NODES=1)
-	@test -n "$(HOLDFAST_BINARY)" || $(PROGRAMS)
+	@test -n "$(HOLDFAST_BINARY)" || $(CARGO) build --release $(BINARIES) --quiet
 	@"$(or $(HOLDFAST_BINARY),$(BIN)/holdfast)" bench scale --keys $(KEYS) --seconds $(SECONDS) \
 		$(if $(NODES),--nodes $(NODES)) $(if $(CACHE),--cache-bytes $(CACHE))
 
 bench-profile: ### profile puts and measure the cost of a log entry (SECONDS=10 ROUNDS=3)
-	@CARGO="$(CARGO)" bench/profile/run $(SECONDS) $(or $(ROUNDS),3)
+	@bench/profile/run $(SECONDS) $(or $(ROUNDS),3)
 	@echo
-	@CARGO="$(CARGO)" bench/profile/counts $(SECONDS)
+	@bench/profile/counts $(SECONDS)
 
 bench-plan: ### time the placement of 2,000 ranges on 50 nodes
 	@$(CARGO) bench --profile dist --quiet -p holdfast-placement --bench plan
