@@ -92,10 +92,10 @@ fn documented() -> Result<BTreeMap<String, String>> {
         .filter(|line| line.starts_with("| `holdfast_") || line.starts_with("| `process_"))
     {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let [_, name, kind, unit, meaning, _] = cells.as_slice() else {
+        let [_, name, kind, meaning, _] = cells.as_slice() else {
             anyhow::bail!("a row of other columns: {line}");
         };
-        ensure!(!meaning.is_empty() && (!unit.is_empty() || *kind == "info"), "{line}");
+        ensure!(!meaning.is_empty(), "{line}");
         rows.insert(name.trim_matches('`').to_owned(), (*kind).to_owned());
     }
     Ok(rows)

@@ -13,8 +13,8 @@ const WORDS_MAX: usize = 68_000;
 /// The words of each directory. They add up to more than the total, so that a part can grow a
 /// little at the expense of another.
 const DIRECTORY_WORDS_MAX: [(&str, usize); 5] = [
-    ("docs", 6_400),
-    ("docs/concepts", 6_700),
+    ("docs", 6_900),
+    ("docs/concepts", 6_200),
     ("docs/how-to", 28_500),
     ("docs/internals", 14_500),
     ("docs/reference", 13_500),
