@@ -15,7 +15,7 @@
 //! more tables in spite of point reads: these pay one filter for each, but a write would pay for
 //! compressing its share of the next level again and again. A scan or a lack of space ends that.
 //!
-//! Cutting begins after four such memtables in a row, except in ranges that consist mostly of blob
+//! Cutting begins after four unread memtables in a row, except in ranges that are mostly blob
 //! files. A restart or an exhausted quota also restores the weights. The price is that watches that
 //! catch up and searches for leases read more tables, and that a record without history is flushed
 //! more often. A memtable is quiet after 10 to 20 s with almost no writes.
