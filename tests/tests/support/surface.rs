@@ -35,11 +35,13 @@ pub fn is_whole(name: &str, present: &Surface) -> Result<()> {
     Ok(())
 }
 
-/// Returns the entries in a section of a help page, each on one line.
+/// Returns the entries of a help page under all headings that end with `section`, each on one line.
 pub fn entries(help: &str, section: &str) -> Vec<String> {
-    let lines = help.lines().skip_while(|line| *line != section).skip(1);
+    let is_wanted = |heading: &str| heading.to_lowercase().ends_with(&section.to_lowercase());
+    let sections = help.split("\n\n").filter_map(|part| part.split_once('\n'));
+    let lines = sections.filter(|(heading, _)| is_wanted(heading)).flat_map(|part| part.1.lines());
     let mut entries: Vec<String> = Vec::new();
-    for line in lines.take_while(|line| !line.is_empty()) {
+    for line in lines {
         let text = line.trim_start();
         let is_first = match line.len() - text.len() {
             2 => true,

@@ -6,6 +6,7 @@
 mod auth;
 mod cluster;
 pub mod errors;
+mod help;
 mod keyspace;
 mod local;
 #[cfg(test)]
@@ -491,7 +492,7 @@ pub fn grammar() -> clap::Command {
         });
         command.mut_subcommands(|sub| plain(sub, &path)).override_usage(usage)
     }
-    plain(Cli::command().mut_args(settings::without_empty_variable), "")
+    help::arranged(plain(Cli::command().mut_args(settings::without_empty_variable), ""))
 }
 
 /// Whether the command line or the environment sets the global option `id`. Without a keyspace,

@@ -9,8 +9,7 @@ use clap::{Arg, Command};
 use crate::args::grammar;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
-const REGENERATE: &str =
-    "BLESS=1 cargo test --profile quick -p holdfast-cli --bin holdfast reference";
+const REGENERATE: &str = "BLESS=1 cargo test -p holdfast-cli --bin holdfast reference";
 /// Maximum length of a line of prose, in characters.
 const COLUMNS: usize = 120;
 const PURPOSE: &str = "This page lists every command of `holdfast`, the command-line client, with \
