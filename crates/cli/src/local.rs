@@ -282,7 +282,7 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
         chosen(&layout, arguments)?;
         let is_down = layout.process(node).is_none();
         if is_down {
-            lifecycle::refuse_taken_ports(&layout, &[node])?;
+            lifecycle::check_launch(&layout, &[node])?;
             lifecycle::prepare_all(&layout)?;
             lifecycle::launch(&layout, node)?;
         }

@@ -13,6 +13,7 @@ mod layout;
 pub mod lifecycle;
 mod ports;
 mod process;
+mod server;
 
 pub use here::endpoints_here;
 pub use layout::Layout;

@@ -13,8 +13,8 @@ use rustix::process::Signal;
 
 use crate::certificates::{self, CLIENT_CERTIFICATES};
 use crate::layout::Layout;
-use crate::ports;
 use crate::process::spawn_detached;
+use crate::{ports, server};
 
 /// Time between SIGTERM and SIGKILL.
 pub const STOP_LIMIT: Duration = Duration::from_secs(15);
@@ -36,20 +36,20 @@ const OF_ONE_NODE: &[&str] = &[
     "HOLDFAST_ETCD__LISTEN",
 ];
 
-/// Checks that the ports of `nodes` are free.
+/// Checks that `nodes` can be started, before anything is written for them.
 ///
 /// # Errors
-/// A port is taken; the text names its likely owner.
-pub fn refuse_taken_ports(layout: &Layout, nodes: &[u16]) -> Result<()> {
+/// A port is taken, and the text names its likely owner; or the server binary is missing.
+pub fn check_launch(layout: &Layout, nodes: &[u16]) -> Result<()> {
     let problems: Vec<String> = nodes
         .iter()
         .flat_map(|i| [layout.client(*i), layout.peer(*i), layout.http(*i)])
         .filter_map(|address| ports::problem(&address))
         .collect();
-    if problems.is_empty() {
-        return Ok(());
+    if !problems.is_empty() {
+        return Err(refused(format!("nothing was started: {}", problems.join("; "))));
     }
-    Err(refused(format!("nothing was started: {}", problems.join("; "))))
+    if nodes.is_empty() { Ok(()) } else { server::require(&layout.server) }
 }
 
 /// Starts every node that is down and returns their numbers. If a port is taken, it starts none.
@@ -58,7 +58,7 @@ pub fn refuse_taken_ports(layout: &Layout, nodes: &[u16]) -> Result<()> {
 /// A port is taken; the text names its likely owner.
 pub fn launch_missing(layout: &Layout) -> Result<Vec<u16>> {
     let down: Vec<u16> = layout.numbers().filter(|i| layout.process(*i).is_none()).collect();
-    refuse_taken_ports(layout, &down)?;
+    check_launch(layout, &down)?;
     prepare_all(layout)?;
     for i in &down {
         launch(layout, *i)?;
@@ -86,13 +86,6 @@ pub fn prepare_all(layout: &Layout) -> Result<()> {
 /// # Errors
 /// The server binary is missing or cannot be started.
 pub fn launch(layout: &Layout, i: u16) -> Result<()> {
-    if !layout.server.exists() {
-        let server = layout.server.display();
-        bail!(
-            "{server} is missing; it must be in the same directory as `holdfast` \
-             (run `make build`)"
-        );
-    }
     let mut arguments = vec!["--config".to_owned(), layout.config(i).display().to_string()];
     for setting in layout.settings_of(i) {
         arguments.extend(["--set".to_owned(), setting]);
@@ -111,6 +104,7 @@ pub fn launch(layout: &Layout, i: u16) -> Result<()> {
 /// # Errors
 /// It does not start.
 pub async fn restart(layout: &Layout, i: u16) -> Result<()> {
+    server::require(&layout.server)?;
     stop(layout, &[i]);
     launch(layout, i)?;
     await_answer(layout, i).await?;
