@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::args::{Cli, Cluster, Output};
 use crate::exit::{Exit, code_name, failure, refused};
-use crate::keyspace::keyspace_json;
+use crate::keyspace::{keyspace_json, warn_of_two_replicas};
 use crate::output::{self, Table};
 use crate::{hot, manual_move, moves, nodes, recover, session, splits, status, upgrade};
 
@@ -139,6 +139,11 @@ async fn init(
     let answer = client.init(admin::within(CREATE_LIMIT, request)).await;
     let answer = answer.map_err(|status| failed(&status))?.into_inner();
     splits::confirm_default(first, asked, !answer.already).await?;
+    if !answer.already {
+        for name in [holdfast_model::DEFAULT_KEYSPACE, holdfast_model::ETCD_KEYSPACE] {
+            warn_of_two_replicas(name, replication_factor);
+        }
+    }
     let id: String = answer.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
     let nodes = answer.nodes.len();
     let word = if answer.already { "was already bootstrapped" } else { "bootstrapped" };

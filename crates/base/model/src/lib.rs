@@ -28,7 +28,7 @@ pub use ids::{
 };
 pub use map::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, MapError,
-    NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits,
+    NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits, two_replicas_warning,
 };
 pub use position::{hashed_part, position};
 pub use size::{SIZE_UNITS, SizeError, parse_size};

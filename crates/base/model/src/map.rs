@@ -394,6 +394,14 @@ impl ClusterMap {
     }
 }
 
+/// Returns the warning for a keyspace whose replication factor is set to 2.
+pub fn two_replicas_warning(keyspace: &str) -> String {
+    format!(
+        "2 replicas are less available than 1, because a range stops if either of them fails; use \
+         `holdfast keyspace alter {keyspace} --replication-factor 3`"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

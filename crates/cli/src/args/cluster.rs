@@ -19,7 +19,8 @@ pub enum Cluster {
         /// the request.
         #[arg(long, value_delimiter = ',')]
         peers: Vec<String>,
-        /// Number of replicas per range; 0 means 3, or fewer if there are fewer nodes.
+        /// Number of replicas per range; 0 means 3, or fewer if there are fewer nodes. Avoid 2,
+        /// which is less available than 1.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
         /// Whether the ranges of the keyspace `default` split. It starts with one range if they

@@ -87,7 +87,8 @@ pub enum Keyspace {
         /// Its settings for splits.
         #[command(flatten)]
         splitting: SplitArgs,
-        /// Number of replicas per range; 0 means the cluster's default.
+        /// Number of replicas per range; 0 means the cluster's default. Avoid 2, which is less
+        /// available than 1.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
         /// History to keep: a duration such as 10m, a number of revisions, `latest` (none)

@@ -301,6 +301,13 @@ fn note_unless(is_set: bool, setting: &str) {
     }
 }
 
+/// Warns if the replication factor that was set for the keyspace `name` is 2.
+pub fn warn_of_two_replicas(name: &str, factor: u32) {
+    if factor == 2 {
+        output::note(&format!("warning: {}", holdfast_model::two_replicas_warning(name)));
+    }
+}
+
 /// Reports that the ranges of a keyspace get fewer replicas than `wanted`, and why.
 async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
     if wanted == possible {
@@ -336,6 +343,7 @@ async fn alter(
     note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
     note_unless(has_limits(&keyspace, limits), "limit");
     if let Some(wanted) = factor {
+        warn_of_two_replicas(name, wanted);
         note_replicas(cli, wanted, keyspace.replication_factor).await;
     }
     Ok(keyspace)
@@ -387,7 +395,9 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             note_range_size(&keyspace, splitting.range_size);
             note_unless(keyspace.quota_bytes == *quota, "quota");
             note_unless(has_limits(&keyspace, *limits), "limit");
-            if keyspace.replication_factor_requested == Some(*replication_factor) {
+            let requested = keyspace.replication_factor_requested;
+            warn_of_two_replicas(name, requested.unwrap_or(*replication_factor));
+            if requested == Some(*replication_factor) {
                 note_replicas(cli, *replication_factor, keyspace.replication_factor).await;
             }
             let document = changed_json(&keyspace, "created");

@@ -222,6 +222,8 @@ impl Plan {
                 "keyspace {name:?} gets 1 replica, as in the backup; raise that with `holdfast \
                  keyspace alter {name} --replication-factor 3`"
             ));
+        } else if replicas_requested == 2 {
+            self.warnings.push(holdfast_model::two_replicas_warning(&name));
         }
         let (bytes, bytes_min) = sizes(snapshot);
         Ok(KeyspacePlan {
