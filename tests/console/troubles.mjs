@@ -259,6 +259,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     };
     const page = await open("connect", { before: forbid });
     await page.getByRole("button", { name: /^Theme/ }).click();
+    await page.getByText("Theme: Light").waitFor();
     assert.equal(await page.getByRole("button", { name: "Copy" }).count(), 0);
     await close(page);
   },

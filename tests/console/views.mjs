@@ -55,6 +55,16 @@ export const views = ({ nodes, open, close, put }) => ({
     await close(page, "read-only");
   },
 
+  async "the disk usage is what the files of the nodes take"() {
+    if (!nodes.isReal) return "made-up nodes have no files";
+    const page = await open("overview");
+    const figure = page.locator(".figure", { hasText: "Disk usage" }).locator("b");
+    const shown = parseFloat(await figure.filter({ hasText: "MiB" }).innerText());
+    const { stdout } = await run("du", ["-sm", "--exclude=BALLAST", `${process.env.WORK}/cluster`]);
+    assert.ok(Math.abs(shown / parseFloat(stdout) - 1) < 0.1, `${shown} MiB, but du: ${stdout}`);
+    await close(page);
+  },
+
   async "the overview shows the last backups as text, or how to create one"() {
     const page = await open("overview");
     await page.getByText("holdfast backup create STORE").waitFor();
@@ -136,6 +146,8 @@ export const views = ({ nodes, open, close, put }) => ({
     };
     const [quiet, busy] = [await map.evaluate(shade, 0.25), await map.evaluate(shade, 0.75)];
     assert.ok(quiet > 0 && quiet < 50 && busy > 200, `${quiet} and ${busy}`);
+    const labels = page.locator(".heat .labels").last().locator("span");
+    assert.deepEqual(await labels.allInnerTexts(), ["7 default", "8 default"]);
     await map.press("ArrowDown");
     await page.getByText("Range 8 (default), now: 1,000 writes per second").waitFor();
     await map.press("ArrowLeft");

@@ -73,7 +73,7 @@ function theme(next) {
   document.documentElement.style.colorScheme = chosen || "light dark";
   const names = Object.keys(THEMES);
   const button = part("theme");
-  show(button, THEMES[chosen] ?? THEMES[""]);
+  show(button, `Theme: ${THEMES[chosen] ?? THEMES[""]}`);
   button.setAttribute("aria-label", `Theme: ${THEMES[chosen]}. Switch theme`);
   button.onclick = () => theme(names[(names.indexOf(chosen) + 1) % names.length]);
 }

@@ -7,6 +7,8 @@ import { keyspaces, note } from "./ring.js";
 
 const MINUTES = 60;
 const ROWS_MAX = 100;
+/** Row labels that fit beside a heat map. */
+const LABELS_MAX = 12;
 /** The heat map is fetched less often than the rest: its columns are minutes. */
 const HEAT_PERIOD = 15_000;
 
@@ -99,6 +101,16 @@ function paint(canvas, state) {
   );
 }
 
+/** The labels of the rows. Of many ranges, those at even distances are labelled. */
+function labels(ranges) {
+  const length = Math.min(ranges.length, LABELS_MAX);
+  const label = (_, i) => {
+    const range = ranges[Math.floor(((i + 0.5) * ranges.length) / length)];
+    return h("span", null, `${range.id} ${range.keyspace}`);
+  };
+  return h("div", { class: "labels", "aria-hidden": true }, Array.from({ length }, label));
+}
+
 /** One heat map; the pointer and the arrow keys move over its cells. */
 function map(state, kind, draw) {
   const ranges = shown(state);
@@ -135,7 +147,8 @@ function map(state, kind, draw) {
   return h(
     "figure",
     { class: "heat" },
-    h("figcaption", null, kind === "reads" ? "Reads" : "Writes"),
+    h("figcaption", null, kind === "reads" ? "Reads by range" : "Writes by range"),
+    labels(ranges),
     h("canvas", {
       "data-kind": kind,
       role: "img",

@@ -357,6 +357,12 @@ impl Journal {
         self.lock().usage()
     }
 
+    /// Bytes that the segments take on disk, including their free parts and the prepared ones.
+    pub fn file_bytes(&self) -> u64 {
+        let state = self.lock();
+        state.ledger.bytes() + state.spare_bytes()
+    }
+
     /// Bytes all segments together may take.
     pub fn limit(&self) -> u64 {
         self.lock().options.limit_bytes

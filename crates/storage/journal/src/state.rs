@@ -173,10 +173,14 @@ impl JournalState {
     /// Returns the bytes that further files may take within the limit. A longer segment of
     /// earlier options counts as a long one: without spares, the log could never leave it.
     pub(crate) fn bytes_left(&self) -> u64 {
-        let short = (self.spares - self.long_spares) as u64 * self.options.short_bytes();
-        let long = self.long_spares as u64 * self.options.segment_bytes;
         let used = self.ledger.bytes_capped(self.options.segment_bytes);
-        self.options.limit_bytes.saturating_sub(used + short + long)
+        self.options.limit_bytes.saturating_sub(used + self.spare_bytes())
+    }
+
+    /// Bytes of the prepared segments.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let short = (self.spares - self.long_spares) as u64 * self.options.short_bytes();
+        short + self.long_spares as u64 * self.options.segment_bytes
     }
 
     /// Bytes of all segments in use, without the free part of the current one.

@@ -150,7 +150,7 @@ impl Sources {
         let EngineTotals { stats: total, table_bytes, .. } = self.registry.engine_totals();
         v1::NodeFigures {
             free_bytes: self.registry.available_bytes(),
-            used_bytes: table_bytes + self.registry.journal().usage(),
+            used_bytes: table_bytes + self.registry.journal().file_bytes(),
             compaction_debt_bytes: total.debt_bytes,
             lag_bytes: self.lag_bytes(),
             ..v1::NodeFigures::default()

@@ -119,6 +119,16 @@ fn a_log_that_grows_slowly_reaches_its_limit_with_few_files() {
 }
 
 #[test]
+fn file_bytes_are_the_size_of_all_segment_files() {
+    let mut rig = with_group(two_sizes());
+    for _ in 0..10 {
+        turn_over(&mut rig, 20, Duration::ZERO);
+        rig.settle();
+        assert_eq!(rig.journal.file_bytes(), sizes(&rig).iter().sum::<u64>());
+    }
+}
+
+#[test]
 fn the_largest_entry_fits_wherever_a_short_segment_ends() {
     for before in 0..32 {
         let mut rig = with_group(two_sizes());
