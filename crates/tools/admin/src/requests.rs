@@ -64,16 +64,6 @@ impl<'a> Member<'a> {
         Err(search::unreachable(self.id, &why))
     }
 
-    /// Connects to the one of `members` that responds first.
-    pub async fn connect_any(
-        members: impl IntoIterator<Item = Self>,
-        timeout: Duration,
-    ) -> Result<(Self, ClusterClient<Channel>)> {
-        let connect = |member: Self| async move { Ok((member, member.connect(timeout).await?)) };
-        let mut asked = staggered(members.into_iter().map(connect));
-        next_success(&mut asked).await
-    }
-
     /// Returns how often a request is worth repeating while other nodes respond to it.
     pub fn tries(self) -> usize {
         (TRIES_PER_NODE * self.map.nodes.len()).clamp(1, TRIES_MAX)
