@@ -3,33 +3,22 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-use crate::mock::{Mock, holdfast};
+use crate::mock::Mock;
+use crate::support::{command, outcome, script, stderr, with_growing_limit};
 
-/// Runs `holdfast LINE` in `folder`; returns its exit code and all that it says.
-fn tell(folder: &Path, endpoints: &str, line: &str) -> (Option<i32>, String) {
-    let mut command = holdfast(endpoints, &line.split(' ').collect::<Vec<_>>());
-    let Output { status, stdout, stderr } = command.current_dir(folder).output().unwrap();
-    (status.code(), String::from_utf8([stdout, stderr].concat()).unwrap())
-}
-
-/// As [`tell`], for a command that has to end with `code`.
+/// Runs `holdfast LINE` in `folder`, which has to exit with `code`; returns all that it prints.
 pub fn run(folder: &Path, endpoints: &str, line: &str, code: i32) -> String {
-    let (ended, said) = tell(folder, endpoints, line);
+    let (ended, said) = outcome(&command(endpoints, line).current_dir(folder).output().unwrap());
     assert_eq!(ended, Some(code), "{line}: {said}");
     said
 }
 
 /// Runs a command as it is typed into a shell in `folder`.
 pub fn shell(folder: &Path, command: &str) {
-    let programs = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().unwrap().display();
-    let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
-    let mut shell = Command::new("sh");
-    let output = shell.args(["-c", command]).env("PATH", path).current_dir(folder).output();
-    let output = output.unwrap();
+    let output = script("", folder, command);
     assert!(output.status.success(), "{command}: {output:?}");
 }
 
@@ -157,10 +146,13 @@ fn commands_reach_an_encrypted_node_with_the_right_certificates_alone() {
 fn a_node_that_does_not_encrypt_is_named_as_such() {
     let folder = certificates();
     let mock = Mock::start();
-    let line = "--ca certs/ca.crt --timeout 2s mset a=1";
-    let (code, said) = tell(folder.path(), &mock.address, line);
-    assert!(code == Some(2) || code == Some(3), "{said}");
-    assert!(said.contains("does not appear to use TLS"), "{said}");
+    with_growing_limit(500, |limit| {
+        let line = format!("holdfast --ca certs/ca.crt --timeout {limit:?} mset a=1");
+        match outcome(&script(&mock.address, folder.path(), &line)) {
+            (Some(2 | 3), said) if said.contains("does not appear to use TLS") => Ok(()),
+            (_, said) => Err(said),
+        }
+    });
 }
 
 #[test]
@@ -175,7 +167,7 @@ fn a_token_that_others_can_read_in_the_profile_is_used_with_a_warning() {
         command.env_remove("HOLDFAST_ENDPOINTS").env("XDG_CONFIG_HOME", folder.path());
         let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stderr).unwrap()
+        stderr(&output)
     };
     let told = look(0o644);
     assert!(told.contains("chmod 600") && !told.contains("secret"), "{told}");

@@ -4,29 +4,13 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Stdio;
 
 use crate::load::{load, pipe, resume, written};
-use crate::lock::eventually;
 use crate::mock::Mock;
+use crate::support::{eventually, script, stderr};
 
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/imports");
-
-/// Runs a shell command in `directory`, where `holdfast` talks to `mock`.
-fn shell(mock: &Mock, directory: &Path, script: &str) -> Output {
-    let holdfast = mock.holdfast(&[]);
-    let mut shell = Command::new("sh");
-    for (name, value) in holdfast.get_envs() {
-        match value {
-            Some(value) => shell.env(name, value),
-            None => shell.env_remove(name),
-        };
-    }
-    shell.env("BINARY", holdfast.get_program()).env("XDG_STATE_HOME", directory);
-    let script = format!("holdfast() {{ \"$BINARY\" \"$@\"; }}; {script}");
-    shell.args(["-c", &script]).current_dir(directory).output().unwrap()
-}
 
 #[test]
 fn each_sample_is_loaded_without_flags_or_warnings_from_a_file_and_a_pipe() {
@@ -79,14 +63,14 @@ fn each_suggested_command_loads_the_file_that_was_refused() {
         ("gzip", r"printf 'a/b\tü\nc\tcu' | gzip | head -c -8".to_owned()),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let run = |script: &str| shell(&mock, directory.path(), script);
+        let run = |text: &str| script(&mock.address, directory.path(), text);
         if tools.split(' ').any(|tool| !run(&format!("command -v {tool}")).status.success()) {
             eprintln!("SKIPPED: `{make}` needs {tools}");
             continue;
         }
         let before = written(&mock).len();
         let refused = run(&format!("({make}) >FILE; holdfast load FILE"));
-        let said = String::from_utf8(refused.stderr).unwrap();
+        let said = stderr(&refused);
         assert_eq!((refused.status.code(), written(&mock).len()), (Some(2), before), "{said}");
         let remedy = said.split('`').find(|part| part.ends_with("| holdfast load -")).expect(&said);
         let loaded = run(remedy);
@@ -112,12 +96,15 @@ fn each_suggested_flag_loads_the_file() {
     ] {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("FILE"), text).unwrap();
-        let said = shell(&mock, directory.path(), "holdfast load FILE").stderr;
+        let said = script(&mock.address, directory.path(), "holdfast load FILE").stderr;
         assert!(String::from_utf8_lossy(&said).contains(flags), "{}", said.escape_ascii());
         let before = written(&mock).len();
         let argument = if flags == "--delimiter" { "'|'" } else { "" };
-        let loaded =
-            shell(&mock, directory.path(), &format!("holdfast load FILE {flags} {argument}"));
+        let loaded = script(
+            &mock.address,
+            directory.path(),
+            &format!("holdfast load FILE {flags} {argument}"),
+        );
         assert!(loaded.status.success(), "{loaded:?}");
         assert_eq!(written(&mock).split_off(before), [record]);
     }

@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use holdfast_env::Disk;
 use holdfast_env::real::RealDisk;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::support::{holdfast, stdout};
 
 const TABLE: &str = "ranges/1-1/gen-0000000001/0000000001.tbl";
 const BLOB: &str = "ranges/1-1/gen-0000000001/0000000002.blob";
@@ -37,12 +39,7 @@ fn data() -> TempDir {
 }
 
 fn inspect(what: &str, path: &Path, more: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-    command.arg("inspect").arg(what).arg(path).args(more).output().unwrap()
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8(output.stdout.clone()).unwrap()
+    holdfast("", &["inspect", what]).arg(path).args(more).output().unwrap()
 }
 
 /// Returns every file below `dir` with its content.
@@ -77,12 +74,12 @@ fn whole_files_of_every_kind_are_shown_verified_and_left_as_they_are() {
     for (what, path, shown) in cases {
         let path = dir.path().join(path);
         let output = inspect(what, &path, &["--verify", "--dump"]);
-        let said = text(&output);
+        let said = stdout(&output);
         assert_eq!(output.status.code(), Some(0), "{what} {said} {output:?}");
         assert!(said.contains(shown), "{what}: no {shown} in {said}");
         assert!(said.contains("no damage found"), "{said}");
         let output = inspect(what, &path, &["--verify", "--json"]);
-        let json: Value = serde_json::from_str(&text(&output)).unwrap();
+        let json: Value = serde_json::from_str(&stdout(&output)).unwrap();
         assert_eq!(json["problems"], Value::Array(Vec::new()));
         assert!(json["parts"].as_array().is_some_and(|parts| !parts.is_empty()), "{json}");
     }
@@ -98,7 +95,7 @@ fn what_a_killed_node_leaves_of_snapshots_and_removed_replicas_is_no_damage() {
         fs::write(left.join("0000000001.tbl"), "a part").unwrap();
     }
     let output = inspect("dir", dir.path(), &["--verify"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
 }
 
 #[test]
@@ -118,7 +115,7 @@ fn damage_is_named_by_file_and_offset_and_ends_in_code_one() {
             bad[at] ^= 0x20;
             fs::write(&path, &bad).unwrap();
             let output = inspect("dir", &dir.path().join("ranges/1-1"), &["--verify"]);
-            let said = text(&output);
+            let said = stdout(&output);
             assert_eq!(output.status.code(), Some(1), "byte {at} of {name}: {said}");
             let line = said.lines().find(|line| line.starts_with("DAMAGED")).unwrap();
             assert!(line.contains(name.rsplit('/').next().unwrap()), "{line}");
@@ -138,16 +135,16 @@ fn a_damaged_table_or_segment_is_found_without_its_directory() {
         bytes[at] ^= 1;
         fs::write(&path, &bytes).unwrap();
         let output = inspect(what, &path, &["--verify"]);
-        assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+        assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
         let json = inspect(what, &path, &["--verify", "--json"]);
-        let json: Value = serde_json::from_str(&text(&json)).unwrap();
+        let json: Value = serde_json::from_str(&stdout(&json)).unwrap();
         let problem = &json["problems"][0];
         assert_eq!(problem["file"].as_str(), path.to_str());
         assert!(problem["offset"].as_u64().is_some_and(|offset| offset <= at as u64), "{json}");
     }
     let journal = inspect("dir", dir.path(), &["--verify"]);
     assert_eq!(journal.status.code(), Some(1));
-    assert!(text(&journal).contains(".journal at byte"), "{}", text(&journal));
+    assert!(stdout(&journal).contains(".journal at byte"), "{}", stdout(&journal));
 }
 
 #[test]
@@ -157,7 +154,7 @@ fn a_damaged_last_edit_of_a_manifest_shows_as_torn() {
     let tail = |path: &Path| {
         let output = inspect("manifest", path, &["--verify", "--json"]);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
-        let json: Value = serde_json::from_str(&text(&output)).unwrap();
+        let json: Value = serde_json::from_str(&stdout(&output)).unwrap();
         (json["parts"][0]["torn_tail"].as_bool(), json["parts"][0]["records"].as_u64())
     };
     assert_eq!(tail(&path), (Some(false), Some(2)));
@@ -174,7 +171,7 @@ fn a_blob_file_is_verified_as_far_as_tables_beside_it_know_it() {
     let verify = |code| {
         let output = inspect("blob", &path, &["--verify", "--json"]);
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        let json: Value = serde_json::from_str(&text(&output)).unwrap();
+        let json: Value = serde_json::from_str(&stdout(&output)).unwrap();
         json["parts"][0]["unchecked_bytes"].as_u64().unwrap()
     };
     let whole = fs::read(&path).unwrap();
@@ -194,12 +191,12 @@ fn a_segment_that_is_gone_is_missed_and_a_lost_witness_is_not() {
     fs::rename(dir.path().join(SEGMENT), journal.join("elsewhere")).unwrap();
     let output = inspect("journal", &journal, &["--verify"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(text(&output).contains("0000000000000001.journal at byte"), "{}", text(&output));
+    assert!(stdout(&output).contains("0000000000000001.journal at byte"), "{}", stdout(&output));
     fs::rename(journal.join("elsewhere"), dir.path().join(SEGMENT)).unwrap();
     fs::remove_file(dir.path().join(WITNESS)).unwrap();
     let output = inspect("journal", &journal, &["--verify"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
-    assert!(!text(&output).contains("witnessed"));
+    assert_eq!(output.status.code(), Some(0), "{}", stdout(&output));
+    assert!(!stdout(&output).contains("witnessed"));
 }
 
 #[test]
@@ -227,7 +224,7 @@ fn what_a_node_holds_is_refused_and_read_only_without_a_verdict() {
 fn no_more_is_shown_than_asked_for() {
     let dir = data();
     let output = inspect("table", &dir.path().join(TABLE), &["--dump", "--limit", "2", "--json"]);
-    let json: Value = serde_json::from_str(&text(&output)).unwrap();
+    let json: Value = serde_json::from_str(&stdout(&output)).unwrap();
     assert_eq!(json["parts"][0]["records"].as_array().map(Vec::len), Some(2));
     let missing = inspect("table", &dir.path().join("none"), &[]);
     assert_eq!(missing.status.code(), Some(2));

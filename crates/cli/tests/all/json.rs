@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::mock::{Mock, holdfast, refusing};
+use crate::mock::Mock;
+use crate::support::{command, holdfast, refusing, with_growing_limit};
 
 fn run(endpoints: &str, line: &str) -> Output {
-    let words: Vec<&str> = line.split(' ').collect();
-    holdfast(endpoints, &words).env("HOLDFAST_OUTPUT", "json").output().unwrap()
+    command(endpoints, line).env("HOLDFAST_OUTPUT", "json").output().unwrap()
 }
 
 /// Returns the only document on standard output.
@@ -73,7 +73,7 @@ fn the_page_names_every_field_that_a_healthy_cluster_does_not_show() {
 fn every_error_is_a_document_with_its_name_and_whether_the_outcome_is_unknown() {
     let (free, _held) = refusing();
     let mock = Mock::start();
-    mock.die_over_changes();
+    mock.state().dies_over_changes = true;
     for (endpoints, line, code, exit) in [
         (&free, "conjure", "Invalid", 2),
         (&free, "put k v --ttl 2x", "Invalid", 2),
@@ -88,7 +88,7 @@ fn every_error_is_a_document_with_its_name_and_whether_the_outcome_is_unknown() 
         assert_eq!(error["outcome_unknown"], exit == 4, "{line}: {error}");
         assert!(error["message"].as_str().is_some_and(|text| !text.is_empty()), "{error}");
     }
-    let mut alone = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+    let mut alone = holdfast(&free, &[]);
     let (error, ended) = error(&alone.env("HOLDFAST_OUTPUT", "json").output().unwrap());
     assert_eq!((&error["code"], ended), (&json!("Invalid"), Some(2)));
 }
@@ -105,7 +105,11 @@ fn where_no_node_runs_the_document_names_the_remedy() {
 #[test]
 fn a_lock_that_is_lost_is_an_error_that_is_kept_apart_from_the_output_of_the_command() {
     let mock = Mock::start();
-    mock.refuse_renewals();
-    let (error, ended) = error(&run(&mock.address, "lock x --ttl 1s -- sleep 60"));
-    assert_eq!((&error["code"], ended), (&json!("LockNotHeld"), Some(3)));
+    mock.state().refuses_renewals = true;
+    with_growing_limit(1_000, |ttl| {
+        match error(&run(&mock.address, &format!("lock x --ttl {ttl:?} -- sleep 60"))) {
+            (error, Some(3)) if error["code"] == "LockNotHeld" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
 }

@@ -13,8 +13,8 @@ use holdfast_env::Clock;
 use holdfast_env::real::RealClock;
 use holdfast_wire::v1::batch_write_item::Operation;
 
-use crate::lock::eventually;
 use crate::mock::{Mock, sessions};
+use crate::support::{eventually, expires, script, stderr, stdout, with_growing_limit};
 
 /// Returns the records that the node has got, as `KEY=VALUE`.
 pub fn written(mock: &Mock) -> Vec<String> {
@@ -31,7 +31,7 @@ pub fn written(mock: &Mock) -> Vec<String> {
 pub fn load(mock: &Mock, arguments: &[&str], input: impl Into<Stdio>) -> (Option<i32>, String) {
     let mut command = mock.holdfast(&[&["load"][..], arguments].concat());
     let output = command.stdin(input).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    (output.status.code(), stderr(&output))
 }
 
 /// Returns the reading end of a pipe that contains `text`.
@@ -66,12 +66,11 @@ fn quotes_that_join_lines_are_asked_about_before_anything_is_loaded() {
 #[test]
 fn the_last_value_of_a_key_wins_and_an_unknown_outcome_decides_on_the_exit_code() {
     let mock = Mock::start();
-    assert!(mock.holdfast(&["mset", "a=1", "b=2", "a=3"]).output().unwrap().status.success());
+    assert!(mock.run("mset a=1 b=2 a=3").status.success());
     let batches = mock.batches();
     assert_eq!(batches.iter().map(|batch| batch.items.len()).collect::<Vec<_>>(), [2, 1]);
     assert_eq!(written(&mock), ["a=1", "b=2", "a=3"]);
-    let output = mock.holdfast(&["--timeout", "1s", "mset", "doubt=1", "full=2"]).output();
-    assert_eq!(output.as_ref().unwrap().status.code(), Some(4), "{output:?}");
+    expires(4, "doubt", |limit| mock.run(&format!("{limit} mset doubt=1 full=2")));
 }
 
 #[test]
@@ -82,12 +81,11 @@ fn an_error_keeps_back_later_values_of_its_key_and_no_others() {
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert_eq!(written(&mock), ["full=1", "a=1", "a=2", "a=3"]);
     assert_eq!(output.stdout, b"a: revision 2\n".repeat(3));
-    let said = String::from_utf8(output.stderr).unwrap();
+    let said = stderr(&output);
     let keys: Vec<_> = said.lines().filter_map(|line| line.split(": ").next()).collect();
     assert_eq!(keys, ["full", "full"], "{said}");
     assert_eq!(said.matches("not sent").count(), 1, "{said}");
-    let output = mock.holdfast(&["--timeout", "1s", "mset", "doubt=1", "doubt=2"]).output();
-    assert_eq!(output.as_ref().unwrap().status.code(), Some(4), "{output:?}");
+    expires(4, "doubt", |limit| mock.run(&format!("{limit} mset doubt=1 doubt=2")));
     assert!(!written(&mock).contains(&"doubt=2".to_owned()));
 }
 
@@ -108,9 +106,9 @@ fn nothing_of_a_file_that_is_cut_off_is_loaded_but_all_that_a_pipe_has_delivered
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let count = written(&mock).len();
     assert!(count > 1_000, "{count}");
-    let report = String::from_utf8(output.stdout).unwrap();
+    let report = stdout(&output);
     assert!(report.starts_with(&format!("{count} records loaded")), "{report}");
-    let said = String::from_utf8(output.stderr).unwrap();
+    let said = stderr(&output);
     assert!(said.contains(&format!("stopped after line {count}: ")), "{said}");
 }
 
@@ -171,9 +169,9 @@ fn an_expired_token_stops_a_load_before_the_lines_that_it_has_not_written() {
 fn a_record_stays_unknown_if_its_repeat_is_refused() {
     let (mock, folder) = (Mock::start(), tempfile::tempdir().unwrap());
     std::fs::write(folder.path().join("a.tsv"), "first-full\t1\n").unwrap();
-    let (code, report) = resume(&mock, folder.path(), &["--timeout", "3s", "a.tsv"]);
-    assert_eq!(code, Some(4), "{report}");
-    assert_eq!(report["unknown"], 1, "{report}");
+    expires(4, "\"unknown\":1", |limit| {
+        script(&mock.address, folder.path(), &format!("holdfast -o json {limit} load a.tsv"))
+    });
 }
 
 #[test]
@@ -238,7 +236,7 @@ fn what_load_takes_names_the_end_of_a_key_in_wall_time() {
 #[test]
 fn the_end_of_a_key_stays_where_it_is_if_a_node_does_not_tell_the_time() {
     let mock = Mock::start();
-    mock.tell_no_time();
+    mock.state().omits_time = true;
     for command in [&["scan"][..], &["get", "k"], &["mget", "k"]] {
         let output = mock.holdfast(command).env("HOLDFAST_OUTPUT", "json").output().unwrap();
         let line: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -297,14 +295,15 @@ fn a_load_into_one_range_uses_several_sessions_and_keeps_the_order_of_each_key()
 
 #[test]
 fn a_record_that_expires_while_its_outcome_is_unknown_is_written_again() {
-    let (mock, end) = (Mock::start(), RealClock.wall().as_millis() + 3_000);
-    let line = format!("{{\"key\": \"first\", \"value\": \"v\", \"expires_at_ms\": {end}}}\n");
-    let (code, said) = load(&mock, &["--timeout", "3s", "-"], pipe(line));
-    assert_eq!(code, Some(0), "{said}");
-    // On a very slow machine, it expires before the first attempt.
-    if let Some(last) = mock.batches().pop() {
+    with_growing_limit(1_000, |limit| {
+        let mock = Mock::start();
+        let end = (RealClock.wall() + limit).as_millis();
+        let line = format!("{{\"key\": \"first\", \"value\": \"v\", \"expires_at_ms\": {end}}}\n");
+        let (code, said) = load(&mock, &["--timeout", &format!("{limit:?}"), "-"], pipe(line));
+        let last = mock.batches().pop().filter(|_| code == Some(0)).ok_or(said)?;
         assert!(last.session.unwrap().watermark > 1, "a late copy would still be written");
-    }
+        Ok(())
+    });
 }
 
 #[test]

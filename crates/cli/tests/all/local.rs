@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::lock::{eventually, is_alive, kill};
-use crate::mock::{Mock, holdfast};
+use crate::mock::Mock;
+use crate::support::{
+    BINARY, command, eventually, holdfast, is_alive, kill, outcome, script, stdout,
+};
 
 fn local(dir: &Path, arguments: &[&str]) -> Output {
-    let mut command = holdfast("127.0.0.1:1", &["local"]);
+    let mut command = holdfast("", &["local"]);
     command.args(arguments).arg("--dir").arg(dir).output().unwrap()
 }
 
@@ -95,7 +97,7 @@ fn a_damaged_file_blocks_only_the_commands_that_start_or_delete_nodes() {
             let output = local(dir, arguments);
             assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
             assert!(String::from_utf8_lossy(&output.stderr).contains(file), "{output:?}");
-            String::from_utf8(output.stdout).unwrap()
+            stdout(&output)
         };
         assert_eq!(warned(&["status"], code).contains("unknown"), code != 0);
         assert_eq!(warned(&["logs", "1"], 0), "a line\n");
@@ -123,7 +125,7 @@ fn commands_use_the_cluster_of_their_folder_unless_they_name_another_one() {
     let mut nodes = || {
         let output = command.current_dir(dir.path()).output().unwrap();
         command.env_remove("HOLDFAST_ENDPOINTS");
-        String::from_utf8(output.stdout).unwrap()
+        stdout(&output)
     };
     let (named, found) = (nodes(), nodes());
     assert!(named.contains(&other.address), "{named}");
@@ -138,7 +140,7 @@ fn programs_get_text_unless_they_ask_for_json_in_the_command_itself() {
     for (line, is_answered) in [("status", true), ("logs 7", false), ("conjure", false)] {
         for form in ["", "-o json "] {
             let line = format!("local {form}{line}");
-            let mut command = holdfast("127.0.0.1:1", &line.split(' ').collect::<Vec<_>>());
+            let mut command = command("", &line);
             command.arg("--dir").arg(dir.path()).env("HOLDFAST_OUTPUT", "json");
             let output = command.output().unwrap();
             let told = if is_answered { &output.stdout } else { &output.stderr };
@@ -157,10 +159,10 @@ fn start_waits_until_no_node_is_joining() {
     // The mock node runs in this process.
     let pid = std::process::id();
     fs::write(dir.path().join("n1/pid"), format!("{pid} {}\n", start_time(pid))).unwrap();
-    mock.join_after(2);
+    mock.state().joining = 2;
     let started = local(dir.path(), &["start"]);
     assert!(started.status.success(), "{started:?}");
-    assert_eq!(mock.joining(), 0);
+    assert_eq!(mock.state().joining, 0);
 }
 
 /// Returns the start time of a process as the system counts it.
@@ -169,15 +171,41 @@ fn start_time(pid: u32) -> String {
     stat.rsplit_once(") ").unwrap().1.split(' ').nth(19).unwrap().to_owned()
 }
 
+/// Puts `holdfast` alone into `dir`.
+fn install(dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
+    assert!(script("", dir, &format!("ln {BINARY:?} . || cp {BINARY:?} .")).status.success());
+}
+
+#[test]
+fn start_without_the_server_prints_the_command_that_provides_it_and_writes_nothing() {
+    let git = "git+file:///src?tag=v1#abc";
+    for (directory, file, source, remedy) in [
+        ("debug", ".cargo-lock", "", "`cargo build -p holdfast-cli -p holdfast-server`"),
+        ("release", ".cargo-lock", "", "`cargo build --release -p"),
+        ("dist", ".cargo-lock", "", "`cargo build --profile dist -p"),
+        ("bin", "../.crates.toml", git, "--git file:///src --rev abc holdfast-server`"),
+        ("bin", "../.crates.toml", "path+file:///a%20b/cli", "--path \"/a b/server\"`"),
+        ("bin", "other", "", "copy `holdfastd` of the same release"),
+    ] {
+        let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = root.path().join(directory);
+        install(&dir);
+        fs::write(dir.join(file), format!("[v1]\n\"holdfast-cli 1.0.0 ({source})\" = []")).unwrap();
+        let line = "./holdfast local start --address 127.42.0.1 --port-base 17800";
+        let (code, text) = outcome(&script("", &dir, line));
+        assert!(code == Some(3) && text.contains(remedy), "{text}");
+        assert!(!dir.join(".cluster/n1").exists());
+    }
+}
+
 #[test]
 fn an_interrupted_measurement_leaves_none_of_its_nodes_running() {
     let dir = tempfile::tempdir().unwrap();
     // The program starts the `holdfastd` beside it.
-    let script = r#"ln "$0" holdfast 2>/dev/null || cp "$0" holdfast || exit 1
-        printf '#!/bin/sh\nexec sleep 60\n' >holdfastd && chmod +x holdfastd"#;
-    let mut make = Command::new("sh");
-    make.args(["-c", script, env!("CARGO_BIN_EXE_holdfast")]).current_dir(dir.path());
-    assert!(make.status().unwrap().success());
+    install(dir.path());
+    let server = r"printf '#!/bin/sh\nexec sleep 60\n' >holdfastd && chmod +x holdfastd";
+    assert!(script("", dir.path(), server).status.success());
     let mut bench = Command::new(dir.path().join("holdfast"));
     bench.args(["bench", "restart"]).current_dir(dir.path()).stderr(Stdio::null());
     let mut bench = bench.spawn().unwrap();

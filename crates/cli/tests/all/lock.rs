@@ -2,40 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Stdio};
+use std::time::Instant;
 
 use crate::mock::Mock;
-
-/// Longer than any step of these tests takes.
-const LIMIT: Duration = Duration::from_secs(20);
-
-/// Returns what `look` finds, as soon as it finds something.
-pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + LIMIT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < end, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// Whether a process has not ended.
-pub fn is_alive(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
-}
-
-/// Returns the process ids that a script has written to `file`, once there are `count`.
-fn pids(file: &Path, count: usize) -> Vec<i32> {
-    eventually("the command has begun", || {
-        let text = fs::read_to_string(file).ok()?;
-        let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
-        (pids.len() == count).then_some(pids)
-    })
-}
+use crate::support::{eventually, is_alive, kill, with_growing_limit};
 
 fn all_end(pids: &[i32]) {
     eventually("everything has ended", || pids.iter().all(|pid| !is_alive(*pid)).then_some(()));
@@ -60,20 +31,22 @@ fn is_ignored(signal: i32) -> bool {
     u64::from_str_radix(mask, 16).unwrap() & (1 << (signal - 1)) != 0
 }
 
-/// Sends a signal to a process, or to several whose ids are separated by spaces.
-pub fn kill(signal: &str, pids: impl std::fmt::Display) {
-    let sent = Command::new("sh").arg("-c").arg(format!("kill -{signal} {pids}")).status();
-    assert!(sent.unwrap().success());
-}
-
 /// Starts a command under a lock: two processes, one of which has left its session and its parent.
-fn two_under_a_lock(mock: &Mock, dir: &Path, ttl: &str) -> (Child, Vec<i32>) {
+/// Fails if the lock is lost before they run.
+fn two_under_a_lock(mock: &Mock, dir: &Path, ttl: &str) -> Result<(Child, Vec<i32>), String> {
     let script = "(setsid sh -c 'echo $$ >>pids; exec sleep 60' &) ; echo $$ >>pids; sleep 60; :";
     let line = ["lock", "x", "--ttl", ttl, "--", "sh", "-c", script];
     let mut command = mock.holdfast(&line);
-    let child = command.current_dir(dir).stderr(Stdio::null()).spawn().unwrap();
-    let pids = pids(&dir.join("pids"), 2);
-    (child, pids)
+    let mut child = command.current_dir(dir).stderr(Stdio::null()).spawn().unwrap();
+    let pids = eventually("the command has begun", || {
+        if let Some(status) = child.try_wait().unwrap() {
+            return Some(Err(status.to_string()));
+        }
+        let text = fs::read_to_string(dir.join("pids")).ok()?;
+        let pids: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
+        (pids.len() == 2).then_some(Ok(pids))
+    });
+    pids.map(|pids| (child, pids))
 }
 
 #[test]
@@ -92,13 +65,13 @@ fn every_signal_reaches_the_command_and_nothing_outlives_the_lock() {
             continue;
         }
         let dir = tempfile::tempdir().unwrap();
-        let before = mock.releases();
-        let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "10s");
+        let before = mock.state().releases;
+        let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s").unwrap();
         kill(signal, child.id());
         let status = child.wait().unwrap();
         assert_eq!(status.code(), Some(128 + number), "{signal}");
         assert!(!pids.iter().any(|pid| is_alive(*pid)), "something outlived {signal}");
-        assert_eq!(mock.releases(), before + 1, "{signal}");
+        assert_eq!(mock.state().releases, before + 1, "{signal}");
     }
 }
 
@@ -106,7 +79,7 @@ fn every_signal_reaches_the_command_and_nothing_outlives_the_lock() {
 fn a_killed_wrapper_takes_everything_with_it() {
     let mock = Mock::start();
     let dir = tempfile::tempdir().unwrap();
-    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s");
+    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s").unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
     all_end(&pids);
@@ -116,7 +89,7 @@ fn a_killed_wrapper_takes_everything_with_it() {
 fn a_killed_keeper_takes_everything_with_it() {
     let mock = Mock::start();
     let dir = tempfile::tempdir().unwrap();
-    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s");
+    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s").unwrap();
     let keeper = child_of(child.id());
     kill("KILL", keeper);
     assert_eq!(child.wait().unwrap().code(), Some(137));
@@ -127,7 +100,7 @@ fn a_killed_keeper_takes_everything_with_it() {
 fn killing_everything_with_a_word_of_the_command_leaves_the_keeper_to_end_the_rest() {
     let mock = Mock::start();
     let dir = tempfile::tempdir().unwrap();
-    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s");
+    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "60s").unwrap();
     let both = [child.id(), child_of(child.id())];
     let all = both.into_iter().chain(pids.iter().map(|pid| pid.unsigned_abs()));
     // As `pkill -f setsid` does.
@@ -146,28 +119,34 @@ fn killing_everything_with_a_word_of_the_command_leaves_the_keeper_to_end_the_re
 #[test]
 fn a_wrapper_that_is_stopped_for_longer_than_its_ttl_has_no_command_any_more() {
     let mock = Mock::start();
-    let dir = tempfile::tempdir().unwrap();
-    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "1s");
-    kill("STOP", child.id());
-    all_end(&pids);
-    kill("CONT", child.id());
-    assert!(!child.wait().unwrap().success());
+    with_growing_limit(1_000, |ttl| {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut child, pids) = two_under_a_lock(&mock, dir.path(), &format!("{ttl:?}"))?;
+        kill("STOP", child.id());
+        all_end(&pids);
+        kill("CONT", child.id());
+        assert!(!child.wait().unwrap().success());
+        Ok(())
+    });
 }
 
 #[test]
 fn a_wrapper_that_is_stopped_while_its_lock_runs_out_does_not_prolong_the_command() {
     let mock = Mock::start();
-    mock.refuse_renewals();
-    let dir = tempfile::tempdir().unwrap();
-    let (mut child, pids) = two_under_a_lock(&mock, dir.path(), "6s");
-    let began = Instant::now();
-    std::thread::sleep(Duration::from_millis(4_500));
-    kill("STOP", child.id());
-    all_end(&pids);
-    // A keeper that only measured the silence from here on would trust the lock until 8.5 s.
-    assert!(began.elapsed() < Duration::from_millis(7_500), "{:?}", began.elapsed());
-    kill("CONT", child.id());
-    assert!(!child.wait().unwrap().success());
+    mock.state().refuses_renewals = true;
+    with_growing_limit(2_000, |ttl| {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut child, pids) = two_under_a_lock(&mock, dir.path(), &format!("{ttl:?}"))?;
+        let began = Instant::now();
+        std::thread::sleep(ttl * 3 / 4);
+        kill("STOP", child.id());
+        all_end(&pids);
+        let took = began.elapsed();
+        kill("CONT", child.id());
+        assert!(!child.wait().unwrap().success());
+        // A keeper that only measured the silence would trust the lock for 1.4 times its TTL.
+        if took < ttl * 5 / 4 { Ok(()) } else { Err(format!("the command ran for {took:?}")) }
+    });
 }
 
 #[test]
@@ -177,7 +156,7 @@ fn a_wait_for_others_may_take_longer_than_a_call() {
         [("lock x -- true", 0), ("cluster drain 2 --wait", 0), ("cluster drain 2", 2), ("get k", 2)]
     {
         let line = format!("--timeout 2m {line}");
-        let output = mock.holdfast(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
+        let output = mock.run(&line);
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     }
 }

@@ -18,4 +18,5 @@ mod nodes;
 mod refusals;
 mod settings;
 mod splits;
+mod support;
 mod terminal;

@@ -2,23 +2,21 @@
 #![allow(clippy::disallowed_types)] // files are given as standard input
 
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use crate::mock::Mock;
+use crate::support::{holdfast, refusing, stderr};
 
-/// Runs the program against a port that never answers.
-fn holdfast(arguments: &[&str]) -> Output {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-    command.env("HOLDFAST_ENDPOINTS", silent.local_addr().unwrap().to_string());
-    command.args(["--timeout", "1s"]).args(arguments).output().unwrap()
+/// Runs the program against a port that refuses connections.
+fn without_node(arguments: &[&str]) -> Output {
+    let (free, _held) = refusing();
+    holdfast(&free, &["--timeout", "100ms"]).args(arguments).output().unwrap()
 }
 
 fn refusal(arguments: &[&str]) -> String {
-    let output = holdfast(arguments);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let output = without_node(arguments);
+    let said = stderr(&output);
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {said}");
     assert!(output.stdout.is_empty());
     said
@@ -26,10 +24,10 @@ fn refusal(arguments: &[&str]) -> String {
 
 #[test]
 fn without_a_command_the_help_is_shown_with_examples() {
-    let output = Command::new(env!("CARGO_BIN_EXE_holdfast")).output().unwrap();
-    let help = String::from_utf8(output.stderr).unwrap();
+    let output = holdfast("", &[]).output().unwrap();
+    let help = stderr(&output);
     assert_eq!(output.status.code(), Some(2), "{help}");
-    for part in ["Usage: holdfast", "Commands:", "Examples:\n  holdfast local start"] {
+    for part in ["Usage: holdfast", "Key commands:", "Examples:\n  holdfast local start"] {
         assert!(help.contains(part), "{part} is not in {help}");
     }
     assert!(output.stdout.is_empty());
@@ -43,7 +41,7 @@ fn an_empty_prefix_deletes_nothing_unless_all_is_said() {
     refusal(&["del", "a", "--all"]);
     refusal(&["del"]);
     for asked in [&["del", "--all"][..], &["del", "--prefix", "", "--all"], &["del", "a"]] {
-        assert_eq!(holdfast(asked).status.code(), Some(3), "{asked:?}");
+        assert_eq!(without_node(asked).status.code(), Some(3), "{asked:?}");
     }
 }
 
@@ -53,7 +51,7 @@ fn an_empty_name_of_a_keyspace_does_not_stand_for_the_default_one_where_many_key
         let said = refusal(&[&["--keyspace", "", "del"][..], asked].concat());
         assert!(said.contains("keyspace name is empty"), "{said}");
         let named = [&["--keyspace", "default", "del"][..], asked].concat();
-        assert_eq!(holdfast(&named).status.code(), Some(3), "{named:?}");
+        assert_eq!(without_node(&named).status.code(), Some(3), "{named:?}");
     }
 }
 
@@ -61,7 +59,7 @@ fn an_empty_name_of_a_keyspace_does_not_stand_for_the_default_one_where_many_key
 fn an_empty_variable_names_no_keyspace() {
     let mock = Mock::start();
     for line in [&["del", "--all"][..], &["del", "--prefix", "a/"], &["get", "k"], &["check"]] {
-        let output = mock.holdfast(line).env("HOLDFAST_KEYSPACE", "").output().unwrap();
+        let output = mock.without_node(line).env("HOLDFAST_KEYSPACE", "").output().unwrap();
         assert!(output.status.success(), "{line:?}: {output:?}");
     }
 }
@@ -71,7 +69,7 @@ fn an_empty_prefix_does_not_open_a_whole_keyspace_to_a_role() {
     for verb in [&["grant", "billing", "read"][..], &["revoke", "billing"]] {
         let line = [&["auth", "role"][..], verb, &["shop"]].concat();
         assert!(refusal(&[&line[..], &["--prefix", ""]].concat()).contains("--prefix <P>"));
-        assert_eq!(holdfast(&line).status.code(), Some(3), "{line:?}");
+        assert_eq!(without_node(&line).status.code(), Some(3), "{line:?}");
     }
 }
 
@@ -85,10 +83,9 @@ fn standard_input_beyond_its_limit_is_refused_and_not_cut_off() {
         (&["txn"][..], "script on standard input exceeds the limit of 16 MiB"),
         (&["put", "a", "-"], "value on standard input exceeds the limit of 10 MiB"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-        command.args(["--endpoints", "127.0.0.1:1", "--timeout", "1s"]).args(line);
-        let output = command.stdin(File::open(&path).unwrap()).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
+        let (free, _held) = refusing();
+        let output = holdfast(&free, line).stdin(File::open(&path).unwrap()).output().unwrap();
+        let said = stderr(&output);
         assert_eq!(output.status.code(), Some(2), "{said}");
         assert!(said.contains(limit), "{said}");
     }
@@ -109,6 +106,10 @@ fn no_file_is_loaded_if_one_of_them_cannot_be() {
     assert!(refusal(&["load", &folder.path().display().to_string()]).contains("directory"));
     // If all files can be loaded, the cluster is asked, and only once.
     for files in [&[&*good, &header][..], &["--header", &header]] {
-        assert_eq!(holdfast(&[&["load"][..], files].concat()).status.code(), Some(3), "{files:?}");
+        assert_eq!(
+            without_node(&[&["load"][..], files].concat()).status.code(),
+            Some(3),
+            "{files:?}"
+        );
     }
 }

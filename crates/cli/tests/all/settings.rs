@@ -1,6 +1,7 @@
 //! Tests of options and variables as env files and mounted secrets leave them.
 
 use crate::mock::Mock;
+use crate::support::stderr;
 
 #[test]
 fn variables_work_with_quotes_spaces_and_line_ends_or_empty() {
@@ -31,11 +32,15 @@ fn a_refused_variable_is_named_with_a_valid_form_and_without_secrets() {
         ("HOLDFAST_OUTPUT", "yaml\n", "possible values: "),
         ("HOLDFAST_ENDPOINTS", "a", "\"a\" has no port; use host:port"),
         ("HOLDFAST_ENDPOINTS", "", "unset it"),
-        ("HOLDFAST_ENDPOINTS", "http://anna:secret@127.0.0.1:1", "host:port"),
+        (
+            "HOLDFAST_ENDPOINTS",
+            format!("http://anna:secret@{}", mock.address).as_str(),
+            "host:port",
+        ),
         ("HOLDFAST_TOKEN", "secret\nsecret", "one line"),
     ] {
         let output = mock.holdfast(&["get", "k"]).env(name, value).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
+        let said = stderr(&output);
         assert_eq!(output.status.code(), Some(2), "{said}");
         assert!(said.contains(name) && said.contains(form) && !said.contains("secret"), "{said}");
     }

@@ -9,6 +9,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 
 use crate::mock::Mock;
+use crate::support::stdout;
 
 /// Returns both ends of a new terminal: that of its reader, and that of a program.
 fn terminal() -> [OwnedFd; 2] {
@@ -34,7 +35,7 @@ fn a_long_removal_reports_its_progress_on_a_terminal_also_without_colours() {
         let shown = String::from_utf8(shown).unwrap();
         assert!(ended.status.success(), "{shown}");
         assert_eq!(shown.matches("100000 keys deleted …").count(), 1, "{shown}");
-        assert_eq!(String::from_utf8(ended.stdout).unwrap(), "deleted 200000\n");
+        assert_eq!(stdout(&ended), "deleted 200000\n");
     }
 }
 
@@ -57,6 +58,6 @@ fn stored_control_characters_reach_a_pipe_but_not_a_terminal() {
         let shown = String::from_utf8(shown).unwrap();
         assert!(shown.contains("2J") && !shown.contains(active), "{arguments:?}: {shown:?}");
     }
-    let piped = mock.holdfast(&["dump", "active", "--format", "tsv"]).output().unwrap();
+    let piped = mock.run("dump active --format tsv");
     assert_eq!(piped.stdout, "active\t\u{9b}2J\u{7f}\u{202e}\n".as_bytes());
 }

@@ -12,6 +12,7 @@ use holdfast_wire::v1::{self, ErrorCode};
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
 use crate::retries::{batches, item_error};
 use crate::routing::range_of;
+use crate::simulated::drive;
 
 /// Enough keys to reach every range.
 fn keys() -> impl Iterator<Item = String> {
@@ -66,7 +67,7 @@ async fn acquainted(
     (cluster, client)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ranges_that_one_node_leads_share_a_request() {
     let (cluster, client) = acquainted(|_| Reply::Usual).await;
     assert!(write(&client, "new").await.iter().all(Result::is_ok));
@@ -81,7 +82,7 @@ async fn ranges_that_one_node_leads_share_a_request() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shared_request_is_no_larger_than_any_other() {
     let (cluster, client) = acquainted(|_| Reply::Usual).await;
     let keys = (0..900).map(|n| format!("key-{n}"));
@@ -91,7 +92,7 @@ async fn a_shared_request_is_no_larger_than_any_other() {
     assert!(items.iter().sum::<usize>() == 900 && items.iter().all(|n| *n <= 250), "{items:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn items_without_an_answer_go_on_range_by_range_under_their_numbers() {
     let (cluster, client) = acquainted(|batch| {
         let result = |item: &v1::BatchWriteItem| match range_of(&put_of(item).key) {
@@ -126,7 +127,7 @@ async fn items_without_an_answer_go_on_range_by_range_under_their_numbers() {
     assert!(shared == unknown && shared != expired);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shared_request_that_fails_as_a_whole_fails_no_other_range() {
     for is_lost in [false, true] {
         let (cluster, client) = acquainted(move |batch| match ranges(batch)[..] {
@@ -151,7 +152,7 @@ async fn a_shared_request_that_fails_as_a_whole_fails_no_other_range() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_that_return_entries_share_no_request() {
     let (cluster, client) = acquainted(|_| Reply::Usual).await;
     let put = |key| Operation::put(key, "new").return_previous();
@@ -161,7 +162,7 @@ async fn writes_that_return_entries_share_no_request() {
     assert!(sent.len() == 4 && sent.iter().all(|(_, batch)| ranges(batch).len() == 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_that_do_not_fit_into_a_shared_answer_are_read_alone() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::BatchGet(batch) if ranges_of(&batch.keys).len() > 1 => {
@@ -190,7 +191,7 @@ async fn keys_that_do_not_fit_into_a_shared_answer_are_read_alone() {
     assert_eq!(asked, [(1, vec![1]), (1, vec![1, 2]), (3, vec![3, 4])]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn long_values_are_not_asked_for_all_at_once() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::BatchGet(batch) if ranges_of(&batch.keys).len() > 1 => {
@@ -221,14 +222,11 @@ async fn long_values_are_not_asked_for_all_at_once() {
 async fn unanswered_put(cluster: &Cluster, client: &Client, range: u64) -> impl Future + Unpin {
     let before = cluster.puts().len();
     let mut put = Box::pin(client.put(key_in(range), "unanswered").send());
-    while cluster.puts().len() == before {
-        assert!(futures_util::poll!(&mut put).is_pending());
-        holdfast_runtime::yield_now().await;
-    }
+    drive(&mut put, || cluster.puts().len() > before).await;
     put
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_was_given_up_cannot_undo_a_later_batch() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(put) if put.value == "unanswered" => Reply::Silence,
@@ -270,7 +268,7 @@ async fn renewed(renewal: impl Fn() -> Reply + Send + Sync + 'static) -> (Cluste
     (cluster, client)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_was_given_up_cannot_undo_a_batch_of_a_later_identity() {
     for refused in [None, Some(ErrorCode::SessionExpired), Some(ErrorCode::PermissionDenied)] {
         let (cluster, client) =
@@ -289,7 +287,7 @@ async fn a_write_that_was_given_up_cannot_undo_a_batch_of_a_later_identity() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_was_given_up_is_fenced_although_its_range_was_hidden_meanwhile() {
     let (cluster, client) = renewed(|| Reply::Usual).await;
     let whole = cluster.map.lock().clone();
@@ -307,7 +305,7 @@ async fn a_write_that_was_given_up_is_fenced_although_its_range_was_hidden_meanw
     assert_eq!(cluster.asked(|call| matches!(call, Call::SessionAlive(_)).then_some(())).len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fence_that_is_denied_for_lack_of_a_permission_is_sent_again() {
     let cluster = Cluster::start(|_, call, earlier| match (call, earlier) {
         (Call::Put(_), 0) => Reply::Silence,
@@ -324,7 +322,7 @@ async fn a_fence_that_is_denied_for_lack_of_a_permission_is_sent_again() {
     assert_eq!(cluster.asked(|call| matches!(call, Call::SessionAlive(_)).then_some(())).len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_written_to_a_range_that_may_still_execute_what_an_earlier_identity_gave_up() {
     let (cluster, client) = renewed(|| Reply::Silence).await;
     cluster.log.lock().clear();
@@ -335,7 +333,7 @@ async fn nothing_is_written_to_a_range_that_may_still_execute_what_an_earlier_id
     client.put(key_in(1), "new").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_that_was_late_shares_no_request_until_it_has_answered() {
     let (cluster, client) = acquainted(|batch| match ranges(batch)[..] {
         [1] => refusal(ErrorCode::PermissionDenied, 0),
@@ -361,7 +359,7 @@ async fn a_range_that_was_late_shares_no_request_until_it_has_answered() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_with_little_time_does_not_stake_it_on_shared_requests() {
     let (cluster, client) = acquainted(|_| Reply::Usual).await;
     write(&client.with_deadline(Duration::from_secs(1)).unwrap(), "new").await;
@@ -369,11 +367,10 @@ async fn a_batch_with_little_time_does_not_stake_it_on_shared_requests() {
     assert!(sent.len() >= 4 && sent.iter().all(|(_, batch)| ranges(batch).len() == 1), "{sent:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_direct_client_that_knows_the_leaders_still_asks_its_first_endpoint_alone() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
-    let second = [cluster.endpoints[1].clone()];
-    let client = Client::builder(second).direct(true).connect().await.unwrap();
+    let client = cluster.builder_at(2).direct(true).connect().await.unwrap();
     client.ready().await.unwrap();
     assert!(client.batch_get(keys()).await.unwrap().iter().all(Result::is_ok));
     let asked = cluster.asked(|call| matches!(call, Call::BatchGet(_)).then_some(()));

@@ -21,7 +21,7 @@ async fn tunnelled() -> (Cluster, Cluster) {
     (own, other)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_go_through_the_endpoints_if_another_cluster_has_the_advertised_addresses() {
     let (own, other) = tunnelled().await;
     own.client().await.put("k", "v").await.unwrap();
@@ -32,7 +32,7 @@ async fn requests_go_through_the_endpoints_if_another_cluster_has_the_advertised
     assert_eq!((own.puts().len(), own.gets().len()), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_that_can_reach_only_another_cluster_is_not_sent() {
     let (own, other) = tunnelled().await;
     let client = own.client().await.with_deadline(Duration::from_millis(500)).unwrap();
@@ -47,7 +47,7 @@ async fn a_request_that_can_reach_only_another_cluster_is_not_sent() {
     assert_eq!(*other.log.lock(), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_names_the_cluster_and_a_connection_is_verified_once() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -62,7 +62,7 @@ async fn every_request_names_the_cluster_and_a_connection_is_verified_once() {
     assert!(named.iter().all(|named| *named == Some(NO_CLUSTER)), "{named:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_token_is_not_sent_to_a_node_that_names_another_cluster() {
     let (own, other) = tunnelled().await;
     let client = own.builder().token("secret").connect().await.unwrap();
@@ -72,7 +72,7 @@ async fn a_token_is_not_sent_to_a_node_that_names_another_cluster() {
     assert_eq!(other.take_shown(), BTreeSet::new());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_names_its_cluster_only_to_users_is_asked_again_with_the_token() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.builder().token("expired").connect().await.unwrap();
@@ -83,7 +83,7 @@ async fn a_node_that_names_its_cluster_only_to_users_is_asked_again_with_the_tok
     assert!(questions >= 2, "{named:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_login_goes_to_the_endpoints_before_the_advertised_addresses() {
     let (own, other) = tunnelled().await;
     *other.map_refusal.lock() = Some(tonic::Status::unauthenticated("no token"));

@@ -9,6 +9,7 @@ use holdfast_wire::v1::{self, ErrorCode};
 use parking_lot::Mutex;
 
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
+use crate::simulated::until;
 
 fn released(cluster: &Cluster) -> Vec<Bytes> {
     let released = cluster.asked(|call| match call {
@@ -26,16 +27,7 @@ fn owners(cluster: &Cluster) -> Vec<Bytes> {
     asked.into_iter().map(|(_, owner)| owner).collect()
 }
 
-async fn until<T>(mut look: impl FnMut() -> Option<T>) -> T {
-    loop {
-        match look() {
-            Some(found) => return found,
-            None => holdfast_runtime::sleep(Duration::from_millis(5)).await,
-        }
-    }
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_acquirer_asks_again_under_the_same_name() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Acquire(_), 0) => unknown(),
@@ -51,7 +43,7 @@ async fn an_acquirer_asks_again_under_the_same_name() {
     assert_eq!(released(&cluster), owners[..1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_acquirers_of_one_client_are_two_owners() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -61,7 +53,7 @@ async fn two_acquirers_of_one_client_are_two_owners() {
     assert_ne!(owners[0], owners[1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lock_that_is_taken_says_who_has_it() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Acquire(_) => {
@@ -76,7 +68,7 @@ async fn a_lock_that_is_taken_says_who_has_it() {
     assert!(state.held && state.value == "bob");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_guard_gives_the_lock_back() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -85,7 +77,7 @@ async fn a_dropped_guard_gives_the_lock_back() {
     assert_eq!(owner, owners(&cluster)[0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiter_that_goes_away_leaves_the_queue() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Acquire(_) => Reply::Silence,
@@ -99,7 +91,7 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
     assert_eq!(owner, owners(&cluster)[0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_waiter_leaves_a_node_that_has_lost_its_leader_and_keeps_its_place() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Acquire(_) if node == 1 => unknown(),
@@ -112,7 +104,7 @@ async fn a_waiter_leaves_a_node_that_has_lost_its_leader_and_keeps_its_place() {
     assert!(owners.len() == 2 && owners[0] == owners[1], "{owners:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_grant_that_cannot_be_confirmed_is_not_taken_for_the_lock_of_another() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::LockAlive(_) => refusal(ErrorCode::NoQuorum, 0),
@@ -128,7 +120,7 @@ async fn a_grant_that_cannot_be_confirmed_is_not_taken_for_the_lock_of_another()
     assert_eq!(owner, owners(&cluster)[0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_holder_learns_that_its_lock_is_lost() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::LockAlive(_), 0) => refusal(ErrorCode::NotLeader, 0),
@@ -143,7 +135,7 @@ async fn a_holder_learns_that_its_lock_is_lost() {
     assert!(guard.is_lost());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_holder_cut_off_takes_its_lock_for_lost_when_its_time_is_over() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -154,7 +146,7 @@ async fn a_holder_cut_off_takes_its_lock_for_lost_when_its_time_is_over() {
     guard.lost().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_has_ended_is_not_renewed() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::LeaseAlive(_), 0) => refusal(ErrorCode::NotLeader, 0),
@@ -179,7 +171,7 @@ async fn a_lease_that_has_ended_is_not_renewed() {
     assert!(alive.is_lost());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_renewed_by_hand_is_kept_alive_from_its_last_renewal() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::LeaseAlive(renew) => {
@@ -213,7 +205,7 @@ async fn a_lease_renewed_by_hand_is_kept_alive_from_its_last_renewal() {
     until(|| (renewals() > before).then_some(())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_of_unknown_age_lives_as_long_as_its_first_renewal_says() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::LeaseAlive(renew), 0) => {
@@ -221,7 +213,7 @@ async fn a_lease_of_unknown_age_lives_as_long_as_its_first_renewal_says() {
             let answer = v1::LeaseKeepAliveResponse { lease_id, ttl_ms, ..Default::default() };
             Reply::LeaseAlive(answer)
         }
-        (Call::LeaseAlive(_), _) => Reply::Silence,
+        (Call::LeaseAlive(_), _) => Reply::SilentStream,
         _ => Reply::Usual,
     })
     .await;
@@ -231,7 +223,7 @@ async fn a_lease_of_unknown_age_lives_as_long_as_its_first_renewal_says() {
     holdfast_runtime::timeout(minute / 2, alive.lost()).await.expect("its end is noticed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewal_whose_outcome_is_unknown_is_repeated() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::LeaseAlive(_), 0) => unknown(),
@@ -250,10 +242,10 @@ async fn a_renewal_whose_outcome_is_unknown_is_repeated() {
     assert_eq!(lease.renew().await.unwrap(), Duration::from_secs(7));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_renewal_that_a_node_leaves_unanswered_is_made_at_another() {
     let cluster = Cluster::start(|node, call, _| match call {
-        Call::LeaseAlive(_) if node == 1 => Reply::Silence,
+        Call::LeaseAlive(_) if node == 1 => Reply::SilentStream,
         Call::LeaseAlive(renew) => renewed(renew),
         _ => Reply::Usual,
     })
@@ -293,7 +285,7 @@ fn queue(before: u64, puts: &[v1::PutRequest]) -> Reply {
     Reply::Pages(vec![Ok(v1::ScanResponse { entries, points, ..Default::default() })])
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_candidate_whose_turn_comes_while_the_range_is_overloaded_keeps_it() {
     let (puts, overload) = (Mutex::new(Vec::new()), Mutex::new(None::<Deadline>));
     let cluster = Cluster::start(move |_, call, _| match call {
@@ -319,7 +311,7 @@ async fn a_candidate_whose_turn_comes_while_the_range_is_overloaded_keeps_it() {
     assert_eq!(cluster.puts().len(), 1, "it never left the queue");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_party_far_behind_in_a_queue_does_not_read_it_all_the_time() {
     let puts = Mutex::new(Vec::new());
     let cluster = Cluster::start(move |_, call, _| match call {
@@ -354,7 +346,7 @@ fn cut_short() -> Reply {
     Reply::Watched(vec![Ok(created), Ok(end)])
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_election_whose_watches_end_at_once_is_not_read_in_a_hurry() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => cut_short(),
@@ -369,7 +361,7 @@ async fn an_election_whose_watches_end_at_once_is_not_read_in_a_hurry() {
     assert!(cluster.gets().len() < 20, "{} reads", cluster.gets().len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_queue_whose_watches_end_at_once_is_not_read_in_a_hurry() {
     let puts = Mutex::new(Vec::new());
     let cluster = Cluster::start(move |_, call, _| match call {
@@ -390,7 +382,7 @@ async fn a_queue_whose_watches_end_at_once_is_not_read_in_a_hurry() {
     assert!(scans < 20, "{scans} reads");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_permit_whose_place_is_lost_each_time_is_given_up_at_the_deadline() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => queue(0, &[]),

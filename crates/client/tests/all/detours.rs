@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_client::{Client, ClientBuilder, Environment, NodeId, ReadLevel};
-use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, Stream};
+use holdfast_runtime::net::{BoxFuture, Listener, Net, Stream};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::v1;
 
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
+use crate::simulated::{MemoryNet, environment};
 
 /// The endpoint. Only [`Nat`] resolves this name, to node 2; node 1 leads all ranges.
 const FORWARDED: &str = "forwarded:1";
@@ -48,33 +49,33 @@ struct Nat {
 
 impl Net for Nat {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
-        RealNet.bind(address)
+        MemoryNet.bind(address)
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         match self.fault {
-            _ if address == FORWARDED => RealNet.connect(&self.endpoints[1]),
-            _ if address == SECOND => RealNet.connect(&self.endpoints[2]),
+            _ if address == FORWARDED => MemoryNet.connect(&self.endpoints[1]),
+            _ if address == SECOND => MemoryNet.connect(&self.endpoints[2]),
             _ if address == DEAD => Box::pin(std::future::pending()),
-            _ if self.is_lifted.load(Ordering::SeqCst) => RealNet.connect(address),
+            _ if self.is_lifted.load(Ordering::SeqCst) => MemoryNet.connect(address),
             Fault::Fails(kind) => Box::pin(async move { Err(kind.into()) }),
             Fault::Dropped => Box::pin(std::future::pending()),
-            Fault::Unanswered => RealNet.connect(&self.mute),
+            Fault::Unanswered => MemoryNet.connect(&self.mute),
         }
     }
 }
 
 /// Returns a builder of clients behind NAT, their network, and the port that never responds.
 async fn behind(cluster: &Cluster, fault: Fault) -> (ClientBuilder, Arc<Nat>, Box<dyn Listener>) {
-    let port = RealNet.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let port = MemoryNet.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mute = port.local_address().to_string();
     let endpoints = cluster.endpoints.clone();
     let nat = Arc::new(Nat { fault, endpoints, mute, is_lifted: AtomicBool::new(false) });
-    let environment = Environment { net: nat.clone(), ..Environment::default() };
+    let environment = Environment { net: nat.clone(), ..environment(MemoryNet) };
     (Client::builder([FORWARDED]).deadline(LONG).environment(environment), nat, port)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_go_through_the_endpoint_without_waiting_for_a_timeout() {
     for fault in FAULTS {
         let cluster = Cluster::start(|_, call, _| match call {
@@ -98,7 +99,7 @@ async fn requests_go_through_the_endpoint_without_waiting_for_a_timeout() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_is_retried_through_the_endpoint_under_the_same_name() {
     let cluster = Cluster::start(|_, call, before| match call {
         Call::Put(_) if before < 2 => unknown(),
@@ -112,7 +113,7 @@ async fn a_write_is_retried_through_the_endpoint_under_the_same_name() {
     assert!(puts.iter().all(|put| *put == puts[0]), "{puts:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_return_to_the_leader_once_its_address_works() {
     let returns = async |fault| {
         let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
@@ -134,7 +135,7 @@ async fn requests_return_to_the_leader_once_its_address_works() {
     futures_util::future::join_all(FAULTS.map(returns)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_advertised_addresses_take_over_from_an_endpoint_that_is_gone() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let (builder, nat, _port) = behind(&cluster, FAULTS[0]).await;
@@ -146,7 +147,7 @@ async fn the_advertised_addresses_take_over_from_an_endpoint_that_is_gone() {
     assert_ne!(cluster.puts().pop().unwrap().0, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_endpoint_forwards_to_the_only_replica_if_that_endpoint_is_unreachable() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     cluster.map.lock().ranges.values_mut().for_each(|range| range.replicas.truncate(1));
@@ -154,18 +155,12 @@ async fn an_endpoint_forwards_to_the_only_replica_if_that_endpoint_is_unreachabl
     cluster.client().await.put("k", "v").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_keyspace_and_the_status_of_a_node_are_found_through_the_endpoint() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let (builder, _, _port) = behind(&cluster, FAULTS[0]).await;
     let client = builder.connect().await.unwrap();
-    {
-        let mut map = cluster.map.lock();
-        let mut space = map.keyspaces["default"].clone();
-        space.name = "young".to_owned();
-        map.keyspaces.insert(space.name.clone(), space);
-        map.revision.0 += 1;
-    }
+    cluster.add_keyspace("young");
     client.keyspace("young").put("k", "v").await.unwrap();
     let client = client.with_deadline(Duration::from_secs(3)).unwrap();
     let statuses = client.cluster().statuses().await.unwrap();
@@ -175,11 +170,11 @@ async fn a_new_keyspace_and_the_status_of_a_node_are_found_through_the_endpoint(
 
 /// Returns a builder of clients with other `endpoints` in the network `nat`.
 fn through(endpoints: [&str; 2], nat: &Arc<Nat>) -> ClientBuilder {
-    let environment = Environment { net: nat.clone(), ..Environment::default() };
+    let environment = Environment { net: nat.clone(), ..environment(MemoryNet) };
     Client::builder(endpoints).deadline(LONG).environment(environment)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_leaves_an_endpoint_that_does_not_reach_its_range() {
     let first = std::sync::OnceLock::new();
     let cluster = Cluster::start(move |node, call, _| match call {
@@ -193,7 +188,7 @@ async fn a_scan_leaves_an_endpoint_that_does_not_reach_its_range() {
     client.scan("{tag}").deadline(Duration::from_secs(5)).collect().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_is_not_sent_to_an_endpoint_that_has_never_responded() {
     let cluster = Cluster::start(|_, call, before| match call {
         // The client then avoids the only replica for a moment.

@@ -6,6 +6,7 @@ use holdfast_wire::status_of;
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 
 use crate::mock::{Call, Cluster, RANGES, Reply, refusal};
+use crate::simulated::drive;
 
 /// Returns a client whose map shows the ranges of a dropped keyspace. If `is_back`, there is
 /// another keyspace of that name.
@@ -49,20 +50,20 @@ async fn first_writes(is_back: bool) -> [Result<(), Error>; 4] {
     [put, batch, removal, client.open_session(b"k").await]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_write_reaches_a_keyspace_that_was_dropped_and_created_again() {
     let outcomes = first_writes(true).await;
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:#?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_first_write_to_a_dropped_keyspace_says_that_it_is_unknown() {
     let outcomes = first_writes(false).await;
     let is_told = |outcome| matches!(outcome, &Err(Error::UnknownKeyspace(_)));
     assert!(outcomes.iter().all(is_told), "{outcomes:#?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_to_a_dropped_keyspace_has_no_session_in_the_one_that_takes_its_name() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(put) if put.value == "old" => Reply::Silence,
@@ -71,10 +72,7 @@ async fn a_write_to_a_dropped_keyspace_has_no_session_in_the_one_that_takes_its_
     .await;
     let client = cluster.client().await;
     let mut unanswered = Box::pin(client.put("k", "old").send());
-    while cluster.puts().is_empty() {
-        assert!(futures_util::poll!(&mut unanswered).is_pending());
-        holdfast_runtime::yield_now().await;
-    }
+    drive(&mut unanswered, || !cluster.puts().is_empty()).await;
     replace_ranges(&cluster, true);
     client.cluster().map().await.unwrap();
     client.put("k", "new").await.unwrap();
@@ -83,7 +81,7 @@ async fn a_write_to_a_dropped_keyspace_has_no_session_in_the_one_that_takes_its_
     assert_ne!(ids[0], ids[1], "a retry of the first put would be executed again");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newer_map_is_tried_although_the_pause_does_not_fit() {
     let cluster = Cluster::start(|_, call, before| match call {
         Call::Get(_) if before == 0 => Reply::Refuse(status_of(ErrorInfo {
@@ -99,7 +97,7 @@ async fn a_newer_map_is_tried_although_the_pause_does_not_fit() {
     client.get("k").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_map_that_arrived_during_a_misrouted_attempt_is_tried_although_the_pause_does_not_fit() {
     let cluster = Cluster::start(|_, call, before| match call {
         Call::Get(_) if before == 0 => Reply::Refuse(status_of(ErrorInfo {
@@ -120,7 +118,7 @@ async fn a_map_that_arrived_during_a_misrouted_attempt_is_tried_although_the_pau
     get.await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_keyspace_is_said_to_be_unknown_without_asking_for_the_key() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await.keyspace("nowhere");
@@ -129,33 +127,21 @@ async fn an_unknown_keyspace_is_said_to_be_unknown_without_asking_for_the_key() 
     assert!(cluster.puts().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_keyspace_made_after_connecting_is_found() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await.keyspace("young");
-    {
-        let mut map = cluster.map.lock();
-        let mut space = map.keyspaces["default"].clone();
-        space.name = "young".to_owned();
-        map.keyspaces.insert(space.name.clone(), space);
-        map.revision.0 += 1;
-    }
+    cluster.add_keyspace("young");
     client.put("k", "v").await.unwrap();
     assert_eq!(cluster.puts()[0].1.keyspace, "young");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_keyspace_is_not_denied_because_a_node_has_not_heard_of_it() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let old = cluster.map.lock().clone();
     let clients = [cluster.client().await, cluster.client().await, cluster.client().await];
-    {
-        let mut map = cluster.map.lock();
-        let mut space = map.keyspaces["default"].clone();
-        space.name = "young".to_owned();
-        map.keyspaces.insert(space.name.clone(), space);
-        map.revision.0 += 1;
-    }
+    cluster.add_keyspace("young");
     cluster.late.lock().insert(3, old);
     // Each client begins with a different node, so each asks the outdated one at some point.
     for client in clients {
@@ -165,7 +151,7 @@ async fn a_keyspace_is_not_denied_because_a_node_has_not_heard_of_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_keyspace_is_not_taken_from_the_word_of_one_outdated_node() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     for round in 0..12 {
@@ -186,7 +172,7 @@ async fn a_new_keyspace_is_not_taken_from_the_word_of_one_outdated_node() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_of_another_cluster_has_no_say_in_whether_a_keyspace_exists() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -199,7 +185,7 @@ async fn a_node_of_another_cluster_has_no_say_in_whether_a_keyspace_exists() {
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_search_for_a_keyspace_ends_with_the_refusal_of_most_nodes() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;

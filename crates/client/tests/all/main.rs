@@ -10,6 +10,7 @@ mod keyspaces;
 mod mock;
 mod retries;
 mod routing;
+mod simulated;
 mod sleepers;
 mod splits;
 mod streams;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
+use crate::simulated::drive;
 
 async fn without_sessions(cluster: &Cluster) -> Client {
     cluster.builder().sessions(false).connect().await.unwrap()
@@ -20,7 +21,7 @@ fn tags(cluster: &Cluster) -> Vec<v1::SessionTag> {
     cluster.puts().into_iter().map(|(_, put)| put.session.unwrap()).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_without_session_is_never_sent_again_after_an_unknown_outcome() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(_) => unknown(),
@@ -33,7 +34,7 @@ async fn a_put_without_session_is_never_sent_again_after_an_unknown_outcome() {
     assert!(cluster.puts()[0].1.session.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_without_session_whose_connection_breaks_is_unknown_and_not_sent_again() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(_) => Reply::Silence,
@@ -43,16 +44,13 @@ async fn a_put_without_session_whose_connection_breaks_is_unknown_and_not_sent_a
     let client = without_sessions(&cluster).await;
     let put = client.put("k", "v").send();
     tokio::pin!(put);
-    while cluster.puts().is_empty() {
-        assert!(futures_util::poll!(&mut put).is_pending());
-        holdfast_runtime::yield_now().await;
-    }
+    drive(&mut put, || !cluster.puts().is_empty()).await;
     cluster.kill(1);
     assert!(put.await.unwrap_err().is_unknown());
     assert_eq!(cluster.puts().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_without_session_that_is_not_answered_in_time_is_unknown() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(_) => Reply::Silence,
@@ -65,7 +63,7 @@ async fn a_put_without_session_that_is_not_answered_in_time_is_unknown() {
     assert_eq!(cluster.puts().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_without_session_is_sent_again_where_nothing_was_proposed() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => refusal(ErrorCode::NotLeader, 0),
@@ -79,17 +77,16 @@ async fn a_put_without_session_is_sent_again_where_nothing_was_proposed() {
     assert_eq!(cluster.puts().len(), 4);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_without_session_goes_elsewhere_when_its_node_refuses_connections() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
-    let second = [cluster.endpoints[1].clone()];
-    let client = Client::builder(second).sessions(false).connect().await.unwrap();
+    let client = cluster.builder_at(2).sessions(false).connect().await.unwrap();
     cluster.kill(1);
     assert!(client.put("k", "v").await.unwrap().applied);
     assert_ne!(cluster.puts()[0].0, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transaction_whose_results_are_lost_is_unknown_without_further_retries() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Txn(_), 0) => Reply::Refuse(holdfast_wire::status_of(v1::ErrorInfo {
@@ -105,7 +102,7 @@ async fn transaction_whose_results_are_lost_is_unknown_without_further_retries()
     assert!(client.txn().then(Operation::put("k", "v")).await.unwrap_err().is_unknown());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_in_a_session_is_sent_again_under_the_same_number() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => unknown(),
@@ -125,7 +122,7 @@ async fn a_put_in_a_session_is_sent_again_under_the_same_number() {
     assert_eq!((next.seq, next.watermark), (tags[0].seq + 1, tags[0].seq + 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_in_a_session_outlives_the_node_that_swallowed_it() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Put(_) if node == 1 => Reply::Silence,
@@ -140,7 +137,7 @@ async fn a_put_in_a_session_outlives_the_node_that_swallowed_it() {
     assert_ne!(cluster.puts()[1].0, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refusal_after_an_unknown_attempt_leaves_the_outcome_unknown() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => unknown(),
@@ -155,7 +152,7 @@ async fn a_refusal_after_an_unknown_attempt_leaves_the_outcome_unknown() {
     assert!(matches!(refused, Error::DiskFull(_)), "{refused}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unknown_attempt_before_the_deadline_makes_the_end_unknown() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => unknown(),
@@ -168,7 +165,7 @@ async fn an_unknown_attempt_before_the_deadline_makes_the_end_unknown() {
     assert!(put.await.unwrap_err().is_unknown());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_keyspace_that_is_gone_after_an_unknown_attempt_leaves_the_outcome_unknown() {
     let place = Arc::new(OnceLock::<Arc<Mutex<ClusterMap>>>::new());
     let told = place.clone();
@@ -193,7 +190,7 @@ async fn a_keyspace_that_is_gone_after_an_unknown_attempt_leaves_the_outcome_unk
     assert_eq!(cluster.puts().len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_put_nobody_proposed_by_the_deadline_did_not_happen() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(_) => refusal(ErrorCode::NoQuorum, 0),
@@ -207,7 +204,7 @@ async fn a_put_nobody_proposed_by_the_deadline_did_not_happen() {
     assert!(cluster.puts().len() > 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_cannot_be_opened_leaves_nothing_unknown() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Open(_) => unknown(),
@@ -221,7 +218,7 @@ async fn a_session_that_cannot_be_opened_leaves_nothing_unknown() {
     assert!(cluster.puts().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_watermark_waits_for_the_oldest_open_operation() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(put) if put.value == "slow" => Reply::Silence,
@@ -231,10 +228,7 @@ async fn the_watermark_waits_for_the_oldest_open_operation() {
     let client = cluster.client().await;
     let slow = client.put("k", "slow").send();
     tokio::pin!(slow);
-    while cluster.puts().is_empty() {
-        assert!(futures_util::poll!(&mut slow).is_pending());
-        holdfast_runtime::yield_now().await;
-    }
+    drive(&mut slow, || !cluster.puts().is_empty()).await;
     for _ in 0..3 {
         client.put("k", "fast").await.unwrap();
     }
@@ -242,7 +236,7 @@ async fn the_watermark_waits_for_the_oldest_open_operation() {
     assert!(tags(&cluster).iter().all(|tag| tag.watermark == slow_seq));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_operation_given_up_frees_the_watermark() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Put(put) if put.value == "slow" => Reply::Silence,
@@ -257,7 +251,7 @@ async fn an_operation_given_up_frees_the_watermark() {
     assert_eq!(last.watermark, last.seq);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lost_session_is_replaced_under_a_new_client_id() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 1) => refusal(ErrorCode::SessionExpired, 0),
@@ -274,7 +268,7 @@ async fn a_lost_session_is_replaced_under_a_new_client_id() {
     assert!(tags[2].seq > tags[1].seq);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_lost_after_an_unknown_attempt_leaves_the_outcome_unknown() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => unknown(),
@@ -304,7 +298,7 @@ pub fn batches(cluster: &Cluster) -> Vec<(u64, v1::BatchWriteRequest)> {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_in_a_lost_session_is_written_under_a_new_client_id() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::BatchWrite(batch), 0) => refused_items(batch, ErrorCode::SessionExpired),
@@ -322,7 +316,7 @@ async fn a_batch_in_a_lost_session_is_written_under_a_new_client_id() {
     assert!(tags[0].seq < tags[1].seq && tags[1].seq < tags[2].seq, "{tags:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_item_whose_session_is_lost_after_an_unknown_attempt_stays_unknown() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::BatchWrite(batch), 0) => {
@@ -343,7 +337,7 @@ async fn an_item_whose_session_is_lost_after_an_unknown_attempt_stays_unknown() 
     assert_eq!(sent, [2, 2, 1], "never a second operation for one item");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_short_deadline_does_not_wait_for_a_session_that_a_longer_one_opens() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Open(_) => Reply::Silence,
@@ -354,10 +348,7 @@ async fn a_short_deadline_does_not_wait_for_a_session_that_a_longer_one_opens() 
     let patient = client.put("k", "v").deadline(Duration::from_secs(30)).send();
     tokio::pin!(patient);
     let asked = || cluster.asked(|call| matches!(call, Call::Open(_)).then_some(()));
-    while asked().is_empty() {
-        assert!(futures_util::poll!(&mut patient).is_pending());
-        holdfast_runtime::yield_now().await;
-    }
+    drive(&mut patient, || !asked().is_empty()).await;
     let hasty = client.put("k", "w").deadline(Duration::from_millis(100)).send();
     tokio::select! {
         ended = hasty => assert!(matches!(ended, Err(Error::Deadline { .. })), "{ended:?}"),
@@ -376,7 +367,7 @@ pub fn item_error(code: ErrorCode) -> v1::BatchWriteResult {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_item_of_a_batch_is_sent_again_alone_under_its_number() {
     let cluster = Cluster::start(move |_, call, _| match call {
         Call::BatchWrite(batch) if batch.items.len() == 4 => {
@@ -403,10 +394,7 @@ async fn an_item_of_a_batch_is_sent_again_alone_under_its_number() {
     let applied: Vec<bool> = results.iter().map(|r| r.as_ref().is_ok_and(|r| r.applied)).collect();
     assert_eq!(applied, [true, true, true, false]);
     assert!(matches!(results[3], Err(Error::NotANumber(_))));
-    let batches = cluster.asked(|call| match call {
-        Call::BatchWrite(batch) => Some(batch.clone()),
-        _ => None,
-    });
+    let batches = batches(&cluster);
     let seqs = |b: &v1::BatchWriteRequest| b.items.iter().map(|i| i.seq).collect::<Vec<_>>();
     assert_eq!(batches.len(), 2);
     let first = seqs(&batches[0].1);
@@ -414,17 +402,11 @@ async fn an_item_of_a_batch_is_sent_again_alone_under_its_number() {
     assert_eq!(batches[0].1.session, batches[1].1.session);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_item_refused_after_an_attempt_without_answer_stays_unknown() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::BatchWrite(_), 0) => unknown(),
-        (Call::BatchWrite(batch), _) => {
-            let error = v1::ErrorInfo { code: ErrorCode::NoQuorum.into(), ..Default::default() };
-            let status = Some(v1::ItemStatus { grpc_code: 14, error: Some(error) });
-            let refused = v1::BatchWriteResult { status, ..Default::default() };
-            let results = vec![refused; batch.items.len()];
-            Reply::BatchWrite(v1::BatchWriteResponse { header: None, results })
-        }
+        (Call::BatchWrite(batch), _) => refused_items(batch, ErrorCode::NoQuorum),
         _ => Reply::Usual,
     })
     .await;
@@ -434,7 +416,7 @@ async fn an_item_refused_after_an_attempt_without_answer_stays_unknown() {
     assert!(results[0].as_ref().is_err_and(Error::is_unknown), "{results:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_is_cut_by_range_and_answers_in_the_order_of_its_items() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::BatchWrite(batch) => {
@@ -462,7 +444,7 @@ async fn a_batch_is_cut_by_range_and_answers_in_the_order_of_its_items() {
     assert!(batches.len() >= 4 && batches.iter().all(|(_, items)| *items <= 250));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closing_a_client_ends_its_sessions() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -476,7 +458,7 @@ async fn closing_a_client_ends_its_sessions() {
     assert_eq!(closed.into_iter().map(|(_, id)| id).collect::<Vec<_>>(), [used]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deadline_over_a_minute_is_refused_before_anything_is_sent() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -485,7 +467,7 @@ async fn a_deadline_over_a_minute_is_refused_before_anything_is_sent() {
     assert!(cluster.gets().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_removal_by_prefix_outlives_the_deadline_of_a_step() {
     let step = |deleted, more| {
         Reply::Delete(v1::DeleteResponse { applied: true, deleted, more, ..Default::default() })
@@ -501,7 +483,6 @@ async fn a_removal_by_prefix_outlives_the_deadline_of_a_step() {
     let client = cluster.client().await;
     let told = Arc::new(Mutex::new(Vec::new()));
     let tell = told.clone();
-    // Long enough that only the step without a response misses it, even on a busy machine.
     let delete = client.delete_prefix("k").deadline(Duration::from_secs(2));
     let deleted = delete.on_progress(move |deleted| tell.lock().push(deleted)).await;
     assert_eq!(deleted.unwrap(), 200_007);
@@ -516,7 +497,7 @@ async fn a_removal_by_prefix_outlives_the_deadline_of_a_step() {
     assert!(numbers[0] < numbers[1] && numbers[2] < numbers[3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_removal_by_prefix_that_may_be_under_way_stays_unknown_when_it_is_refused() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Delete(_), 0) => Reply::Silence,
@@ -530,7 +511,7 @@ async fn a_removal_by_prefix_that_may_be_under_way_stays_unknown_when_it_is_refu
     assert!(error.is_unknown(), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_removal_by_prefix_that_every_range_refused_to_an_old_identity_is_made_under_another() {
     let old = Mutex::new(None::<Bytes>);
     let cluster = Cluster::start(move |_, call, _| match call {
@@ -551,7 +532,7 @@ async fn a_removal_by_prefix_that_every_range_refused_to_an_old_identity_is_made
     assert_eq!(client.delete_prefix("k").await.unwrap(), 7);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_the_cluster_that_no_node_answers_is_not_sent_and_ends_in_time() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, FollowerChoice, NodeId, ReadLevel};
+use holdfast_client::{Error, FollowerChoice, NodeId, ReadLevel};
 use holdfast_model::{Span, position};
-use holdfast_runtime::{sleep, timeout};
+use holdfast_runtime::sleep;
 use holdfast_wire::status_of;
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 
 use crate::mock::{Call, Cluster, RANGES, Reply, header, refusal};
+use crate::simulated::until;
 
 /// Returns the id of the range that holds `key`.
 pub fn range_of(key: &[u8]) -> u64 {
@@ -19,7 +20,7 @@ pub fn range_of(key: &[u8]) -> u64 {
     (1..).zip(spans).find(|(_, span)| span.contains(at)).unwrap().0
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_goes_to_the_leader_of_the_range_of_its_key() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     cluster.map.lock().ranges.get_mut(&2.into()).unwrap().leader = Some(NodeId(3));
@@ -35,7 +36,7 @@ async fn a_request_goes_to_the_leader_of_the_range_of_its_key() {
     assert_eq!(ranges.len(), RANGES as usize, "the keys reach every range");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_hint_is_followed_at_once_and_remembered() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Get(_) if node != 2 => refusal(ErrorCode::NotLeader, 2),
@@ -50,7 +51,7 @@ async fn a_leader_hint_is_followed_at_once_and_remembered() {
     assert_eq!(nodes, [1, 2, 2, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_leader_named_by_an_answer_is_asked_next() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Get(get) => Reply::Get(v1::GetResponse {
@@ -67,7 +68,7 @@ async fn the_leader_named_by_an_answer_is_asked_next() {
     assert_eq!(nodes, [1, 3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_nodes_that_take_each_other_for_the_leader_are_not_asked_in_a_hurry() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Get(_) => refusal(ErrorCode::NotLeader, if node == 1 { 2 } else { 1 }),
@@ -81,7 +82,7 @@ async fn two_nodes_that_take_each_other_for_the_leader_are_not_asked_in_a_hurry(
     assert!(cluster.gets().len() < 30, "{} attempts", cluster.gets().len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_range_without_quorum_takes_nothing_from_the_other_ranges_of_its_node() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Get(get) if node == 1 && range_of(&get.key) == 1 => refusal(ErrorCode::NoQuorum, 0),
@@ -119,7 +120,7 @@ async fn with_a_leader_cut_off(code: ErrorCode) -> Cluster {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_node_is_asked_where_a_leader_took_all_its_time_or_knows_no_leader() {
     for code in [ErrorCode::OutcomeUnknown, ErrorCode::Deadline, ErrorCode::NotLeader] {
         let cluster = with_a_leader_cut_off(code).await;
@@ -142,7 +143,7 @@ fn item_status(code: ErrorCode) -> Option<v1::ItemStatus> {
     Some(v1::ItemStatus { grpc_code: 14, error: Some(error) })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_goes_elsewhere_when_a_leader_refuses_its_items_for_want_of_a_quorum() {
     for code in [ErrorCode::NoQuorum, ErrorCode::NotLeader, ErrorCode::OutcomeUnknown] {
         let cluster = Cluster::start(move |node, call, _| match call {
@@ -171,7 +172,7 @@ async fn a_batch_goes_elsewhere_when_a_leader_refuses_its_items_for_want_of_a_qu
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_batch_of_reads_goes_elsewhere_when_a_leader_has_no_quorum() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::BatchGet(batch) if node == 1 => {
@@ -193,7 +194,7 @@ async fn a_batch_of_reads_goes_elsewhere_when_a_leader_has_no_quorum() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_is_served_by_another_node_when_the_leader_is_dead() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
@@ -205,7 +206,7 @@ async fn a_read_is_served_by_another_node_when_the_leader_is_dead() {
     assert!(cluster.gets().iter().skip(1).all(|(node, _)| *node != 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_connects_where_one_endpoint_of_three_lives() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     cluster.kill(1);
@@ -214,7 +215,7 @@ async fn a_client_connects_where_one_endpoint_of_three_lives() {
     assert_eq!(client.map().nodes.len(), 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_reads_take_turns_unless_a_node_is_chosen() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await.with_read_level(ReadLevel::Follower);
@@ -235,15 +236,14 @@ async fn follower_reads_take_turns_unless_a_node_is_chosen() {
     assert!(cluster.gets().iter().all(|(node, _)| *node == 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_direct_client_asks_its_first_endpoint_alone_and_takes_its_word() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Get(_) => refusal(ErrorCode::NotLeader, 1),
         _ => Reply::Usual,
     })
     .await;
-    let second = [cluster.endpoints[1].clone()];
-    let client = Client::builder(second).direct(true).connect().await.unwrap();
+    let client = cluster.builder_at(2).direct(true).connect().await.unwrap();
     assert!(matches!(client.get("k").await, Err(Error::Unavailable(_))));
     client.put("k", "v").await.unwrap();
     assert_eq!(cluster.gets().len(), 1, "nothing is retried");
@@ -251,17 +251,18 @@ async fn a_direct_client_asks_its_first_endpoint_alone_and_takes_its_word() {
     assert!(node == 2 && put.direct && put.session.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unreachable_cluster_fails_by_the_deadline() {
-    // Port 1 of the loopback refuses connections.
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    cluster.kill(1);
     let deadline = Duration::from_millis(200);
-    let connecting = Client::builder(["127.0.0.1:1"]).deadline(deadline).connect();
+    let connecting = cluster.builder_at(1).deadline(deadline).connect();
     let result = holdfast_runtime::timeout(Duration::from_secs(5), connecting).await;
     let error = result.expect("it ends by itself").unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }) && error.is_retryable(), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_value_travels_both_ways() {
     let value = vec![7; 10 * 1024 * 1024];
     let sent = value.clone();
@@ -285,7 +286,7 @@ async fn a_large_value_travels_both_ways() {
     assert_eq!(cluster.puts()[0].1.value.len(), 3 * 1024 * 1024);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_request_shows_the_token_that_was_set_last() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => Reply::Pages(vec![Ok(v1::ScanResponse::default())]),
@@ -310,7 +311,7 @@ async fn every_request_shows_the_token_that_was_set_last() {
     assert!(matches!(cluster.builder().token("\0").build(), Err(Error::Invalid(_))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fork_has_its_own_sessions_and_keeps_the_token_that_it_was_made_with() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.builder().token("first").connect().await.unwrap();
@@ -325,7 +326,7 @@ async fn a_fork_has_its_own_sessions_and_keeps_the_token_that_it_was_made_with()
     assert_eq!(cluster.take_shown(), BTreeSet::from([Some("first".to_owned())]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_was_opened_beforehand_serves_the_first_write() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let opened = || cluster.asked(|call| matches!(call, Call::Open(_)).then_some(())).len();
@@ -339,18 +340,13 @@ async fn a_session_that_was_opened_beforehand_serves_the_first_write() {
     assert_eq!(opened(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_of_the_map_that_keeps_ending_is_opened_after_growing_pauses() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     cluster.map_streams.are_short.store(true, Ordering::SeqCst);
     let _client = cluster.client().await;
     let opened = || cluster.map_streams.opened.load(Ordering::SeqCst);
-    let again = async {
-        while opened() < 2 {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), again).await.expect("the stream is opened again");
+    until(|| (opened() >= 2).then_some(())).await;
     let before = opened();
     sleep(Duration::from_secs(1)).await;
     // Pauses that stayed as short as the first would allow twenty.

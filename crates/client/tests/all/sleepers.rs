@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_client::{Environment, Error, LeaseId, ReadLevel};
 use holdfast_env::Clock;
-use holdfast_env::real::RealClock;
-use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, Stream};
+use holdfast_runtime::net::{BoxFuture, Listener, Net, Stream};
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::mock::{Call, Cluster, Reply, header, refusal};
+use crate::simulated::{MemoryNet, PausedClock, environment};
 
 /// A machine that sleeps: its clock goes on, its timers do not.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ impl Sleeper {
     }
 
     fn environment(&self) -> Environment {
-        Environment { clock: Arc::new(self.clone()), ..Environment::default() }
+        Environment { clock: Arc::new(self.clone()), ..environment(MemoryNet) }
     }
 }
 
@@ -87,12 +87,12 @@ impl AsyncWrite for Forgotten {
 
 impl Net for Sleeper {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
-        RealNet.bind(address)
+        MemoryNet.bind(address)
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let stream = RealNet.connect(address).await?;
+            let stream = MemoryNet.connect(address).await?;
             let (ends, born) = (stream.ends(), self.0.load(Ordering::SeqCst));
             Ok(Stream::other(Forgotten { stream, sleeper: self.clone(), born }, ends))
         })
@@ -101,11 +101,11 @@ impl Net for Sleeper {
 
 impl Clock for Sleeper {
     fn monotonic(&self) -> Duration {
-        RealClock.monotonic() + Duration::from_secs(self.0.load(Ordering::SeqCst))
+        PausedClock.monotonic() + Duration::from_secs(self.0.load(Ordering::SeqCst))
     }
 
     fn wall(&self) -> Duration {
-        RealClock.wall() + Duration::from_secs(self.0.load(Ordering::SeqCst))
+        PausedClock.wall() + Duration::from_secs(self.0.load(Ordering::SeqCst))
     }
 }
 
@@ -143,12 +143,12 @@ fn alone(call: &Call) -> Reply {
     match call {
         Call::BatchWrite(batch) => refused(batch, ErrorCode::NoQuorum),
         Call::Watch(_) => watched(Some(ErrorCode::NoQuorum)),
-        Call::LeaseAlive(_) => Reply::Silence,
+        Call::LeaseAlive(_) => Reply::SilentStream,
         _ => refusal(ErrorCode::NoQuorum, 0),
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_slept_for_an_hour_goes_on_though_the_leader_it_knows_is_cut_off() {
     let sleeper = Sleeper::default();
     let (world, forgotten) = (sleeper.clone(), Mutex::new(None::<Bytes>));
@@ -190,7 +190,7 @@ async fn a_client_that_slept_for_an_hour_goes_on_though_the_leader_it_knows_is_c
     client.lock("l").acquire().await.unwrap().release().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_whose_connections_were_forgotten_while_it_slept_makes_new_ones() {
     let sleeper = Sleeper::default();
     let cluster = Cluster::start(|_, call, before| match (call, before) {

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use holdfast_client::{
-    Client, Environment, Error, KeyspaceChanges, ReadLevel, ReadPoint, SplitChanges, Splits,
-};
+use holdfast_client::{Client, Error, KeyspaceChanges, ReadLevel, ReadPoint, SplitChanges, Splits};
 use holdfast_model::{
     ClusterMap, KeyspaceId, RangeDescriptor, RangeEpoch, RangeId, Span, position,
 };
@@ -16,6 +14,7 @@ use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 use parking_lot::Mutex;
 
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
+use crate::simulated::{MemoryNet, environment, until};
 
 /// The range that most tests split, and the id of the first child.
 const PARENT: RangeId = RangeId(1);
@@ -219,7 +218,7 @@ fn assert_written_once(ring: &Shared, count: usize) {
     assert_eq!((ring.executed.len(), ring.refused), (count, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_opened_after_a_split_leads_to_the_planned_child_until_it_is_published() {
     let (cluster, ring, client) = start_plain().await;
     ring.lock().plan(PARENT);
@@ -238,7 +237,7 @@ async fn session_opened_after_a_split_leads_to_the_planned_child_until_it_is_pub
     assert_written_once(&ring, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_opened_after_a_split_waits_for_a_map_that_shows_it() {
     let (cluster, ring, client) = start_plain().await;
     ring.lock().split(PARENT);
@@ -247,7 +246,7 @@ async fn session_opened_after_a_split_waits_for_a_map_that_shows_it() {
     assert_written_once(&ring, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_draws_another_id_if_its_session_is_refused_after_an_attempt_without_a_response() {
     let (_cluster, ring, client) = start(|ring, call, before| match (call, before) {
         (Call::Open(_), 0) => unknown(),
@@ -259,7 +258,7 @@ async fn write_draws_another_id_if_its_session_is_refused_after_an_attempt_witho
     assert_written_once(&ring, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retry_keeps_its_result_at_the_child_although_later_writes_pass_it() {
     let (cluster, ring, client) = start(|ring, call, before| match call {
         Call::Put(put) if before == 0 => {
@@ -282,7 +281,7 @@ async fn retry_keeps_its_result_at_the_child_although_later_writes_pass_it() {
     assert_eq!(opened(&cluster), [PARENT, CHILD], "the inherited id is not even tried");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_whose_session_opens_while_the_map_changes_is_numbered_at_the_child() {
     let (cluster, ring, client) = start_plain().await;
     let mut put = Box::pin(client.put(upper_key(), "v").send());
@@ -291,9 +290,7 @@ async fn write_whose_session_opens_while_the_map_changes_is_numbered_at_the_chil
         let ring = ring.lock();
         !ring.sessions.is_empty() || (&mut put).now_or_never().is_some()
     };
-    while !is_opened() {
-        holdfast_runtime::yield_now().await;
-    }
+    until(|| is_opened().then_some(())).await;
     ring.lock().split(PARENT);
     client.cluster().map().await.unwrap();
     put.await.unwrap();
@@ -301,7 +298,7 @@ async fn write_whose_session_opens_while_the_map_changes_is_numbered_at_the_chil
     assert_written_once(&ring, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_that_was_given_up_before_a_split_cannot_undo_a_batch_at_the_child() {
     let (cluster, ring, client) = start(|ring, call, _| match call {
         Call::Put(_) => unknown(),
@@ -320,7 +317,7 @@ async fn write_that_was_given_up_before_a_split_cannot_undo_a_batch_at_the_child
     assert!(matches!(ring.lock().serve(&Call::Put(late)), Reply::Refuse(_)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_that_a_split_overtakes_is_numbered_in_the_sessions_of_both_halves() {
     let (cluster, ring, client) = start_plain().await;
     ring.lock().split(PARENT);
@@ -331,7 +328,7 @@ async fn batch_that_a_split_overtakes_is_numbered_in_the_sessions_of_both_halves
     assert_written_once(&ring, 6);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_succeeds_although_its_range_splits_after_each_of_ten_opens() {
     let (_cluster, ring, client) = start(|ring, call, before| {
         let reply = ring.serve(call);
@@ -347,7 +344,7 @@ async fn write_succeeds_although_its_range_splits_after_each_of_ten_opens() {
     assert_written_once(&ring, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefix_deletion_reaches_every_range_although_they_split_while_sessions_open() {
     let (_cluster, ring, client) = start(|ring, call, before| {
         if let Call::Open(open) = call
@@ -368,7 +365,7 @@ async fn prefix_deletion_reaches_every_range_although_they_split_while_sessions_
     assert_eq!((ring.executed[&b"k"[..]] as usize, ring.refused), (ring.map.ranges.len(), 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn prefix_deletion_does_not_take_a_replaced_keyspace_for_an_inherited_session() {
     let (_cluster, ring, client) = start(|ring, call, _| match call {
         Call::Open(open) if !ring.map.ranges.contains_key(&RangeId(open.range_id)) => {
@@ -388,7 +385,7 @@ async fn prefix_deletion_does_not_take_a_replaced_keyspace_for_an_inherited_sess
     assert_eq!(ring.executed[&b"b"[..]] as usize, ring.map.ranges.len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn entry_of_a_child_expires_by_the_clock_of_the_parent_that_was_scanned() {
     let (_cluster, ring, client) = start(|_, _, _| {
         let points = vec![v1::ReadPoint { revision: 1, clock_ms: 60_000, range_id: PARENT.0 }];
@@ -397,7 +394,7 @@ async fn entry_of_a_child_expires_by_the_clock_of_the_parent_that_was_scanned() 
         Reply::Pages(vec![Ok(page)])
     })
     .await;
-    let begun = Environment::default().clock.wall().as_millis();
+    let begun = environment(MemoryNet).clock.wall().as_millis();
     let mut scan = client.scan("").start().unwrap();
     let entry = scan.next().await.unwrap().unwrap();
     ring.lock().split(PARENT);
@@ -405,7 +402,7 @@ async fn entry_of_a_child_expires_by_the_clock_of_the_parent_that_was_scanned() 
     assert!(u128::from(scan.expires_at_wall_ms(&entry).unwrap()) >= begun + 70_000);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_with_more_points_than_nodes_accept_is_linearizable() {
     let (cluster, _, client) = start_plain().await;
     for count in [1_024, 1_025] {
@@ -418,7 +415,7 @@ async fn read_with_more_points_than_nodes_accept_is_linearizable() {
     assert_eq!(reads, [(v1::ReadLevel::Follower, 1_024), (v1::ReadLevel::Unspecified, 0)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn splits_that_an_older_server_ignores_are_an_error_only_if_they_were_chosen() {
     let (cluster, _, client) = start(|ring, _, _| {
         let mut keyspace = ring.map.keyspace("").unwrap().clone();

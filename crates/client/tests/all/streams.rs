@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_client::{Client, Environment, Error, EventKind, Revision};
+use holdfast_client::{Client, Error, EventKind, Revision};
 use holdfast_wire::status_of;
 use holdfast_wire::v1::{self, ErrorCode};
 use tonic::Status;
 
 use crate::mock::{Call, Cluster, Gate, RANGES, Reply, Slow, header, refusal};
+use crate::simulated::{MemoryNet, environment};
 
 fn page(keys: &[&'static str], token: &'static str) -> Result<v1::ScanResponse, Status> {
     let entry = |key: &&'static str| v1::Entry {
@@ -48,7 +49,7 @@ fn watches(cluster: &Cluster) -> Vec<(u64, v1::WatchCreate)> {
     })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_goes_on_after_the_last_page_it_gave() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Scan(_), 0) => Reply::Pages(vec![page(&["a", "b"], "after-b"), broken()]),
@@ -69,7 +70,7 @@ async fn a_scan_goes_on_after_the_last_page_it_gave() {
     assert_eq!(tokens, ["", "after-b", "after-b"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_resumed_scan_keeps_to_its_limit() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Scan(_), 0) => Reply::Pages(vec![page(&["a", "b"], "after-b"), broken()]),
@@ -87,7 +88,7 @@ async fn a_resumed_scan_keeps_to_its_limit() {
     assert_eq!(limits.into_iter().map(|(_, limit)| limit).collect::<Vec<_>>(), [3, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_entry_has_by_the_wall_clock_what_is_left_of_it_by_that_of_its_range() {
     // The ranges are far behind wall time, and nothing was written for 40 seconds. A node of an
     // earlier release does not say so.
@@ -105,7 +106,7 @@ async fn an_entry_has_by_the_wall_clock_what_is_left_of_it_by_that_of_its_range(
         })
         .await;
         let client = cluster.client().await;
-        let wall_ms = || Environment::default().clock.wall().as_millis();
+        let wall_ms = || environment(MemoryNet).clock.wall().as_millis();
         let mut scan = client.scan("").start().unwrap();
         let begun = wall_ms();
         let entry = scan.next().await.unwrap().unwrap();
@@ -116,7 +117,7 @@ async fn an_entry_has_by_the_wall_clock_what_is_left_of_it_by_that_of_its_range(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_whose_state_is_compacted_away_says_so() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => refusal(ErrorCode::Compacted, 0),
@@ -128,7 +129,7 @@ async fn a_scan_whose_state_is_compacted_away_says_so() {
     assert!(matches!(error, Error::Compacted { .. }), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_goes_on_from_its_token_without_gap_or_repetition() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Watch(_), 0) => {
@@ -153,7 +154,7 @@ async fn a_watch_goes_on_from_its_token_without_gap_or_repetition() {
     assert_eq!(tokens, ["", "t2", "t2"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_breaks_before_its_first_event_misses_nothing() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Watch(_), 0) => Reply::Watched(vec![created(""), broken()]),
@@ -167,7 +168,7 @@ async fn a_watch_that_breaks_before_its_first_event_misses_nothing() {
     assert_eq!(watches(&cluster)[1].1.from_revision, 41, "one after the revision it began at");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_over_ranges_without_a_token_ends_rather_than_leave_a_gap() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => Reply::Watched(vec![created(""), broken()]),
@@ -181,7 +182,7 @@ async fn a_watch_over_ranges_without_a_token_ends_rather_than_leave_a_gap() {
     assert_eq!(watches(&cluster).len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_before_the_compacted_revision_says_so() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => {
@@ -205,7 +206,7 @@ async fn a_watch_before_the_compacted_revision_says_so() {
     assert_eq!(error, Error::Compacted { oldest: Revision(30) });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_consumer_that_was_cancelled_goes_on_from_its_token() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Watch(_), 0) => {
@@ -230,7 +231,7 @@ async fn a_slow_consumer_that_was_cancelled_goes_on_from_its_token() {
     assert_eq!(watches(&cluster)[1].1.resume_token, "t1");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_refused_as_soon_as_it_is_created_is_not_opened_again_in_a_hurry() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => {
@@ -253,7 +254,7 @@ async fn a_watch_refused_as_soon_as_it_is_created_is_not_opened_again_in_a_hurry
     assert!(watches(&cluster).len() < 20, "{} streams", watches(&cluster).len());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_its_node_ends_for_want_of_a_leader_goes_on_at_another() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Watch(_) if node == 1 => {
@@ -277,7 +278,7 @@ async fn a_watch_that_its_node_ends_for_want_of_a_leader_goes_on_at_another() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_begun_before_its_cluster_is_reached_gives_every_key_when_called_again() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => Reply::Pages(vec![page(&["a", "b"], "")]),
@@ -285,7 +286,7 @@ async fn a_scan_begun_before_its_cluster_is_reached_gives_every_key_when_called_
     })
     .await;
     let gate = Gate::shut();
-    let client = cluster.builder().environment(gate.environment()).build().unwrap();
+    let client = cluster.builder().environment(environment(gate.clone())).build().unwrap();
     let client = client.with_deadline(Duration::from_millis(100)).unwrap();
     let mut scan = client.scan("").start().unwrap();
     let error = scan.next_page().await.unwrap_err();
@@ -302,7 +303,7 @@ async fn a_scan_begun_before_its_cluster_is_reached_gives_every_key_when_called_
     assert_eq!(scan.next_page().await.unwrap(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_beyond_the_rate_of_its_keyspace_says_when_to_go_on() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => {
@@ -320,7 +321,7 @@ async fn a_scan_beyond_the_rate_of_its_keyspace_says_when_to_go_on() {
     assert!(is_told, "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_that_has_failed_for_good_never_looks_complete() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => refusal(ErrorCode::Compacted, 0),
@@ -335,7 +336,7 @@ async fn a_scan_that_has_failed_for_good_never_looks_complete() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_is_dropped_ends_at_its_node() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => Reply::Watched(vec![created("t0"), put("a", 41, "t1")]),
@@ -353,7 +354,7 @@ async fn a_watch_that_is_dropped_ends_at_its_node() {
     client.watch("k").start().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streams_that_are_left_unread_do_not_hold_up_calls() {
     let large = || {
         let value = vec![7; 1024 * 1024].into();
@@ -393,7 +394,7 @@ fn large(mib: usize) -> v1::WatchResponse {
     v1::WatchResponse { watch_id: 1, events, resume_token: "t1".into(), ..Default::default() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_gives_a_large_revision_and_ends_with_one_that_no_message_may_have() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => Reply::Watched(vec![created("t0"), Ok(large(18)), Ok(large(40))]),
@@ -410,7 +411,7 @@ async fn a_watch_gives_a_large_revision_and_ends_with_one_that_no_message_may_ha
     assert_eq!(watches(&cluster).len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revision_in_parts_is_given_whole_though_the_stream_breaks_between_them() {
     let part = |key, more| {
         let message = put(key, 41, if more { "" } else { "t1" });
@@ -434,7 +435,7 @@ async fn a_revision_in_parts_is_given_whole_though_the_stream_breaks_between_the
     assert!(watches(&cluster).iter().all(|(_, create)| create.parts));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_page_that_takes_most_of_the_deadline_is_waited_for() {
     // Because of a slow link, or because many keys before the first one were deleted.
     for is_link in [true, false] {
@@ -450,7 +451,7 @@ async fn a_page_that_takes_most_of_the_deadline_is_waited_for() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_leaves_a_node_that_does_not_reach_one_of_its_ranges() {
     let first = std::sync::OnceLock::new();
     // The node answers every request that does not need that range.
@@ -469,7 +470,7 @@ async fn a_scan_leaves_a_node_that_does_not_reach_one_of_its_ranges() {
 
 /// Returns a client that takes far longer to connect than [`in_moments`] waits at a time.
 async fn slow_client(cluster: &Cluster) -> Client {
-    let environment = Slow(Duration::from_millis(200)).environment();
+    let environment = environment(Slow(Duration::from_millis(200)));
     cluster.builder().environment(environment).connect().await.unwrap()
 }
 
@@ -487,7 +488,7 @@ async fn in_moments<T>(mut call: impl AsyncFnMut() -> T) -> T {
     answered.expect("it does not begin anew each time")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_gets_to_another_node_although_its_caller_waits_only_for_moments() {
     let cluster = Cluster::start(|node, call, _| match call {
         Call::Watch(_) if node == 1 => Reply::Watched(vec![created("t0")]),
@@ -502,7 +503,7 @@ async fn a_watch_gets_to_another_node_although_its_caller_waits_only_for_moments
     assert_eq!(batch.events[0].entry.key, "k");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scan_begins_although_its_caller_waits_only_for_moments() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Scan(_) => Reply::Pages(vec![page(&["a", "b"], "")]),
@@ -517,7 +518,7 @@ async fn a_scan_begins_although_its_caller_waits_only_for_moments() {
     assert_eq!(scan.next().await, Ok(None));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_election_is_observed_although_its_caller_waits_only_for_moments() {
     let cluster = Cluster::start(|_, call, _| match call {
         Call::Watch(_) => Reply::Watched(vec![created("t0")]),
