@@ -746,8 +746,8 @@ fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState
 #[cfg(test)]
 mod tests {
     use holdfast_model::{
-        History, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, RangeEpoch, ReplicaDescriptor,
-        ReplicaId, Span,
+        KeyspaceDescriptor, KeyspaceId, NodeDescriptor, RangeEpoch, ReplicaDescriptor, ReplicaId,
+        Span,
     };
 
     use super::*;
@@ -770,17 +770,7 @@ mod tests {
             name: "default".to_owned(),
             ranges: 4,
             replication_factor: 2,
-            replication_factor_requested: None,
-            original_name: None,
-            history: History::default(),
-            compaction: Default::default(),
-            kind: Default::default(),
-            quota_bytes: 0,
-            limits: Default::default(),
-            suspended: false,
-            splits: Default::default(),
-            range_bytes: 0,
-            ranges_requested: 0,
+            ..Default::default()
         };
         map.keyspaces.insert(space.name.clone(), space);
         for (index, span) in Span::split_ring(4).into_iter().enumerate() {

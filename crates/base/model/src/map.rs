@@ -120,7 +120,7 @@ impl KeyspaceLimits {
 }
 
 /// A named collection of keys with its own settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceDescriptor {
     /// Its id, never reused.
     pub id: KeyspaceId,
@@ -415,17 +415,8 @@ mod tests {
                 name: "default".into(),
                 ranges: count,
                 replication_factor: 3,
-                replication_factor_requested: None,
-                original_name: None,
-                history: History::default(),
-                compaction: Compaction::default(),
-                kind: KeyspaceKind::default(),
-                quota_bytes: 0,
-                limits: KeyspaceLimits::default(),
-                suspended: false,
                 splits: Splits::Manual,
-                range_bytes: 0,
-                ranges_requested: 0,
+                ..Default::default()
             },
         );
         for (i, span) in Span::split_ring(count).into_iter().enumerate() {

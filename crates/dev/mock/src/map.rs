@@ -1,9 +1,8 @@
 //! The map of a cluster of mock nodes.
 
 use holdfast_model::{
-    ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId,
-    RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Revision,
-    Span,
+    ClusterId, ClusterMap, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId, RangeDescriptor,
+    RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span,
 };
 
 /// Returns a map with a node for each endpoint, and the keyspace `default`. Each of its `ranges`
@@ -26,17 +25,7 @@ pub fn cluster_map(cluster: ClusterId, endpoints: &[String], ranges: u32) -> Clu
         name: "default".to_owned(),
         ranges,
         replication_factor: endpoints.len() as u32,
-        replication_factor_requested: None,
-        original_name: None,
-        history: History::default(),
-        compaction: Default::default(),
-        kind: Default::default(),
-        quota_bytes: 0,
-        limits: Default::default(),
-        suspended: false,
-        splits: Default::default(),
-        range_bytes: 0,
-        ranges_requested: 0,
+        ..Default::default()
     };
     map.keyspaces.insert(space.name.clone(), space);
     for (id, span) in (1..).zip(Span::split_ring(ranges)) {

@@ -346,17 +346,8 @@ mod tests {
             name: "orders".into(),
             ranges: 1,
             replication_factor: 1,
-            replication_factor_requested: None,
-            original_name: None,
-            history: Default::default(),
-            compaction: Default::default(),
-            kind: Default::default(),
-            quota_bytes: 0,
             limits,
-            suspended: false,
-            splits: Default::default(),
-            range_bytes: 0,
-            ranges_requested: 0,
+            ..Default::default()
         };
         map.keyspaces.insert(keyspace.name.clone(), keyspace);
         map.put_range(RangeDescriptor {

@@ -205,8 +205,7 @@ fn keys(map: &ClusterMap, keyspace: &str, ranges: u32) -> Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use holdfast_model::{
-        Compaction, History, KeyspaceDescriptor, KeyspaceId, KeyspaceKind, RangeDescriptor,
-        RangeEpoch, RangeId, Span,
+        KeyspaceDescriptor, KeyspaceId, RangeDescriptor, RangeEpoch, RangeId, Span,
     };
 
     use super::*;
@@ -254,17 +253,7 @@ mod tests {
             name: KEYSPACE.into(),
             ranges: RANGES_MORE,
             replication_factor: 3,
-            replication_factor_requested: None,
-            original_name: None,
-            history: History::default(),
-            compaction: Compaction::default(),
-            kind: KeyspaceKind::default(),
-            quota_bytes: 0,
-            limits: Default::default(),
-            suspended: false,
-            splits: Default::default(),
-            range_bytes: 0,
-            ranges_requested: 0,
+            ..Default::default()
         };
         map.keyspaces.insert(KEYSPACE.into(), record);
         for (id, span) in (1..).zip(Span::split_ring(RANGES_MORE)) {

@@ -474,17 +474,7 @@ mod tests {
             name: "k".to_owned(),
             ranges: spans.len() as u32,
             replication_factor: 1,
-            replication_factor_requested: None,
-            original_name: None,
-            history: Default::default(),
-            compaction: Default::default(),
-            kind: Default::default(),
-            quota_bytes: 0,
-            limits: Default::default(),
-            suspended: false,
-            splits: Default::default(),
-            range_bytes: 0,
-            ranges_requested: 0,
+            ..Default::default()
         };
         let mut map = ClusterMap::default();
         map.keyspaces.insert(keyspace.name.clone(), keyspace);

@@ -235,17 +235,8 @@ fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
         name: name.into(),
         ranges,
         replication_factor: 1,
-        replication_factor_requested: None,
-        original_name: None,
-        history: Default::default(),
-        compaction: Default::default(),
         kind,
-        quota_bytes: 0,
-        limits: Default::default(),
-        suspended: false,
-        splits: Default::default(),
-        range_bytes: 0,
-        ranges_requested: 0,
+        ..Default::default()
     }
 }
 

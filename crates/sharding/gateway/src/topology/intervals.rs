@@ -78,17 +78,7 @@ mod tests {
             name: "default".into(),
             ranges: 4,
             replication_factor: 1,
-            replication_factor_requested: None,
-            original_name: None,
-            history: Default::default(),
-            compaction: Default::default(),
-            kind: Default::default(),
-            quota_bytes: 0,
-            limits: Default::default(),
-            suspended: false,
-            splits: Default::default(),
-            range_bytes: 0,
-            ranges_requested: 0,
+            ..Default::default()
         };
         map.keyspaces.insert("default".into(), space);
         for (i, span) in Span::split_ring(4).into_iter().enumerate() {
