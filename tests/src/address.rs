@@ -1,4 +1,4 @@
-//! Addresses that no other test, and no other run of the tests, uses.
+//! Addresses and directories that no other test, and no other run of the tests, uses.
 //!
 //! The process id selects a loopback address, and the number of the cluster selects ports on it.
 //! Ports are below 32768, where the system assigns none by itself.
@@ -6,12 +6,17 @@
 //! Data directories kept from an earlier version are the exception: a cluster keeps the addresses
 //! it was created with, so all tests that start such nodes share one set of addresses.
 
+use std::fs;
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::binaries::scratch;
+use crate::guardian;
+use crate::scenario::is_test;
 use crate::wait::eventually;
 
 /// First port …
@@ -23,8 +28,8 @@ const CLUSTERS_MAX: u16 = 300;
 /// Host and ports of the nodes whose data is kept in `tests/data`.
 const KEPT_HOST: &str = "127.0.0.1";
 const KEPT_PORT_BASE: u16 = 7860;
-/// Longest wait for another test run to release these ports.
-const KEPT_PATIENCE: Duration = Duration::from_secs(180);
+/// Longest wait for all other tests to release these ports.
+const KEPT_PATIENCE: Duration = Duration::from_secs(900);
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
 
@@ -36,8 +41,6 @@ pub(crate) struct Addresses {
     /// Base of the ports. Node i serves clients on `port_base` + i, peers on + 10 + i and HTTP on +
     /// 20 + i. If a proxy listens on its peer port, the node itself listens for peers on + 30 + i.
     pub(crate) port_base: u16,
-    /// Number of the cluster in this process.
-    pub(crate) number: u16,
 }
 
 impl Addresses {
@@ -47,13 +50,13 @@ impl Addresses {
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         // No other software uses 127.64.0.0 and up by default. Process ids have at most 22 bits.
         let host = format!("127.{}.{middle}.{low}", 64 | (high & 0x3f));
-        Self { host, port_base: PORT_FIRST + number * PORTS_PER_CLUSTER, number }
+        Self { host, port_base: PORT_FIRST + number * PORTS_PER_CLUSTER }
     }
 
     /// Returns the addresses of `nodes` nodes whose data is kept, and a listener that reserves them
     /// against other test runs. Waits until they are free.
     pub(crate) async fn kept(nodes: usize) -> Result<(Self, TcpListener)> {
-        let here = Self { host: KEPT_HOST.into(), port_base: KEPT_PORT_BASE, ..Self::next() };
+        let here = Self { host: KEPT_HOST.into(), port_base: KEPT_PORT_BASE };
         // No node uses the first port, so holding it reserves the others.
         let held = free(&here.at(0)).await?;
         for i in 1..=nodes {
@@ -83,6 +86,31 @@ impl Addresses {
     fn at(&self, offset: usize) -> String {
         format!("{}:{}", self.host, usize::from(self.port_base) + offset)
     }
+}
+
+/// Creates an empty directory on disk, which is deleted when this process has exited.
+///
+/// # Panics
+/// If it cannot be created.
+pub fn directory() -> PathBuf {
+    directory_in(scratch())
+}
+
+/// Like [`directory`], but in `TMPDIR` if that is set for a test.
+pub(crate) fn temporary_directory() -> PathBuf {
+    let parent = std::env::var_os("TMPDIR").map(PathBuf::from);
+    directory_in(parent.filter(|parent| is_test() && parent.is_absolute()).unwrap_or_else(scratch))
+}
+
+fn directory_in(parent: PathBuf) -> PathBuf {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let path = parent.join(format!("holdfast-test-{}-{number}", std::process::id()));
+    // An earlier process with the same id may have left it behind.
+    let _ = fs::remove_dir_all(&path);
+    fs::create_dir_all(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    guardian::watch_folder(&path);
+    path
 }
 
 /// Waits until `address` is free, and binds it.

@@ -4,16 +4,23 @@ use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 
 use crate::binaries::{binary, scratch};
 use crate::guardian;
+use crate::scenario::is_test;
+use crate::wait::PATIENCE;
 
 /// Longest run time of a command in a test.
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(300);
+/// Words of the commands that keep their default time limit in a test: it is longer than
+/// [`PATIENCE`], or they spend all of it on nodes that are unreachable.
+const OWN_LIMIT: [&str; 5] = ["cluster", "local", "check", "--wait", "--salvage"];
 
 /// The command line client, configured for one cluster.
 #[derive(Clone, Debug)]
@@ -23,6 +30,8 @@ pub struct Cli {
     token: Option<String>,
     /// The binary, if it is not the one that was built with this test.
     program: Option<PathBuf>,
+    /// The working directory, if it is not that of this process.
+    directory: Option<PathBuf>,
 }
 
 /// The output and exit code of a program.
@@ -42,6 +51,14 @@ impl Finished {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
+    /// Returns the JSON document on standard output.
+    ///
+    /// # Errors
+    /// If the output is anything else.
+    pub fn json(&self) -> Result<Value> {
+        serde_json::from_slice(&self.stdout).with_context(|| self.text() + &self.stderr)
+    }
+
     /// Returns the result if the program ended with `code`.
     ///
     /// # Errors
@@ -54,12 +71,44 @@ impl Finished {
     }
 }
 
+/// One output of a program, and the thread that reads it.
+#[derive(Debug)]
+struct Output {
+    bytes: Arc<Mutex<Vec<u8>>>,
+    reader: Option<JoinHandle<()>>,
+}
+
+impl Output {
+    fn collect(mut pipe: impl Read + Send + 'static) -> Self {
+        let bytes = Arc::<Mutex<Vec<u8>>>::default();
+        let shared = bytes.clone();
+        let reader = std::thread::spawn(move || {
+            let mut part = vec![0; 64 << 10];
+            while let Ok(count @ 1..) = pipe.read(&mut part) {
+                shared.lock().expect("no holder panics").extend_from_slice(&part[..count]);
+            }
+        });
+        Self { bytes, reader: Some(reader) }
+    }
+
+    fn so_far(&self) -> Vec<u8> {
+        self.bytes.lock().expect("no holder panics").clone()
+    }
+
+    fn complete(&mut self) -> Vec<u8> {
+        if let Some(reader) = self.reader.take() {
+            reader.join().expect("the reader does not panic");
+        }
+        self.so_far()
+    }
+}
+
 /// A running program.
 #[derive(Debug)]
 pub struct Running {
     child: Child,
-    stdout: Option<JoinHandle<Vec<u8>>>,
-    stderr: Option<JoinHandle<Vec<u8>>>,
+    stdout: Output,
+    stderr: Output,
 }
 
 impl Running {
@@ -82,9 +131,14 @@ impl Running {
         let given = stdin.to_vec();
         // The program may end without reading its input.
         std::thread::spawn(move || input.write_all(&given).is_ok());
-        let stdout = child.stdout.take().map(collect);
-        let stderr = child.stderr.take().map(collect);
+        let stdout = Output::collect(child.stdout.take().context("a pipe was asked for")?);
+        let stderr = Output::collect(child.stderr.take().context("a pipe was asked for")?);
         Ok(Self { child, stdout, stderr })
+    }
+
+    /// Whether the program has printed `text` on standard output so far.
+    pub fn has_printed(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&self.stdout.so_far()).contains(text)
     }
 
     /// Returns the process id.
@@ -120,7 +174,7 @@ impl Running {
     /// Waits until the program ends.
     ///
     /// # Errors
-    /// If the program still runs after two minutes; it is killed then.
+    /// If the program still runs after five minutes; it is killed then.
     pub fn finish(mut self) -> Result<Finished> {
         let end = Instant::now() + LIMIT;
         let status = loop {
@@ -132,15 +186,12 @@ impl Running {
                 self.child.kill()?;
                 bail!("no end after {LIMIT:?}; its threads wait in: {threads}");
             }
-            std::thread::sleep(Duration::from_millis(2));
-        };
-        let take = |reader: Option<JoinHandle<Vec<u8>>>| {
-            reader.and_then(|reader| reader.join().ok()).unwrap_or_default()
+            std::thread::sleep(Duration::from_millis(5));
         };
         Ok(Finished {
             code: status.code().unwrap_or(-1),
-            stdout: take(self.stdout.take()),
-            stderr: String::from_utf8_lossy(&take(self.stderr.take())).into_owned(),
+            stdout: self.stdout.complete(),
+            stderr: String::from_utf8_lossy(&self.stderr.complete()).into_owned(),
         })
     }
 }
@@ -172,19 +223,16 @@ impl Drop for Running {
     }
 }
 
-fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
-    std::thread::spawn(move || {
-        let mut bytes = Vec::new();
-        // If the pipe breaks, the output so far is kept.
-        let _ = pipe.read_to_end(&mut bytes);
-        bytes
-    })
-}
-
 impl Cli {
     /// Returns a client for the nodes at `endpoints`.
     pub fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.join(","), token: None, program: None }
+        Self { endpoints: endpoints.join(","), token: None, program: None, directory: None }
+    }
+
+    /// Returns a client for the same nodes that runs in `directory`.
+    #[must_use]
+    pub fn within(&self, directory: impl Into<PathBuf>) -> Self {
+        Self { directory: Some(directory.into()), ..self.clone() }
     }
 
     /// Returns a client for the same nodes that presents a token or an API key.
@@ -196,7 +244,9 @@ impl Cli {
     /// Returns a client for the same nodes that runs `program`, another version of `holdfast`.
     #[must_use]
     pub fn with_program(&self, program: impl Into<PathBuf>) -> Self {
-        Self { program: Some(program.into()), ..self.clone() }
+        // Commands may run in another directory.
+        let program = program.into();
+        Self { program: Some(program.canonicalize().unwrap_or(program)), ..self.clone() }
     }
 
     /// Exchanges the password of `user` for a token.
@@ -210,16 +260,28 @@ impl Cli {
 
     /// Returns the command `holdfast ARGUMENTS…`.
     pub fn command<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
-        let mut command = Command::new(self.program.clone().unwrap_or_else(|| binary("holdfast")));
-        command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
-        command.envs(self.token.iter().map(|token| ("HOLDFAST_TOKEN", token)));
-        // `load` stores its progress here, so that nothing outside `target/` is written.
-        command.env("XDG_STATE_HOME", scratch().join("state"));
-        // No test depends on the profile of the user who runs it.
-        command.env("XDG_CONFIG_HOME", scratch().join("config"));
+        let mut command = self.parent(self.program.clone().unwrap_or_else(|| binary("holdfast")));
         for argument in arguments {
             command.arg(argument.as_ref());
         }
+        if is_test() && !command.get_args().any(|word| OWN_LIMIT.iter().any(|own| word == *own)) {
+            command.env("HOLDFAST_TIMEOUT", format!("{}s", PATIENCE.as_secs()));
+        }
+        command
+    }
+
+    /// Returns a command for `program`, such as a shell, with the environment of this client.
+    pub fn parent(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        if let Some(directory) = &self.directory {
+            command.current_dir(directory);
+        }
+        command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
+        command.envs(self.token.iter().map(|token| ("HOLDFAST_TOKEN", token)));
+        // `load` stores its progress here, and `del --prefix` its notes.
+        command.env("XDG_STATE_HOME", self.directory.clone().unwrap_or_else(scratch).join("state"));
+        // No test depends on the profile of the user who runs it.
+        command.env("XDG_CONFIG_HOME", scratch().join("config"));
         command
     }
 
@@ -236,7 +298,38 @@ impl Cli {
     /// # Errors
     /// If the command does not end.
     pub fn run(&self, line: &str) -> Result<Finished> {
-        self.start(line.split(' ').filter(|word| !word.is_empty()))?.finish()
+        self.run_with(line, b"")
+    }
+
+    /// Like [`Cli::run`], for a command that must exit with `code`.
+    ///
+    /// # Errors
+    /// Returns the command and its output otherwise.
+    pub fn exits(&self, line: &str, code: i32) -> Result<Finished> {
+        self.run(line)?.expect_code(code).with_context(|| format!("holdfast {line}"))
+    }
+
+    /// Like [`Cli::exits`] with code 0.
+    pub fn ok(&self, line: &str) -> Result<Finished> {
+        self.exits(line, 0)
+    }
+
+    /// Like [`Cli::exits`], for a command that must also print `text` on standard error.
+    pub fn reports(&self, line: &str, code: i32, text: &str) -> Result<()> {
+        let stderr = self.exits(line, code)?.stderr;
+        ensure!(stderr.contains(text), "holdfast {line}: no {text:?} in {stderr:?}");
+        Ok(())
+    }
+
+    /// Like [`Cli::ok`] with `-o json`; returns the document.
+    pub fn json(&self, line: &str) -> Result<Value> {
+        self.ok(&format!("-o json {line}"))?.json()
+    }
+
+    /// Like [`Cli::json`], but other futures continue meanwhile.
+    pub async fn json_async(&self, line: &str) -> Result<Value> {
+        let (cli, line) = (self.clone(), line.to_owned());
+        tokio::task::spawn_blocking(move || cli.json(&line)).await?
     }
 
     /// Runs `holdfast LINE`, split at spaces, with `stdin`.

@@ -12,14 +12,13 @@ use holdfast_client::{Client, Environment, Splits};
 use holdfast_runtime::net::Net;
 use holdfast_wire::v1;
 
-use crate::address::Addresses;
-use crate::binaries::scratch;
+use crate::address::{Addresses, directory, temporary_directory};
 use crate::cli::Cli;
-use crate::guardian;
 use crate::link::{Callers, Links};
 use crate::node::Node;
 use crate::rpc::Rpc;
-use crate::wait::eventually;
+use crate::scenario::is_test;
+use crate::wait::{PATIENCE, eventually, extended};
 
 /// Longest time until every range has a leader and is fully replicated.
 const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
@@ -39,6 +38,7 @@ pub struct Options {
     is_single: bool,
     is_left_empty: bool,
     is_linked: bool,
+    is_on_disk: bool,
     small_disk: Option<(usize, u64)>,
     has_volume: bool,
     kept: Option<PathBuf>,
@@ -79,6 +79,22 @@ impl Options {
     pub fn linked(mut self) -> Self {
         self.is_linked = true;
         self
+    }
+
+    /// Keeps the data of a test below `target/`, even if `TMPDIR` is set.
+    #[must_use]
+    pub fn on_disk(mut self) -> Self {
+        self.is_on_disk = true;
+        self
+    }
+
+    /// Makes heartbeats and elections four times as slow. Ranges then need less CPU time, and keep
+    /// their leaders on a busy machine.
+    #[must_use]
+    pub fn slow_elections(self) -> Self {
+        self.set("raft.heartbeat_ms=1000")
+            .set("raft.election_min_ms=2000")
+            .set("raft.election_max_ms=2800")
     }
 
     /// Puts the data of node `number` on a separate disk of `bytes` bytes. That requires the
@@ -158,10 +174,8 @@ impl Cluster {
             Some(_) => Addresses::kept(options.nodes).await.map(|(at, held)| (at, Some(held)))?,
             None => (Addresses::next(), None),
         };
-        let run = scratch().join(format!("processes-{}", std::process::id()));
-        let root = run.join(addresses.number.to_string());
-        fs::create_dir_all(&root)?;
-        guardian::watch_folder(&run);
+        let root = if options.is_on_disk { directory() } else { temporary_directory() };
+        fs::create_dir(root.join(KEPT))?;
         if let Some(archive) = &options.kept {
             unpack(archive, &root)?;
         }
@@ -214,17 +228,51 @@ impl Cluster {
                 links.open(to, &node.peer, &node.peer_inside).await?;
             }
         }
-        for node in &mut self.nodes {
-            node.start()?;
+        if !options.is_single && options.kept.is_none() {
+            return self.bootstrap().await;
         }
-        for i in 1..=self.nodes.len() {
+        self.start_all().await?;
+        self.healthy().await
+    }
+
+    /// Starts all nodes, which are empty, creates the cluster, and waits until it is healthy.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::start_all`], [`Cluster::found`] and [`Cluster::healthy`].
+    pub async fn bootstrap(&mut self) -> Result<()> {
+        self.start_all().await?;
+        // On a busy machine, a probe may time out. The request can be repeated.
+        eventually(HEALTHY_LIMIT, async || self.found().await).await?;
+        self.healthy().await
+    }
+
+    /// Starts all nodes, and waits until they respond.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::start_node`].
+    pub async fn start_all(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(Node::start)?;
+        for i in 1..=self.size() {
             self.answers(i).await?;
         }
-        if !options.is_single && options.kept.is_none() {
-            // On a busy machine, a probe may time out. The request can be repeated.
-            eventually(HEALTHY_LIMIT, async || self.found().await).await?;
-        }
-        self.healthy().await
+        Ok(())
+    }
+
+    /// Starts node `i`, and waits until it responds.
+    ///
+    /// # Errors
+    /// If it is already running, exits, or does not respond.
+    pub async fn start_node(&mut self, i: usize) -> Result<()> {
+        self.node_mut(i).start()?;
+        self.answers(i).await.map(drop)
+    }
+
+    /// Kills `nodes`.
+    ///
+    /// # Errors
+    /// If one of them is not running.
+    pub fn kill(&mut self, nodes: impl IntoIterator<Item = usize>) -> Result<()> {
+        nodes.into_iter().try_for_each(|i| self.node_mut(i).kill())
     }
 
     /// Creates the cluster through node 1.
@@ -326,7 +374,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the folder with the files that came with kept data ([`Options::kept`]).
+    /// Returns a folder for the files of a test. It has those that came with [`Options::kept`].
     pub fn folder(&self) -> PathBuf {
         self.root.join(KEPT)
     }
@@ -334,7 +382,7 @@ impl Cluster {
     /// Unpacks `archive` into [`Cluster::folder`], without giving its data to the nodes.
     ///
     /// # Errors
-    /// If the directory exists, or GNU tar fails.
+    /// If GNU tar fails.
     pub fn unpack(&self, archive: &Path) -> Result<()> {
         unpack(archive, &self.root)
     }
@@ -365,14 +413,14 @@ impl Cluster {
         self.nodes.iter().map(|node| node.client.clone()).collect()
     }
 
-    /// Returns a command line client for all nodes.
+    /// Returns a command line client for all nodes. It runs in [`Cluster::folder`].
     pub fn cli(&self) -> Cli {
-        Cli::new(&self.endpoints())
+        Cli::new(&self.endpoints()).within(self.folder())
     }
 
     /// Returns a command line client for node `i`.
     pub fn cli_at(&self, i: usize) -> Cli {
-        Cli::new(std::slice::from_ref(&self.node(i).client))
+        Cli::new(std::slice::from_ref(&self.node(i).client)).within(self.folder())
     }
 
     /// Returns a client of the cluster.
@@ -381,11 +429,17 @@ impl Cluster {
     /// If the cluster cannot be reached.
     pub async fn client(&self) -> Result<Client> {
         let builder = Client::builder(self.endpoints());
+        let builder = if is_test() { builder.deadline(PATIENCE) } else { builder };
         let builder = match self.net.clone() {
             Some(net) => builder.environment(Environment { net, ..Environment::default() }),
             None => builder,
         };
         Ok(builder.connect().await?)
+    }
+
+    /// Returns the builder of a client whose only endpoint is node `i`.
+    pub fn client_at(&self, i: usize) -> holdfast_client::ClientBuilder {
+        Client::builder([self.node(i).client.clone()]).deadline(PATIENCE)
     }
 
     /// Connects to the client ports over `net` from now on; `None` is the machine's own network.
@@ -413,7 +467,18 @@ impl Cluster {
             let mut cluster = self.rpc(i).await?.cluster();
             Ok(cluster.status(v1::StatusRequest::default()).await?.into_inner())
         };
-        tokio::time::timeout(STATUS_LIMIT, asked).await.context("no status in time")?
+        let is_paused = self.node(i).is_paused().unwrap_or(false);
+        let limit = if is_test() && !is_paused { PATIENCE } else { STATUS_LIMIT };
+        tokio::time::timeout(limit, asked).await.context("no status in time")?
+    }
+
+    /// Returns the status of the replica of `range` on node `i`.
+    ///
+    /// # Errors
+    /// If the node does not respond, or has no such replica.
+    pub async fn replica(&self, i: usize, range: u64) -> Result<v1::ReplicaStatus> {
+        let replicas = self.status(i).await?.replicas;
+        replicas.into_iter().find(|one| one.range_id == range).context("no replica there")
     }
 
     /// Waits until node `i` answers, and returns its status.
@@ -421,7 +486,7 @@ impl Cluster {
     /// # Errors
     /// If the node does not answer within half a minute, or has ended.
     pub async fn answers(&mut self, i: usize) -> Result<v1::StatusResponse> {
-        let end = Instant::now() + ANSWER_LIMIT;
+        let end = Instant::now() + extended(ANSWER_LIMIT);
         loop {
             let error = match self.status(i).await {
                 Ok(status) => return Ok(status),
@@ -583,7 +648,6 @@ impl Cluster {
 /// preallocated, and would otherwise take a hundred times the space.
 fn unpack(archive: &Path, root: &Path) -> Result<()> {
     let folder = root.join(KEPT);
-    fs::create_dir(&folder)?;
     let mut command = Command::new("tar");
     command.args(["--extract", "--gzip", "--no-same-owner", "--file"]).arg(archive);
     let done = command.arg("--directory").arg(&folder).output().context("GNU tar is needed")?;
@@ -597,12 +661,8 @@ impl Drop for Cluster {
             self.print_logs();
         }
         self.nodes.clear();
-        if std::env::var_os("HOLDFAST_TESTS_KEEP").is_some() {
-            eprintln!("kept: {}", self.root.display());
-        } else {
-            // Anything left is deleted with the folder of the whole run.
-            let _ = fs::remove_dir_all(&self.root);
-        }
+        // Anything left is deleted by the guardian.
+        let _ = fs::remove_dir_all(&self.root);
     }
 }
 

@@ -1,9 +1,8 @@
 //! A small process that briefly outlives this one and cleans up after it.
 //!
-//! A cluster that several tests share has no owner whose `Drop` could end it, and a test run that
-//! is killed drops nothing at all. The guardian receives every process and folder over a pipe. When
-//! the pipe closes, however this process ended, it starts to clean up. It identifies a process by
-//! its id *and* its start time, so that a reused id is left alone.
+//! A test run that is killed drops nothing. The guardian receives every process and folder over a
+//! pipe. When the pipe closes, however this process ended, it starts to clean up. It identifies a
+//! process by its id *and* its start time, so that a reused id is left alone.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -11,24 +10,26 @@ use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-/// Reads `process PID START` and `folder PATH` until the pipe closes.
+/// Reads `process PID:START` and `folder PATH` until the pipe closes.
 const SCRIPT: &str = r#"
-processes= folder=
-while read -r what first second; do
+processes=
+while read -r what which; do
   case $what in
-    process) processes="$processes $first:$second" ;;
-    folder) folder=$first ;;
+    process) processes="$processes $which" ;;
+    folder) set -- "$@" "$which" ;;
   esac
 done
+started() { [ "${21}" = "$1" ]; }
 for process in $processes; do
-  id=${process%%:*} start=${process##*:}
-  set -- $(sed 's/.*) //' "/proc/$id/stat" 2>/dev/null)
-  [ "${20}" = "$start" ] && kill -9 "$id"
+  id=${process%%:*}
+  read -r stat <"/proc/$id/stat" && started "${process##*:}" ${stat##*) } && kill -9 "$id"
 done
-[ -n "$folder" ] && while read -r _ place _; do
-  case $place in "$folder"/*) umount -l "$place" ;; esac
-done </proc/mounts
-[ -n "$folder" ] && rm -rf "$folder"
+for folder; do
+  while read -r _ place _; do
+    case $place in "$folder"/*) umount -l "$place" ;; esac
+  done </proc/mounts
+  rm -rf "$folder"
+done
 "#;
 
 static PIPE: OnceLock<Mutex<ChildStdin>> = OnceLock::new();
@@ -57,11 +58,11 @@ pub(crate) fn watch_process(id: u32) {
     let Ok(text) = std::fs::read_to_string(format!("/proc/{id}/stat")) else { return };
     let fields = text.rsplit_once(") ").map(|(_, rest)| rest.split(' '));
     if let Some(start) = fields.and_then(|mut fields| fields.nth(19)) {
-        tell(&format!("process {id} {start}"));
+        tell(&format!("process {id}:{start}"));
     }
 }
 
-/// Makes the guardian delete the folder when this process has ended. There is one folder per run.
+/// Makes the guardian delete the folder when this process has ended.
 pub(crate) fn watch_folder(path: &Path) {
     tell(&format!("folder {}", path.display()));
 }

@@ -62,7 +62,7 @@ pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpAnswer> {
 
 fn ask(address: &str, what: &str, header: &str, body: &str) -> Result<HttpAnswer> {
     let mut stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(crate::wait::extended(TIMEOUT)))?;
     let request = format!(
         "{what} HTTP/1.1\r\nhost: {address}\r\n{header}\r\nconnection: close\r\n\r\n{body}"
     );

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use crate::binaries::keep;
 use crate::nemesis;
+use crate::scenario::is_test;
 
 /// Maximum number of records in a run.
 const RECORDS_MAX: usize = 2_000_000;
@@ -30,6 +31,8 @@ const RECORDS_MAX: usize = 2_000_000;
 const OPERATIONS_MAX: u32 = 20_000;
 /// Longest wait for a number of further acknowledged changes.
 const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(30);
+/// Maximum number of operations per second in a test, so that its load cannot starve the nodes.
+const TEST_RATE_MAX: u32 = 250;
 /// Tolerances on one machine, whose clocks run alike; the machine may be busy.
 pub const PUNCTUALITY: Punctuality = Punctuality { drift_permille: 10, late_ms: 2_000 };
 /// Tolerances if nodes have wrong clocks. A clock that is ten per cent slow takes ten ninths of a
@@ -86,10 +89,10 @@ impl Kv for Counted {
 }
 
 /// Returns the load that most tests use: registers at every consistency level, counters and sets,
-/// with hardly a pause, until it is stopped.
+/// at about 120 operations per second, until it is stopped.
 pub fn busy(seed: u64) -> Plan {
     let kinds = vec![Kind::Registers, Kind::Followers, Kind::Counters, Kind::Sets];
-    let pause_max = Duration::from_millis(5);
+    let pause_max = Duration::from_millis(200);
     Plan { kinds, operations: OPERATIONS_MAX, pause_max, ..Plan::new(seed, "load/") }
 }
 
@@ -123,7 +126,12 @@ impl Load {
 
     /// Like [`Load::start`], but divides the clients among `stores`, which must not be empty. The
     /// first store also serves the reads at the end.
-    pub(crate) fn through(client: &Client, plan: Plan, stores: Vec<Arc<dyn Kv>>) -> Self {
+    pub(crate) fn through(client: &Client, mut plan: Plan, stores: Vec<Arc<dyn Kv>>) -> Self {
+        if is_test() {
+            // The mean pause is half of the longest.
+            let clients = plan.processes * plan.kinds.len() as u32;
+            plan.pause_max = plan.pause_max.max(Duration::from_secs(2) * clients / TEST_RATE_MAX);
+        }
         let seed = plan.seed;
         let recorder = Recorder::new(seed, Arc::new(RunClock::begin()), RECORDS_MAX);
         let acknowledged = Arc::<AtomicUsize>::default();
@@ -309,6 +317,8 @@ pub fn punctuality(history: &History) -> Punctuality {
     let is_it = |record: &Record| matches!(record, Record::Fault(fault) if fault.name == name);
     match history.records.iter().any(is_it) {
         true => PUNCTUALITY_BY_WRONG_CLOCKS,
+        // A stalled leader expires nothing. Simulations and campaigns check the tighter limit.
+        false if is_test() => Punctuality { late_ms: 15_000, ..PUNCTUALITY },
         false => PUNCTUALITY,
     }
 }

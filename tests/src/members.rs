@@ -9,8 +9,7 @@ use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use crate::cluster::Cluster;
-use crate::http::http_get;
-use crate::wait::eventually;
+use crate::wait::{eventually, extended};
 
 /// Longest time until a node has its share of the replicas, or none any more, for each GB of data …
 const LIMIT_PER_GB: Duration = Duration::from_secs(300);
@@ -174,7 +173,7 @@ impl Cluster {
         let (begun, limit, mut since) = (Instant::now(), limit(bytes), None);
         loop {
             sleep(LOOK).await;
-            if begun.elapsed() > JOINT_MAX {
+            if begun.elapsed() > extended(JOINT_MAX) {
                 let joint = self.joint_for();
                 ensure!(joint <= JOINT_MAX, "a range has had two sets of voters for {joint:?}");
             }
@@ -217,13 +216,8 @@ impl Cluster {
 
     /// Returns the age of the oldest membership with two sets of voters, as the nodes report it.
     fn joint_for(&self) -> Duration {
-        let of_node = |i: usize| {
-            // A node that does not answer is a problem of its own.
-            let page = http_get(&self.node(i).http, "/metrics").ok()?.body;
-            let mut values =
-                page.lines().filter_map(|l| l.strip_prefix("holdfast_joint_membership_seconds "));
-            values.next()?.trim().parse::<f64>().ok()
-        };
+        // A node that does not answer is a problem of its own.
+        let of_node = |i| self.node(i).metric("holdfast_joint_membership_seconds").ok();
         let oldest = (1..=self.size()).filter_map(of_node).fold(0.0, f64::max);
         Duration::from_secs_f64(oldest)
     }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::address::Addresses;
-use crate::binaries::scratch;
 use crate::guardian;
 use crate::wait::eventually;
 
@@ -56,22 +55,16 @@ pub struct Nginx {
 impl Nginx {
     /// Reserves addresses and a directory, without starting nginx yet. If nginx is not installed,
     /// prints that the test is skipped, and returns `None`.
-    ///
-    /// # Errors
-    /// If the directory cannot be created.
-    pub fn prepare() -> Result<Option<Self>> {
+    pub fn prepare() -> Option<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let directories = std::env::split_paths(&path).chain([SYSTEM_DIRECTORY.into()]);
         let Some(program) = directories.map(|at| at.join("nginx")).find(|at| at.is_file()) else {
             eprintln!("SKIPPED: this test needs nginx, which is not installed");
-            return Ok(None);
+            return None;
         };
         let addresses = Addresses::next();
-        let run = scratch().join(format!("processes-{}", std::process::id()));
-        let directory = run.join(addresses.number.to_string());
-        fs::create_dir_all(&directory)?;
-        guardian::watch_folder(&run);
-        Ok(Some(Self { program, directory, addresses, stream: String::new(), process: None }))
+        let directory = crate::directory();
+        Some(Self { program, directory, addresses, stream: String::new(), process: None })
     }
 
     /// Returns a loopback `HOST:PORT` for a `listen` directive. Each `index` has another port.

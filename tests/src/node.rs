@@ -6,19 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::binaries::{binary, built_example, example};
+use crate::binaries::{binary, example};
 use crate::disk::SmallDisk;
 use crate::guardian;
 use crate::link::Callers;
-use crate::wait::eventually;
+use crate::scenario::is_test;
+use crate::wait::{PATIENCE, eventually, extended};
 
-/// A `holdfastd` with a configurable wrong clock.
+/// A `holdfastd` with a clock that can be wrong, or panic.
 const BY_WRONG_CLOCK: &str = "holdfastd_wrong_clock";
-/// A `holdfastd` with a defect that can be triggered.
-const FRAGILE: &str = "holdfastd_fragile";
 
 /// Longest wait for a process to stop after SIGSTOP.
 const STOPPING_MAX: Duration = Duration::from_secs(1);
@@ -57,11 +56,6 @@ pub struct WrongClock {
     pub rate_permille: u32,
     /// Lead of the wall clock at the start, in milliseconds.
     pub wall_ahead_ms: i64,
-}
-
-/// Whether nodes can have wrong clocks, that is, whether the program for it was built.
-pub(crate) fn can_bend_clocks() -> bool {
-    built_example(BY_WRONG_CLOCK).is_some()
 }
 
 /// Returns a command that runs `program` through `unshare`, with clocks that are `seconds` off.
@@ -141,23 +135,14 @@ impl Node {
     /// Errors of the file system.
     pub fn damage_tables(&self, range: u64) -> Result<usize> {
         let mut damaged = 0;
-        let mut folders = vec![self.data().join("ranges")];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder)? {
-                let path = entry?.path();
-                let is_ours = path.strip_prefix(self.data().join("ranges"))?;
-                if !is_ours.to_string_lossy().starts_with(&format!("{range}-")) {
-                    continue;
-                }
-                if path.is_dir() {
-                    folders.push(path);
-                } else if path.extension().is_some_and(|extension| extension == "tbl") {
-                    let mut bytes = fs::read(&path)?;
-                    let byte = bytes.get_mut(20).context("a table is longer")?;
-                    *byte ^= 4;
-                    fs::write(&path, bytes)?;
-                    damaged += 1;
-                }
+        let prefix = self.data().join(format!("ranges/{range}-")).display().to_string();
+        for path in files(&self.data().join("ranges"))? {
+            let name = path.to_string_lossy();
+            if name.starts_with(&prefix) && name.ends_with(".tbl") {
+                let mut bytes = fs::read(&path)?;
+                *bytes.get_mut(20).context("a table is longer")? ^= 4;
+                fs::write(&path, bytes)?;
+                damaged += 1;
             }
         }
         Ok(damaged)
@@ -195,6 +180,25 @@ impl Node {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
+    /// Waits until the log contains `text`.
+    ///
+    /// # Errors
+    /// If it does not after [`crate::WAIT_MAX`].
+    pub async fn logs(&self, text: &str) -> Result<()> {
+        crate::ensure_eventually!(self.log().contains(text), "{text:?} is not logged");
+        Ok(())
+    }
+
+    /// Returns the value of `series`, which is the name of a metric with its labels.
+    ///
+    /// # Errors
+    /// If the node does not respond, or has no such series.
+    pub fn metric(&self, series: &str) -> Result<f64> {
+        let page = crate::http_get(&self.http, "/metrics")?.body;
+        let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("no metric {series}"))?.parse()?)
+    }
+
     pub(crate) fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -203,7 +207,7 @@ impl Node {
 
     pub(crate) fn write_config(&self, seeds: &[String]) -> Result<()> {
         fs::create_dir_all(&self.folder)?;
-        let text = format!(
+        let mut text = format!(
             "[node]\ndata_dir = {:?}\n[listen]\nclient = {:?}\npeer = {:?}\nhttp = {:?}\n\
              [advertise]\npeer = {:?}\n[cluster]\nseeds = {seeds:?}\n\
              # As small as they may be: every node fills three in advance.\n\
@@ -214,7 +218,15 @@ impl Node {
             self.http,
             self.peer,
         );
+        if is_test() {
+            text += &format!("[limits]\ndeadline_default_ms = {}\n", PATIENCE.as_millis());
+        }
         Ok(fs::write(self.config(), text)?)
+    }
+
+    /// Replaces the additional arguments by `settings`, each as `section.key=value`.
+    pub fn configure(&mut self, settings: &[&str]) {
+        self.arguments = settings.iter().map(|setting| format!("--set={setting}")).collect();
     }
 
     /// Sets additional arguments for every later start.
@@ -246,11 +258,8 @@ impl Node {
         if self.is_running() {
             bail!("{} runs already", self.client);
         }
-        let program = match self.wrong_clock {
-            Some(_) => example(BY_WRONG_CLOCK),
-            None if self.is_fragile => example(FRAGILE),
-            None => self.program(),
-        };
+        let is_faulty = self.wrong_clock.is_some() || self.is_fragile;
+        let program = if is_faulty { example(BY_WRONG_CLOCK) } else { self.program() };
         let mut command = match self.clock_offset_s {
             0 => Command::new(program),
             seconds => with_clock(seconds, &program),
@@ -264,7 +273,9 @@ impl Node {
         if let Some(WrongClock { rate_permille, wall_ahead_ms }) = self.wrong_clock {
             command.env("WRONG_CLOCK", format!("{rate_permille},{wall_ahead_ms}"));
         }
-        command.env("FRAGILE", self.defect()).env_remove("NOTIFY_SOCKET");
+        command
+            .envs(self.is_fragile.then(|| ("FRAGILE", self.defect())))
+            .env_remove("NOTIFY_SOCKET");
         // If the group of the tests is orphaned, the kernel continues its stopped processes each
         // time a command under `holdfast lock` ends there.
         command.process_group(0);
@@ -386,7 +397,7 @@ impl Node {
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)?;
         // A thread that waits for a frozen disk does not stop.
-        let end = Instant::now() + STOPPING_MAX;
+        let end = Instant::now() + extended(STOPPING_MAX);
         while !self.is_paused()? && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -460,8 +471,24 @@ impl Node {
     }
 }
 
+/// Replaces the directory `to` by a copy of `from`.
+///
+/// # Errors
+/// Errors of the file system.
+pub fn copy_directory(from: &Path, to: &Path) -> Result<()> {
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    let copied = Command::new("cp").args(["-a", "--sparse=always"]).args([from, to]).status()?;
+    ensure!(copied.success(), "cannot copy {}", from.display());
+    Ok(())
+}
+
 /// Returns all files below `folder`.
-pub(crate) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+///
+/// # Errors
+/// Errors of the file system.
+pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder)? {

@@ -18,6 +18,20 @@ impl Noise {
         Self((0..writers).map(write).collect())
     }
 
+    /// Waits until a write has reached the keyspace of `client`, and has been acknowledged.
+    ///
+    /// # Errors
+    /// If none has after [`crate::WAIT_MAX`].
+    pub async fn has_begun(client: &Client) -> Result<()> {
+        // The second key of a writer follows the acknowledgement of its first.
+        crate::until(async || {
+            let keys = client.scan("noise/").keys_only().collect().await?;
+            anyhow::ensure!(keys.iter().any(|entry| entry.key.ends_with(b"/1")), "no write yet");
+            Ok(())
+        })
+        .await
+    }
+
     /// Whether a write of any client has failed: it has ended then.
     pub fn has_failed(&self) -> bool {
         self.0.iter().any(JoinHandle::is_finished)

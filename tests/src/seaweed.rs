@@ -9,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::address::Addresses;
-use crate::binaries::scratch;
 use crate::guardian;
 use crate::wait::eventually;
 
@@ -57,10 +56,7 @@ impl Seaweed {
             return Ok(None);
         };
         let addresses = Addresses::next();
-        let run = scratch().join(format!("processes-{}", std::process::id()));
-        let directory = run.join(addresses.number.to_string());
-        fs::create_dir_all(&directory)?;
-        guardian::watch_folder(&run);
+        let directory = crate::directory();
         let identity = serde_json::json!({
             "name": "test",
             "credentials": [{"accessKey": Self::KEY_ID, "secretKey": Self::SECRET}],

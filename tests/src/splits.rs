@@ -10,7 +10,6 @@ use holdfast_wire::v1;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
-use crate::http::http_get;
 
 /// Longest time until the splits of a small keyspace have finished, once no fault is in the way.
 pub(crate) const SPLITS_LIMIT: Duration = Duration::from_secs(180);
@@ -59,7 +58,7 @@ async fn map_when(
     limit: Duration,
     is_due: impl AsyncFn(&ClusterMap) -> Result<()>,
 ) -> Result<ClusterMap> {
-    let end = Instant::now() + limit;
+    let end = Instant::now() + crate::wait::extended(limit);
     loop {
         let problem = match client.backups().current_map().await {
             Ok(map) => {
@@ -140,9 +139,8 @@ impl Cluster {
     }
 
     fn has_no_unrecorded_replica(&self, i: usize) -> Result<()> {
-        let page = http_get(&self.node(i).http, "/metrics")?.body;
-        let count = page.lines().find_map(|l| l.strip_prefix("holdfast_unrecorded_replicas "));
-        ensure!(count == Some("0"), "node {i} has {count:?} unrecorded replicas");
+        let count = self.node(i).metric("holdfast_unrecorded_replicas")?;
+        ensure!(count == 0.0, "node {i} has {count:?} unrecorded replicas");
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
+use crate::wait::extended;
 
 /// Number of clients that write.
 const WRITERS: u64 = 4;
@@ -130,7 +131,7 @@ pub(crate) async fn in_moves(
 
 /// Waits until writes have flowed for a while.
 pub(crate) async fn flows(writes: &Writes) -> Result<()> {
-    let end = Instant::now() + EVENT_MAX;
+    let end = Instant::now() + extended(EVENT_MAX);
     while Instant::now() < end {
         let begin = writes.now();
         sleep(CALM).await;
@@ -145,7 +146,7 @@ pub(crate) async fn flows(writes: &Writes) -> Result<()> {
 /// `least` has passed.
 pub(crate) async fn stall(writes: &Writes, begin: u64, least: Duration) -> Result<Duration> {
     sleep(least).await;
-    let end = Instant::now() + EVENT_MAX;
+    let end = Instant::now() + extended(EVENT_MAX);
     while writes.quiet() > FLOWING {
         ensure!(Instant::now() < end, "no write for {:?}", writes.quiet());
         sleep(Duration::from_millis(10)).await;
@@ -167,7 +168,7 @@ mod tests {
         };
         let written = async {
             sleep(2 * CALM).await;
-            for _ in 0..1_000 {
+            for _ in 0..10_000 {
                 writes.acknowledged();
                 sleep(Duration::from_millis(5)).await;
             }

@@ -15,10 +15,9 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::surroundings::{NEW_LEASE, NEW_NAME, SESSION, Surroundings};
 use super::{Question, values};
+use crate::PATIENCE;
 use crate::{RawCodec, Rpc};
 
-/// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// TTL of a lease that is granted for a single request.
 const LEASE_TTL_MS: u64 = 60_000;
 /// Id of a second watch, requested after the one under test: once it is answered, so is the first.

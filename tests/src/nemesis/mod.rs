@@ -391,9 +391,6 @@ impl Kind {
             Self::ClockJump if !crate::node::can_move_clocks() => {
                 Some("no right to a name space of time here")
             }
-            Self::WrongClocks if !crate::node::can_bend_clocks() => {
-                Some("holdfastd_wrong_clock, an example of the server, was not built")
-            }
             Self::OtherVersion if !cluster.node(1).has_other_program() => {
                 Some("the nodes have no other version")
             }

@@ -32,7 +32,7 @@ const RESET: Duration = Duration::from_millis(50);
 /// TTL of the lock and the lease that a driver has when it is paused.
 const TTL_MS: u64 = 2_000;
 /// Maximum number of attempts to keep them for longer than that; a busy machine may delay renewals.
-const ATTEMPTS_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 10;
 /// The processes in the history that own them, and that take them over.
 const PROCESSES: [u32; 2] = [1_000, 1_001];
 
@@ -163,6 +163,8 @@ impl Target<'_> {
         while Instant::now() < end {
             self.cut(nodes, false, true);
             sleep(HOLD).await;
+            // On a busy machine, no response may have been sent yet.
+            crate::ensure_eventually!(counts().0 > before.0, "no response is held back");
             (1..=nodes).for_each(|node| self.pair.links.sever(self.number(), node, Break::Reset));
             sleep(RESET).await;
             self.cut(nodes, false, false);

@@ -5,15 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, Running, SmallDisk, eventually, scenario};
+use holdfast_tests::{
+    Cli, Cluster, Options, Running, SmallDisk, ensure_eventually, scenario, until,
+};
 use serde_json::{Value, json};
-
-/// Longest wait for a change to show on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs `holdfast backup LINE`, and returns its result.
 fn backup(cli: &Cli, line: &str, code: i32) -> Result<Value> {
-    let finished = cli.run(&format!("--timeout 30s -o json backup {line}"))?;
+    let finished = cli.run(&format!("-o json backup {line}"))?;
     let finished = finished.expect_code(code).context(line.to_owned())?;
     let text = if finished.stdout.is_empty() { finished.stderr } else { finished.text() };
     Ok(serde_json::from_str(text.lines().last().unwrap_or_default())?)
@@ -30,9 +29,8 @@ fn keys(cli: &Cli, store: &str) -> Result<Value> {
 fn backups_are_created_on_demand_on_a_schedule_and_without_a_quorum() {
     scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("--timeout 30s keyspace create shop --ranges 2 --history latest")?
-            .expect_code(0)?;
-        let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+        cli.ok("keyspace create shop --ranges 2 --history latest")?;
+        let client = cluster.client().await?.keyspace("shop");
         for number in 0..40 {
             client.put(format!("item/{number}"), "old").await?;
         }
@@ -43,8 +41,7 @@ fn backups_are_created_on_demand_on_a_schedule_and_without_a_quorum() {
         standby_continues_a_schedule(&cli, &directory.join("scheduled")).await?;
 
         cluster.healthy().await?;
-        cluster.node_mut(2).kill()?;
-        cluster.node_mut(3).kill()?;
+        cluster.kill([2, 3])?;
         let store = directory.join("salvage").display().to_string();
         // It waits for the lost nodes until its time limit, so that remains the default.
         let salvage = cluster.cli_at(1).run(&format!("-o json backup create {store} --salvage"))?;
@@ -64,7 +61,7 @@ async fn increments_follow_even_a_failed_backup(cluster: &Cluster, path: &Path) 
     ensure!(full["kind"] == "full" && full["versions"] == 41, "{full}");
     ensure!(full["keyspaces"] == json!(["default", "etcd", "shop"]), "{full}");
 
-    let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+    let client = cluster.client().await?.keyspace("shop");
     client.put("item/0", "newer").await?;
     client.put("item/0", "newest").await?;
     client.delete("item/1").await?;
@@ -125,13 +122,6 @@ async fn standby_continues_a_schedule(cli: &Cli, path: &Path) -> Result<()> {
         let all = listed["backups"].as_array().context("no list")?;
         Ok(all.iter().filter(|one| one["kind"] == "incremental" && one["verified"] == true).count())
     };
-    let exceeds = async |count: usize| {
-        eventually(PATIENCE, async || {
-            ensure!(verified()? > count);
-            Ok(())
-        })
-        .await
-    };
     let stop = |running: Running| -> Result<String> {
         // `timeout` sends its signal twice.
         running.terminate()?;
@@ -140,12 +130,14 @@ async fn standby_continues_a_schedule(cli: &Cli, path: &Path) -> Result<()> {
         Ok(running.finish()?.expect_code(0)?.text())
     };
     let first = cli.start(line.split(' '))?;
-    eventually(PATIENCE, async || verified().map(drop)).await?;
+    until(async || verified().map(drop)).await?;
     let second = cli.start(line.split(' '))?;
-    exceeds(0).await?;
+    ensure_eventually!(verified()? > 0);
+    ensure_eventually!(first.has_printed("the same as") && second.has_printed("standing by"));
     let log = stop(first)?;
-    ensure!(log.contains("the same as") && log.ends_with("stopped\n"), "{log}");
-    exceeds(verified()?).await?;
+    ensure!(log.ends_with("stopped\n"), "{log}");
+    let before = verified()?;
+    ensure_eventually!(verified()? > before);
     let log = stop(second)?;
     ensure!(log.contains("standing by") && log.contains("running schedule"), "{log}");
     Ok(())

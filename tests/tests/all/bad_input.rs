@@ -2,11 +2,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use holdfast_tests::{Cluster, Rpc, refusal, shared};
+use holdfast_tests::{Cluster, Options, PATIENCE, Rpc, refusal, scenario};
 use holdfast_wire::v1::{self, ErrorCode};
 use prost::Message;
 use tonic::Code;
@@ -67,8 +66,8 @@ fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> v1::PutRequest {
 
 #[test]
 fn the_largest_value_and_long_keys_are_stored_and_given_back() {
-    shared(async |cluster| {
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?;
         let value: Bytes = (0..10 * MIB).map(|n| (n % 251) as u8).collect();
         for length in [256, 4096] {
             let key = Bytes::from(vec![b'k'; length]);
@@ -83,7 +82,7 @@ fn the_largest_value_and_long_keys_are_stored_and_given_back() {
 
 #[test]
 fn sizes_over_their_limits_are_refused_with_the_limit_and_change_nothing() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let space = Untouched::new(cluster, "bad-sizes").await?;
         let too_large = (Code::InvalidArgument, ErrorCode::TooLarge);
         let answer = space.put(put("k", vec![0; 10 * MIB + 1])).await;
@@ -119,7 +118,7 @@ fn sizes_over_their_limits_are_refused_with_the_limit_and_change_nothing() {
 
 #[test]
 fn fields_without_sense_are_refused_and_change_nothing() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let space = Untouched::new(cluster, "bad-fields").await?;
         let invalid = (Code::InvalidArgument, ErrorCode::Invalid);
         space.refused("an empty key", space.put(put("", "v")).await, invalid).await?;
@@ -168,7 +167,7 @@ fn fields_without_sense_are_refused_and_change_nothing() {
 
 #[test]
 fn what_does_not_exist_is_not_found() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let space = Untouched::new(cluster, "bad-names").await?;
         let unknown = (Code::NotFound, ErrorCode::UnknownKeyspace);
         let keyspace = "no-such-keyspace".to_owned();
@@ -201,7 +200,7 @@ fn what_does_not_exist_is_not_found() {
 
 #[test]
 fn bytes_that_are_no_protobuf_are_refused_as_malformed() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let space = Untouched::new(cluster, "bad-bytes").await?;
         let malformed = (Code::InvalidArgument, ErrorCode::Malformed);
         let whole = v1::PutRequest { keyspace: "bad-bytes".to_owned(), ..put("k", "value") };
@@ -227,11 +226,11 @@ fn bytes_that_are_no_protobuf_are_refused_as_malformed() {
     });
 }
 
-/// Sends `bytes` to `address`; returns the answer until the other side closes or 5 s have passed,
+/// Sends `bytes` to `address`; returns the answer until the other side closes or times out,
 /// and whether it closed.
 fn send(address: &str, bytes: &[u8]) -> Result<(Vec<u8>, bool)> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(bytes)?;
     let mut answer = Vec::new();
     let mut part = [0; 4096];
@@ -249,7 +248,7 @@ fn send(address: &str, bytes: &[u8]) -> Result<(Vec<u8>, bool)> {
 
 #[test]
 fn a_wrong_protocol_on_any_port_is_turned_away_and_harms_nobody() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let node = cluster.node(1);
         let noise: Vec<u8> =
             (0..8192_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();

@@ -1,27 +1,19 @@
 //! `holdfast bench` on a cluster that has users and their keys.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
-use holdfast_client::Client;
-use holdfast_tests::{Cli, Options, eventually, scenario};
+use holdfast_tests::{Cli, Options, ensure_eventually, scenario};
 
-/// Longest time until a benchmark has written a key.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Keys of the user that look like those of a benchmark.
 const OWN: &str = "bench-00000000000001=mine bench-cas-0000000000=mine bench-marks/1=mine";
 
 fn stored(cli: &Cli) -> Result<String> {
-    Ok(cli.run("scan")?.expect_code(0)?.text())
+    Ok(cli.ok("scan")?.text())
 }
 
 /// Waits until the keyspace differs from `before`.
 async fn has_changed(cli: &Cli, before: &str) -> Result<()> {
-    eventually(PATIENCE, async || {
-        ensure!(cli.run("scan --limit 9")?.expect_code(0)?.text() != before);
-        Ok(())
-    })
-    .await
+    ensure_eventually!(cli.ok("scan --limit 9")?.text() != before);
+    Ok(())
 }
 
 /// Returns the arguments of the command that `message` recommends.
@@ -34,7 +26,7 @@ fn remedy(message: &str) -> Result<&str> {
 fn a_benchmark_leaves_the_keyspace_as_it_was() {
     scenario(Options::single(), async |cluster| {
         let cli = cluster.cli();
-        cli.run(&format!("mset {OWN}"))?.expect_code(0)?;
+        cli.ok(&format!("mset {OWN}"))?;
         let before = stored(&cli)?;
         let start =
             |workload| cli.start(["bench", workload, "--clients=2", "--seconds=1", "--keys=50"]);
@@ -59,7 +51,7 @@ fn a_benchmark_leaves_the_keyspace_as_it_was() {
         let taken = ('0'..='9').chain('a'..='z').map(|id| format!("bench-{id}/mine=1"));
         cli.start(std::iter::once("mset".to_owned()).chain(taken))?.finish()?.expect_code(0)?;
         let before = stored(&cli)?;
-        let refused = cli.run("bench put --key-bytes 16 --keys 100000000")?.expect_code(2)?;
+        let refused = cli.exits("bench put --key-bytes 16 --keys 100000000", 2)?;
         ensure!(refused.stderr.contains("--key-bytes") && stored(&cli)? == before, "{refused:?}");
         Ok(())
     });
@@ -69,10 +61,10 @@ fn a_benchmark_leaves_the_keyspace_as_it_was() {
 fn a_benchmark_that_fails_deletes_its_keys() {
     scenario(Options::single(), async |cluster| {
         let cli = cluster.cli();
-        cli.run("keyspace create small --ranges 1 --quota-keys 20")?.expect_code(0)?;
+        cli.ok("keyspace create small --ranges 1 --quota-keys 20")?;
         let failed = cli.run("--keyspace small bench get --keys 100000000")?;
         ensure!(failed.code != 0 && failed.stderr.contains("quota"), "{failed:?}");
-        let left = cli.run("--keyspace small scan")?.expect_code(0)?;
+        let left = cli.ok("--keyspace small scan")?;
         ensure!(left.stdout.is_empty(), "{left:?}");
         Ok(())
     });
@@ -83,20 +75,20 @@ fn secrets_work_with_their_line_ends_and_a_benchmark_reports_the_keys_that_it_ca
     scenario(Options::single(), async |cluster| {
         let open = cluster.cli();
         open.run_with("auth user add root --password", b"secret\n")?.expect_code(0)?;
-        open.run("auth enable")?.expect_code(0)?;
+        open.ok("auth enable")?;
         let token = format!("{}\r\n", open.login("root", "secret\n")?);
-        let client = Client::builder(cluster.endpoints()).token(&token).connect().await?;
+        let client = cluster.client_at(1).token(&token).connect().await?;
         client.put("k", "v").send().await?;
-        Client::builder(cluster.endpoints()).build()?.login("root", "secret\n").await?;
+        cluster.client_at(1).build()?.login("root", "secret\n").await?;
         let root = open.with_token(&token);
         let before = stored(&root)?;
-        root.run("auth role add writer")?.expect_code(0)?;
-        root.run("auth role grant writer read,write default --prefix bench-")?.expect_code(0)?;
-        root.run("auth user add anna --role writer")?.expect_code(0)?;
-        let anna = open.with_token(&root.run("auth key add anna")?.expect_code(0)?.text());
+        root.ok("auth role add writer")?;
+        root.ok("auth role grant writer read,write default --prefix bench-")?;
+        root.ok("auth user add anna --role writer")?;
+        let anna = open.with_token(&root.ok("auth key add anna")?.text());
         let running = anna.start(["bench", "put", "--clients=1", "--seconds=1h"])?;
         has_changed(&root, &before).await?;
-        root.run("auth user revoke anna writer")?.expect_code(0)?;
+        root.ok("auth user revoke anna writer")?;
         running.terminate()?;
         let finished = running.finish()?.expect_code(143)?;
         ensure!(finished.stderr.contains("may remain in keyspace default"), "{finished:?}");

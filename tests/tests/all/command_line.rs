@@ -1,63 +1,57 @@
 //! The command line program `holdfast`, used as in scripts.
 
-use std::time::Duration;
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Finished, Options, Running, eventually, scenario, shared};
+use holdfast_tests::{Cli, Finished, Options, PATIENCE, Running, binary, scenario, until};
 use serde_json::Value;
 
-/// Longest time until the keys of a keyspace are counted, or a leadership has moved.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Parses the only JSON document on standard output.
-fn json(finished: &Finished) -> Result<Value> {
-    serde_json::from_slice(&finished.stdout).with_context(|| format!("{finished:?}"))
-}
+use crate::support::hold;
 
 #[test]
 fn what_succeeds_ends_with_0_and_prints_the_answer() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("put cli/k v1")?.expect_code(0)?;
-        let got = cli.run("get cli/k")?.expect_code(0)?;
+        cli.ok("put cli/k v1")?;
+        let got = cli.ok("get cli/k")?;
         ensure!(got.stdout == b"v1", "{got:?}");
-        cli.run("cas cli/k v1 v2")?.expect_code(0)?;
-        let raw = cli.run("-o raw get cli/k")?.expect_code(0)?;
+        cli.ok("cas cli/k v1 v2")?;
+        let raw = cli.ok("-o raw get cli/k")?;
         ensure!(raw.stdout == b"v2" && raw.stderr.is_empty(), "{raw:?}");
-        let document = json(&cli.run("-o json get cli/k")?.expect_code(0)?)?;
+        let document = cli.json("get cli/k")?;
         ensure!(document["key"] == "cli/k" && document["value"] == "v2", "{document}");
         ensure!(document["version"] == 2 && document["revision"].is_u64(), "{document}");
-        let sum = cli.run("-o raw incr cli/n 40")?.expect_code(0)?;
+        let sum = cli.ok("-o raw incr cli/n 40")?;
         ensure!(sum.stdout == b"40", "{sum:?}");
-        let sum = cli.run("incr cli/n -3")?.expect_code(0)?;
+        let sum = cli.ok("incr cli/n -3")?;
         ensure!(sum.stdout == b"37\n", "{sum:?}");
-        cli.run("mset cli/m/a=1 cli/m/b=2=3 cli/m/c=")?.expect_code(0)?;
+        cli.ok("mset cli/m/a=1 cli/m/b=2=3 cli/m/c=")?;
         let pairs: Vec<_> = (0..1_001).map(|n| format!("cli/many/{n}=x")).collect();
         let many = cli.run(&format!("mset {}", pairs.join(" ")))?.expect_code(2)?;
         ensure!(many.stderr.contains("1001 keys exceeds the limit of 1000"), "{many:?}");
-        cli.run("get cli/many/0")?.expect_code(1)?;
-        let keys = cli.run("scan cli/m/ --keys-only")?.expect_code(0)?;
+        cli.exits("get cli/many/0", 1)?;
+        let keys = cli.ok("scan cli/m/ --keys-only")?;
         ensure!(keys.stdout == b"cli/m/a\ncli/m/b\ncli/m/c\n", "{keys:?}");
-        let values = cli.run("mget cli/m/b cli/m/a")?.expect_code(0)?;
+        let values = cli.ok("mget cli/m/b cli/m/a")?;
         ensure!(values.stdout == b"cli/m/b\t2=3\ncli/m/a\t1\n", "{values:?}");
-        let deleted = cli.run("-o json del --prefix cli/m/")?.expect_code(0)?;
-        ensure!(json(&deleted)?["deleted"] == 3, "{deleted:?}");
-        cli.run("del cli/never-was")?.expect_code(0)?;
+        let deleted = cli.ok("-o json del --prefix cli/m/")?;
+        ensure!(deleted.json()?["deleted"] == 3, "{deleted:?}");
+        cli.ok("del cli/never-was")?;
         Ok(())
     });
 }
 
 #[test]
 fn exact_bytes_go_in_by_standard_input_and_come_out_of_a_pipe() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         let bytes: Vec<u8> = (0..=255).chain([10, 0, 13, 10]).collect();
         cli.run_with("put cli/bytes -", &bytes)?.expect_code(0)?;
         for line in ["get cli/bytes", "-o raw get cli/bytes"] {
-            let got = cli.run(line)?.expect_code(0)?;
+            let got = cli.ok(line)?;
             ensure!(got.stdout == bytes, "{line}: {} bytes came back changed", got.stdout.len());
         }
-        let document = json(&cli.run("-o json get cli/bytes")?.expect_code(0)?)?;
+        let document = cli.json("get cli/bytes")?;
         ensure!(document["value_base64"].is_string(), "{document}");
         Ok(())
     });
@@ -65,13 +59,13 @@ fn exact_bytes_go_in_by_standard_input_and_come_out_of_a_pipe() {
 
 #[test]
 fn keys_of_any_bytes_are_read_and_deleted_as_a_scan_prints_them() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let (cli, client) = (cluster.cli(), cluster.client().await?);
         let keys = [&b"cli/any/lat\xe9"[..], b"cli/any/a\nb", b"cli/any/a\\nb"];
         for key in keys {
             client.put(key, key).await?;
         }
-        let printed = cli.run("scan --keys-only --escaped cli/any/")?.expect_code(0)?.text();
+        let printed = cli.ok("scan --keys-only --escaped cli/any/")?.text();
         ensure!(printed.lines().count() == keys.len(), "{printed}");
         for command in ["get", "mget", "del"] {
             let missed = cli.start([command, "cli/any/lat\\xe9"])?.finish()?;
@@ -91,10 +85,10 @@ fn keys_of_any_bytes_are_read_and_deleted_as_a_scan_prints_them() {
 
 #[test]
 fn when_the_answer_is_no_the_exit_code_is_1_and_standard_output_is_empty() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
-        cli.run("put cli/no v2")?.expect_code(0)?;
-        let refused = cli.run("cas cli/no v1 v3")?.expect_code(1)?;
+        cli.ok("put cli/no v2")?;
+        let refused = cli.exits("cas cli/no v1 v3", 1)?;
         ensure!(refused.stdout.is_empty() && refused.stderr.contains("v2"), "{refused:?}");
         for line in [
             "get cli/missing",
@@ -105,10 +99,10 @@ fn when_the_answer_is_no_the_exit_code_is_1_and_standard_output_is_empty() {
             "del cli/no --if-revision 1",
             "mget cli/missing",
         ] {
-            let refused = cli.run(line)?.expect_code(1)?;
+            let refused = cli.exits(line, 1)?;
             ensure!(refused.stdout.is_empty(), "{line}: {refused:?}");
         }
-        let kept = cli.run("-o raw get cli/no")?.expect_code(0)?;
+        let kept = cli.ok("-o raw get cli/no")?;
         ensure!(kept.stdout == b"v2", "{kept:?}");
         Ok(())
     });
@@ -116,7 +110,7 @@ fn when_the_answer_is_no_the_exit_code_is_1_and_standard_output_is_empty() {
 
 #[test]
 fn usage_and_refused_input_end_with_2() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         for line in [
             "put cli/only-a-key",
@@ -141,9 +135,8 @@ fn usage_and_refused_input_end_with_2() {
         }
         let empty = Running::start(cli.command(["put", "", "v"]), b"")?.finish()?;
         ensure!(empty.code == 2, "an empty key: {empty:?}");
-        cli.run("put cli/word seven")?.expect_code(0)?;
-        let refused = cli.run("incr cli/word")?.expect_code(2)?;
-        ensure!(refused.stderr.contains("number"), "{refused:?}");
+        cli.ok("put cli/word seven")?;
+        cli.reports("incr cli/word", 2, "number")?;
         Ok(())
     });
 }
@@ -154,9 +147,9 @@ fn a_cluster_that_cannot_be_reached_ends_with_3_within_the_timeout() -> Result<(
     let cli = Cli::new(&["127.0.0.1:1".to_owned()]);
     let begun = std::time::Instant::now();
     for line in ["--timeout 1s get k", "--timeout 1s put k v", "--timeout 1s scan"] {
-        cli.run(line)?.expect_code(3)?;
+        cli.exits(line, 3)?;
     }
-    ensure!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
+    ensure!(begun.elapsed() < PATIENCE, "{:?}", begun.elapsed());
     Ok(())
 }
 
@@ -196,18 +189,18 @@ fn a_write_nobody_can_confirm_ends_with_4() {
 
 #[test]
 fn one_node_answers_itself_with_direct_and_prints_how_old_it_may_be() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         client.put("cli/direct", "v").await?;
         for i in 1..=3 {
             let cli = cluster.cli_at(i);
-            let got = cli.run("--direct -o raw get cli/direct")?.expect_code(0)?;
+            let got = cli.ok("--direct -o raw get cli/direct")?;
             ensure!(got.stdout == b"v", "node {i}: {got:?}");
-            let got = cli.run("--direct get cli/direct --read follower")?.expect_code(0)?;
+            let got = cli.ok("--direct get cli/direct --read follower")?;
             ensure!(got.stderr.contains("ms old"), "node {i}: {got:?}");
             let document = cli.run("--direct -o json get cli/direct --read follower")?;
-            ensure!(json(&document)?["staleness_ms"].is_u64(), "node {i}: {document:?}");
-            let lease = cli.run("--direct -o raw get cli/direct --read lease")?.expect_code(0)?;
+            ensure!(document.json()?["staleness_ms"].is_u64(), "node {i}: {document:?}");
+            let lease = cli.ok("--direct -o raw get cli/direct --read lease")?;
             ensure!(lease.stdout == b"v", "node {i}: {lease:?}");
         }
         Ok(())
@@ -216,23 +209,21 @@ fn one_node_answers_itself_with_direct_and_prints_how_old_it_may_be() {
 
 #[test]
 fn a_command_under_a_lock_gets_its_token_and_excludes_others() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
-        let script = "echo $HOLDFAST_FENCING_TOKEN; sleep 2";
-        let holder = cli.start(["lock", "cli/lock", "--", "sh", "-c", script])?;
-        let client = cluster.client().await?;
-        let held = holdfast_tests::eventually(Duration::from_secs(10), async || {
-            ensure!(client.lock("cli/lock").inspect().await?.held, "nobody holds it");
-            Ok(())
-        });
-        held.await?;
-        let second = ["--timeout", "500ms", "lock", "cli/lock", "--", "echo", "in"];
-        let second = cli.start(second)?.finish()?.expect_code(1)?;
-        ensure!(second.stdout.is_empty(), "two ran at once: {second:?}");
-        let first = holder.finish()?.expect_code(0)?;
-        let print = "echo $HOLDFAST_FENCING_TOKEN; exit 7";
+        let holder = hold(cluster, "lock cli/lock --ttl 10m").await?;
+        // A slow node leaves the outcome unknown, which has another exit code.
+        until(async || {
+            let second = cli.run("--timeout 500ms lock cli/lock -- echo in")?;
+            assert!(second.stdout.is_empty(), "two ran at once: {second:?}");
+            second.expect_code(1)
+        })
+        .await?;
+        fs::write(cluster.folder().join("release"), "")?;
+        let first = holder.finish()?.expect_code(7)?;
+        let print = "echo $HOLDFAST_FENCING_TOKEN";
         let next = cli.start(["lock", "cli/lock", "--", "sh", "-c", print])?.finish()?;
-        let next = next.expect_code(7)?;
+        let next = next.expect_code(0)?;
         let token = |finished: &Finished| finished.text().trim().parse::<u64>();
         ensure!(token(&next)? > token(&first)?, "{next:?} after {first:?}");
         Ok(())
@@ -241,16 +232,10 @@ fn a_command_under_a_lock_gets_its_token_and_excludes_others() {
 
 #[test]
 fn the_lock_of_a_killed_command_line_goes_to_the_next_after_its_ttl() {
-    shared(async |cluster| {
-        let cli = cluster.cli();
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
-        let mut holder = cli.start(["lock", "cli/dead", "--ttl", "2s", "--", "sleep", "5"])?;
-        let held = holdfast_tests::eventually(Duration::from_secs(10), async || {
-            let state = client.lock("cli/dead").inspect().await?;
-            ensure!(state.held, "nobody holds it");
-            Ok(state.fencing_token)
-        });
-        let token = held.await?;
+    scenario(Options::nodes(1), async |cluster| {
+        let client = cluster.client().await?;
+        let mut holder = hold(cluster, "lock cli/dead --ttl 3s").await?;
+        let token = client.lock("cli/dead").inspect().await?.fencing_token;
         holder.kill()?;
         let next = client.lock("cli/dead").acquire().await?;
         ensure!(next.fencing_token() > token, "{} after {token}", next.fencing_token());
@@ -260,7 +245,7 @@ fn the_lock_of_a_killed_command_line_goes_to_the_next_after_its_ttl() {
 
 #[test]
 fn a_transaction_script_runs_whole_or_says_why_not() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         let script = b"if {cli}/a missing\nthen\nput {cli}/a 1\nput {cli}/b 2\n";
         cli.run_with("txn", script)?.expect_code(0)?;
@@ -273,14 +258,14 @@ fn a_transaction_script_runs_whole_or_says_why_not() {
 
 #[test]
 fn a_watch_prints_changes_as_they_happen_and_ends_after_its_limit() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
-        let put = cli.run("-o json put cli/watch/a 1")?.expect_code(0)?;
-        let from = json(&put)?["revision"].to_string();
+        let put = cli.ok("-o json put cli/watch/a 1")?;
+        let from = put.json()?["revision"].to_string();
         let arguments = ["-o", "json", "watch", "cli/watch/a", "--from", &from, "--limit", "3"];
         let watch = cli.start(arguments)?;
-        cli.run("put cli/watch/a 2")?.expect_code(0)?;
-        cli.run("del cli/watch/a")?.expect_code(0)?;
+        cli.ok("put cli/watch/a 2")?;
+        cli.ok("del cli/watch/a")?;
         let told = watch.finish()?.expect_code(0)?;
         let text = told.text();
         let events: Vec<Value> =
@@ -293,24 +278,24 @@ fn a_watch_prints_changes_as_they_happen_and_ends_after_its_limit() {
 
 #[test]
 fn the_state_of_the_cluster_is_shown_for_people_and_for_programs() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("cluster wait --healthy")?.expect_code(0)?;
+        cli.ok("cluster wait --healthy")?;
         for line in ["cluster status", "cluster nodes", "cluster ranges", "keyspace list"] {
-            // Other tests create keyspaces, and a new range has no leader for a moment.
-            let shown = holdfast_tests::eventually(Duration::from_secs(60), async || {
-                let table = cli.run(line)?.expect_code(0)?;
+            // On a busy machine, a range can be without a leader for a moment.
+            let shown = until(async || {
+                let table = cli.ok(line)?;
                 ensure!(table.text().lines().count() > 1, "{line}: {table:?}");
-                let document = cli.run(&format!("-o json {line}"))?.expect_code(0)?;
-                json(&document).with_context(|| line.to_owned())
+                let document = cli.ok(&format!("-o json {line}"))?;
+                document.json().with_context(|| line.to_owned())
             });
             shown.await?;
         }
-        let map = json(&cli.run("cluster map")?.expect_code(0)?)?;
+        let map = cli.ok("cluster map")?.json()?;
         ensure!(map.is_object(), "{map}");
-        let version = cli.run("version")?.expect_code(0)?;
+        let version = cli.ok("version")?;
         ensure!(version.text().contains(env!("CARGO_PKG_VERSION")), "{version:?}");
-        let script = cli.run("completion bash")?.expect_code(0)?;
+        let script = cli.ok("completion bash")?;
         ensure!(script.text().contains("holdfast"), "no completion");
         Ok(())
     });
@@ -318,44 +303,43 @@ fn the_state_of_the_cluster_is_shown_for_people_and_for_programs() {
 
 #[test]
 fn a_keyspace_is_created_altered_listed_and_dropped() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
         let create =
             "-o json keyspace create cli-space --ranges 2 --history 90s --compaction tiered";
-        let created = json(&cli.run(create)?.expect_code(0)?)?;
+        let created = cli.ok(create)?.json()?;
         ensure!(created["keyspace"] == "cli-space", "{created}");
         let history = || -> Result<Option<Value>> {
-            let list = json(&cli.run("-o json keyspace list")?.expect_code(0)?)?;
+            let list = cli.json("keyspace list")?;
             let mut spaces = list.as_array().into_iter().flatten();
             Ok(spaces.find(|space| space["name"] == "cli-space").map(|s| s["history"].clone()))
         };
         ensure!(history()? == Some("90s".into()), "{:?}", history()?);
-        let list = json(&cli.run("-o json keyspace list")?.expect_code(0)?)?;
+        let list = cli.json("keyspace list")?;
         let compaction = |name: &str| {
             let mut spaces = list.as_array().into_iter().flatten();
             spaces.find(|space| space["name"] == name).map(|s| s["compaction"].clone())
         };
         ensure!(compaction("cli-space") == Some("tiered".into()), "{list}");
         ensure!(compaction("default") == Some("leveled".into()), "{list}");
-        cli.run("keyspace alter cli-space --history latest")?.expect_code(0)?;
+        cli.ok("keyspace alter cli-space --history latest")?;
         ensure!(history()? == Some("latest".into()), "{:?}", history()?);
-        cli.run("--keyspace cli-space put k v")?.expect_code(0)?;
-        cli.run("keyspace create cli-space")?.expect_code(2)?;
-        cli.run("keyspace drop cli-space")?.expect_code(2)?;
-        cli.run("keyspace drop cli-space --yes")?.expect_code(0)?;
+        cli.ok("--keyspace cli-space put k v")?;
+        cli.exits("keyspace create cli-space", 2)?;
+        cli.exits("keyspace drop cli-space", 2)?;
+        cli.ok("keyspace drop cli-space --yes")?;
         ensure!(history()?.is_none(), "it is still listed");
-        cli.run("--keyspace cli-space put k v")?.expect_code(2)?;
+        cli.exits("--keyspace cli-space put k v", 2)?;
         Ok(())
     });
 }
 
 #[test]
 fn limits_of_a_keyspace_are_set_shown_and_removed() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("keyspace create limited --ranges 1 --quota-keys 1000 --rate 500")?
-            .expect_code(0)?;
-        let shown = || json(&cli.run("-o json keyspace show limited")?.expect_code(0)?);
+        cli.ok("keyspace create limited --ranges 1 --quota-keys 1000 --rate 500")?;
+        let shown = || cli.json("keyspace show limited");
         let limits = |document: &Value| {
             ["quota_bytes", "quota_keys", "operations_per_second", "bytes_per_second"]
                 .map(|name| document[name].as_u64())
@@ -363,32 +347,32 @@ fn limits_of_a_keyspace_are_set_shown_and_removed() {
         let first = shown()?;
         ensure!(limits(&first) == [0, 1_000, 500, 0].map(Some), "{first}");
         let alter = "keyspace alter limited --quota 1GiB --rate 0 --rate-bytes 10MiB";
-        cli.run(alter)?.expect_code(0)?;
+        cli.ok(alter)?;
         let second = shown()?;
         ensure!(limits(&second) == [1 << 30, 1_000, 0, 10 << 20].map(Some), "{second}");
-        let list = cli.run("keyspace list")?.expect_code(0)?;
+        let list = cli.ok("keyspace list")?;
         ensure!(list.text().contains("1000 keys, 10MiB/s"), "{list:?}");
-        cli.run("--keyspace limited put k value")?.expect_code(0)?;
-        eventually(PATIENCE, async || {
+        cli.ok("--keyspace limited put k value")?;
+        until(async || {
             let shown = shown()?;
             ensure!(shown["live_keys"] == 1 && shown["live_bytes"] == 23, "{shown}");
             Ok(())
         })
         .await?;
-        cli.run("keyspace drop limited --yes")?.expect_code(0)?;
+        cli.ok("keyspace drop limited --yes")?;
         Ok(())
     });
 }
 
 #[test]
 fn a_leadership_goes_to_the_node_that_is_named() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
         for node in [1, 2, 3, 1] {
             let line = format!("-o json cluster transfer 9 --to {node}");
             // On a busy machine a successor may answer too late; it must never be another one.
-            let done = async || cli.run(&line)?.expect_code(0);
-            let moved = json(&eventually(PATIENCE, done).await?)?;
+            let done = async || cli.ok(&line);
+            let moved = until(done).await?.json()?;
             ensure!(moved["leader"] == node, "{line}: {moved}");
         }
         Ok(())
@@ -397,20 +381,16 @@ fn a_leadership_goes_to_the_node_that_is_named() {
 
 #[test]
 fn a_reader_that_goes_away_is_not_an_error() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         let client = cluster.client().await?;
         for n in 0..20 {
             // Together the values exceed the capacity of a pipe.
             client.put(format!("cli/pipe/{n:02}"), "x".repeat(20_000)).await?;
         }
-        let holdfast = cli.command([""; 0]);
-        let mut shell = std::process::Command::new("bash");
-        for (name, value) in holdfast.get_envs() {
-            shell.env(name, value.unwrap_or_default());
-        }
+        let mut shell = cli.parent("bash");
         let script = "\"$0\" scan cli/pipe/ | head -c 1 >/dev/null; echo ${PIPESTATUS[0]}";
-        shell.arg("-c").arg(script).arg(holdfast.get_program());
+        shell.arg("-c").arg(script).arg(binary("holdfast"));
         let finished = Running::start(shell, b"")?.finish()?.expect_code(0)?;
         ensure!(finished.text().trim() == "0", "{finished:?}");
         ensure!(finished.stderr.is_empty(), "{finished:?}");
@@ -420,18 +400,18 @@ fn a_reader_that_goes_away_is_not_an_error() {
 
 #[test]
 fn a_measurement_is_printed_and_written_as_a_page() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         let page = cluster.node(1).folder().join("bench.html");
         let line = "-o json bench get --clients 4 --seconds 1 --keys 50 --key-bytes 24";
         let line = format!("{line} --report {}", page.display());
-        let document = json(&cli.run(&line)?.expect_code(0)?)?;
+        let document = cli.ok(&line)?.json()?;
         let row = &document["rows"][0];
         ensure!(row["operations_per_second"].as_f64().is_some_and(|rate| rate > 0.0), "{row}");
         ensure!(row["errors"] == 0 && row["p999_ms"].is_f64(), "{row}");
         let page = std::fs::read_to_string(page)?;
         ensure!(page.contains("<td>get linearizable</td>"), "{page}");
-        let table = cli.run("bench put --clients 4 --seconds 1 --keys 50")?.expect_code(0)?;
+        let table = cli.ok("bench put --clients 4 --seconds 1 --keys 50")?;
         ensure!(table.text().contains("p999 ms"), "{table:?}");
         Ok(())
     });

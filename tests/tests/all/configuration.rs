@@ -1,16 +1,9 @@
 //! Configurations that a server refuses before it starts.
 
-use std::process::Command;
-
 use anyhow::{Result, ensure};
-use holdfast_tests::{Finished, Options, Running, binary, scenario};
+use holdfast_tests::{Options, scenario};
 
-/// Runs `holdfastd` with `arguments` until it ends.
-fn server(arguments: &[&str]) -> Result<Finished> {
-    let mut command = Command::new(binary("holdfastd"));
-    command.args(arguments);
-    Running::start(command, b"")?.finish()
-}
+use crate::support::server;
 
 fn refused(arguments: &[&str], words: &[&str]) -> Result<()> {
     let finished = server(arguments)?;
@@ -74,7 +67,7 @@ fn a_second_server_on_the_same_data_is_refused() {
         let finished = server(&arguments)?;
         ensure!(finished.code != 0, "two servers share {config}");
         ensure!(finished.stderr.contains("data"), "{finished:?}");
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         Ok(())
     });
 }

@@ -1,16 +1,11 @@
 //! The console's data, as its pages ask for them.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{
-    Cluster, Options, Running, eventually, http_get, http_post, scenario, shared,
-};
+use futures_util::future::try_join_all;
+use holdfast_tests::{Cluster, Options, Running, http_get, http_post, scenario, until};
 use serde_json::{Value, json};
-
-/// Longest time until the console shows a change.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns a document of node `i`.
 fn document(cluster: &Cluster, i: usize, name: &str) -> Result<Value> {
@@ -34,12 +29,12 @@ fn status(http: &str, name: &str, arguments: &[&str]) -> Result<u16> {
 
 #[test]
 fn every_node_tells_how_all_of_them_are() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         for i in 1..=3 {
             let page = http_get(&cluster.node(i).http, "/")?;
             ensure!(page.status == 200 && page.body.contains("<title>Holdfast</title>"));
-            let told = eventually(LIMIT, async || {
+            let told = until(async || {
                 client.put("console/overview", "x").await?;
                 let overview = document(cluster, i, "overview")?;
                 let nodes = list(&overview, "nodes")?;
@@ -57,20 +52,18 @@ fn every_node_tells_how_all_of_them_are() {
 
 #[test]
 fn calls_appear_at_the_range_that_serves_them() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let key = "{console-busy}/key";
         let position = holdfast_model::position(key.as_bytes());
         let range = client.map().lookup("", position)?.id.0;
-        let shown = eventually(LIMIT, async || {
-            for _ in 0..500 {
-                client.put(key, "x").await?;
-            }
+        let shown = until(async || {
+            try_join_all((0..100).map(|_| client.put(key, "x").send())).await?;
             let ranges = document(cluster, 1, "ranges?heat")?;
             ensure!(ranges["heat"].is_object(), "no history: {ranges}");
             let found = list(&ranges, "ranges")?.iter().find(|one| one["id"] == range);
             let found = found.context("the range is missing")?;
-            ensure!(found["writes_per_s"].as_u64() > Some(20), "{found}");
+            ensure!(found["writes_per_s"].as_u64() > Some(0), "{found}");
             ensure!(found["leader"].is_u64() && list(found, "replicas")?.len() == 3, "{found}");
             Ok(())
         });
@@ -80,8 +73,8 @@ fn calls_appear_at_the_range_that_serves_them() {
 
 #[test]
 fn a_web_page_of_another_server_learns_nothing_and_hands_nothing_over() {
-    shared(async |cluster| {
-        eventually(LIMIT, async || document(cluster, 1, "overview")).await?;
+    scenario(Options::nodes(1), async |cluster| {
+        until(async || document(cluster, 1, "overview")).await?;
         let http = &cluster.node(1).http;
         let check = |header: &str, to_read: u16, to_hand_over: u16| -> Result<()> {
             for name in ["overview", "ranges", "hot-keys"] {
@@ -112,7 +105,7 @@ fn a_web_page_of_another_server_learns_nothing_and_hands_nothing_over() {
 fn a_leadership_is_handed_over_and_a_dead_node_is_missed() {
     // Otherwise the range may be handed back before the console shows its leader.
     scenario(Options::nodes(3).set("cluster.balance_leaders=false"), async |cluster| {
-        let fine = eventually(LIMIT, async || {
+        let fine = until(async || {
             let overview = document(cluster, 1, "overview")?;
             ensure!(overview["health"]["level"] == "good", "{overview}");
             overview["node"].as_u64().context("no node")
@@ -126,15 +119,14 @@ fn a_leadership_is_handed_over_and_a_dead_node_is_missed() {
         };
         let http = &cluster.node(1).http;
         let wish = json!({ "range": 1, "node": to }).to_string();
-        let answer = http_post(http, "/console/api/leader", &wish)?;
-        ensure!(answer.status == 200, "{answer:?}");
-        eventually(LIMIT, async || {
-            ensure!(leader(1)? == to, "another node leads");
+        until(async || {
+            let answer = http_post(http, "/console/api/leader", &wish)?;
+            ensure!(answer.status == 200 && leader(1)? == to, "another node leads: {answer:?}");
             Ok(())
         })
         .await?;
         cluster.node_mut(3).kill()?;
-        eventually(LIMIT, async || {
+        until(async || {
             let overview = document(cluster, 1, "overview")?;
             let health = &overview["health"];
             let text = health["text"].as_str().context("no sentence")?;

@@ -1,45 +1,45 @@
 //! Elections with several candidates and observers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use holdfast_tests::{Options, scenario, shared};
+use holdfast_tests::{Options, PATIENCE, scenario};
 use tokio::time::timeout;
-
-const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
 fn one_of_many_candidates_leads_and_another_follows_when_it_resigns() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let mut leaders = Vec::new();
         let mut candidates = tokio::task::JoinSet::new();
         for n in 0..3 {
-            let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+            let client = cluster.client().await?;
             candidates.spawn(async move {
                 let guard = client.election("elections/office").campaign(format!("c{n}")).await?;
                 let token = guard.fencing_token();
+                let elected = Instant::now();
                 let leader = client.election("elections/office").leader().await?;
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 guard.release().await?;
-                anyhow::Ok((n, token, leader))
+                anyhow::Ok((n, elected, token, leader))
             });
         }
         while let Some(candidate) = candidates.join_next().await {
-            let (n, token, leader) = candidate??;
+            let (n, elected, token, leader) = candidate??;
             let leader = leader.context("nobody leads while one does")?;
             ensure!(leader.value == format!("c{n}"), "{leader:?} instead of c{n}");
             ensure!(leader.fencing_token == token, "{leader:?}, token {token}");
-            leaders.push(token);
+            leaders.push((elected, token));
         }
-        ensure!(leaders.is_sorted() && leaders.len() == 3, "{leaders:?}");
+        leaders.sort_unstable();
+        ensure!(leaders.is_sorted_by(|a, b| a.1 < b.1) && leaders.len() == 3, "{leaders:?}");
         Ok(())
     });
 }
 
 #[test]
 fn an_onlooker_is_told_of_every_leader_also_of_those_that_came_and_went_meanwhile() {
-    shared(async |cluster| {
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?;
         let election = client.election("elections/seen");
         let mut leaders = cluster.client().await?.election("elections/seen").observe();
         ensure!(leaders.next().await?.is_none(), "someone leads before anyone stood");
@@ -61,8 +61,8 @@ fn an_onlooker_is_told_of_every_leader_also_of_those_that_came_and_went_meanwhil
 
 #[test]
 fn an_onlooker_learns_of_the_next_leader_and_not_of_the_one_it_knows() {
-    shared(async |cluster| {
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?;
         let election = client.election("elections/next");
         let first = election.campaign("ann").await?;
         let known = election.changed(0).await?;
@@ -82,10 +82,9 @@ fn an_onlooker_learns_of_the_next_leader_and_not_of_the_one_it_knows() {
 #[test]
 fn an_onlooker_misses_no_leader_when_the_node_it_asks_dies() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        let client = cluster.client().await?;
         let election = client.election("office");
-        let mut leaders =
-            cluster.client().await?.with_deadline(PATIENCE)?.election("office").observe();
+        let mut leaders = cluster.client().await?.election("office").observe();
         ensure!(leaders.next().await?.is_none());
         let first = election.campaign("ann").await?;
         let seen = timeout(PATIENCE, leaders.next()).await??.context("nobody led")?;

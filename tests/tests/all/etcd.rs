@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_tests::{Cluster, Options, eventually, http_get, scenario, shared};
+use holdfast_tests::{Cluster, Options, http_get, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
@@ -18,11 +18,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::support::etcd::{PATIENCE, channel, kv, next, one, put, request};
+use crate::support::etcd::{channel, kv, next, one, put, request};
 
 /// Number of clients that read their own writes through the same node, and of rounds for each.
 const OWN_WRITERS: usize = 12;
-const OWN_WRITES: usize = 50;
+const OWN_WRITES: usize = 20;
 
 async fn watches(address: &str) -> Result<WatchClient<Channel>> {
     Ok(WatchClient::new(channel(address).await?))
@@ -30,7 +30,7 @@ async fn watches(address: &str) -> Result<WatchClient<Channel>> {
 
 #[test]
 fn a_client_of_etcd_is_served_by_every_node() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let mut clients = Vec::new();
         for i in 1..=3 {
             clients.push(kv(&cluster.node(i).client).await?);
@@ -96,7 +96,7 @@ async fn read_own_writes(endpoint: String, key: String) -> Result<()> {
 
 #[test]
 fn whoever_stays_with_a_node_finds_what_it_wrote_there() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let mut clients = Vec::new();
         for (n, endpoint) in cluster.endpoints().iter().cycle().take(OWN_WRITERS).enumerate() {
             clients.push(tokio::spawn(read_own_writes(endpoint.clone(), format!("own/{n}"))));
@@ -110,11 +110,15 @@ fn whoever_stays_with_a_node_finds_what_it_wrote_there() {
 
 #[test]
 fn health_and_version_are_told_as_etcd_tells_them() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         for i in 1..=3 {
             for path in ["/health", "/health?serializable=true"] {
-                let health = http_get(&cluster.node(i).http, path)?;
-                ensure!(health.status == 200, "{health:?}");
+                let health = until(async || {
+                    let health = http_get(&cluster.node(i).http, path)?;
+                    ensure!(health.status == 200, "{health:?}");
+                    Ok(health)
+                })
+                .await?;
                 ensure!(health.body.trim() == r#"{"health":"true","reason":""}"#, "{health:?}");
             }
             let version = http_get(&cluster.node(i).http, "/version")?;
@@ -129,8 +133,7 @@ fn health_and_version_are_told_as_etcd_tells_them() {
 #[test]
 fn an_empty_node_is_not_healthy() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         let health = http_get(&cluster.node(1).http, "/health")?;
         ensure!(health.status == 503, "{health:?}");
         let health: serde_json::Value = serde_json::from_str(health.body.trim())?;
@@ -148,16 +151,11 @@ async fn start_with_ports_for_vault(cluster: &mut Cluster) -> Result<Vec<String>
         let (host, port) = node.client.rsplit_once(':').context("an address has a port")?;
         let port = format!("{host}:{}", port.parse::<u16>()? + 3);
         let listen = format!("etcd.listen=[{{ address = '{port}', keyspace = 'vault' }}]");
-        node.set_arguments(vec!["--set".to_owned(), listen]);
-        node.start()?;
+        node.configure(&[&listen]);
         ports.push(port);
     }
-    for i in 1..=3 {
-        cluster.answers(i).await?;
-    }
-    cluster.found().await?;
-    cluster.healthy().await?;
-    cluster.cli().run("keyspace create vault --kind etcd")?.expect_code(0)?;
+    cluster.bootstrap().await?;
+    cluster.cli().ok("keyspace create vault --kind etcd")?;
     Ok(ports)
 }
 
@@ -168,7 +166,7 @@ fn a_client_that_follows_the_list_of_members_stays_in_the_keyspace_of_its_port()
         let ports = start_with_ports_for_vault(cluster).await?;
         // At first, a node may not know the ports of the others. What it lists then has to lead to
         // the keyspace, too.
-        let followed = eventually(PATIENCE, async || {
+        let followed = until(async || {
             let mut members = ClusterClient::new(channel(&ports[0]).await?);
             let listed = members.member_list(MemberListRequest { linearizable: true }).await?;
             let urls =

@@ -29,9 +29,9 @@ fn disk_bytes(path: &Path) -> Result<u64> {
 
 #[test]
 fn an_empty_node_takes_at_most_150_mebibytes_even_with_a_ballast() {
-    let options = Options::single().set(format!("journal.segment_bytes={SEGMENT_BYTES}"));
+    let options = Options::single().on_disk().set(format!("journal.segment_bytes={SEGMENT_BYTES}"));
     scenario(options, async |cluster| {
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         let bytes = disk_bytes(&cluster.node(1).data())?;
         ensure!(bytes > 0 && bytes + BALLAST_BYTES <= EMPTY_BYTES_MAX, "it takes {bytes} bytes");
         Ok(())

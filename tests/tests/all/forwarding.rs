@@ -2,17 +2,15 @@
 //! the manual configures it.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use holdfast_client::{Client, Error, ReadLevel};
-use holdfast_tests::{Cli, Cluster, Nginx, Options, scenario};
+use holdfast_tests::{Cli, Cluster, Nginx, Options, PATIENCE, scenario, until};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 const MANUAL: &str = include_str!("../../../docs/how-to/proxies.md");
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Starts the nodes. The first advertises a closed port, and the others one that never responds.
 /// Returns the sockets that hold these ports.
@@ -23,14 +21,9 @@ async fn start_hidden(cluster: &mut Cluster) -> Result<(TcpSocket, [TcpListener;
     let advertised = [closed.local_addr()?, mute[0].local_addr()?, mute[1].local_addr()?];
     for (i, address) in (1..).zip(advertised) {
         let node = cluster.node_mut(i);
-        node.set_arguments(vec!["--set".to_owned(), format!("advertise.client={address}")]);
-        node.start()?;
+        node.configure(&[&format!("advertise.client={address}")]);
     }
-    for i in 1..=3 {
-        cluster.answers(i).await?;
-    }
-    cluster.found().await?;
-    cluster.healthy().await?;
+    cluster.bootstrap().await?;
     Ok((closed, mute))
 }
 
@@ -49,7 +42,7 @@ fn configuration(upstream: &str, cluster: &Cluster, listen: &str) -> Result<Stri
 
 /// Starts nginx, if it is installed; returns it with the addresses of its load balancers.
 async fn balance(cluster: &Cluster) -> Result<(Option<Nginx>, Vec<String>)> {
-    let Some(mut nginx) = Nginx::prepare()? else { return Ok((None, Vec::new())) };
+    let Some(mut nginx) = Nginx::prepare() else { return Ok((None, Vec::new())) };
     let mut addresses = vec![nginx.address(0)];
     if nginx.add_stream_block(&configuration("holdfast_tcp", cluster, &nginx.address(1))?) {
         addresses.push(nginx.address(1));
@@ -112,7 +105,7 @@ fn commands_work(cli: &Cli, name: &str) -> Result<()> {
     for line in ["cluster transfer 1", "cluster maintain 2 0s", "auth list"] {
         succeeds(cli, line, "")?;
     }
-    cli.run("cluster moves")?.expect_code(0)?;
+    cli.ok("cluster moves")?;
     succeeds(cli, &format!("keyspace drop {name} --yes"), "").map(drop)
 }
 
@@ -129,11 +122,11 @@ async fn missing_nodes_are_reported(cluster: &Cluster) -> Result<()> {
     let cli = cluster.cli_at(1);
     let other = cluster.status(2).await?.node_id;
     let remedy = format!("no endpoint leads to node {other} either");
-    let hot = cli.run("cluster hot")?.expect_code(0)?;
+    let hot = cli.ok("cluster hot")?;
     ensure!(hot.stderr.contains(&remedy) && hot.stderr.contains("--endpoints"), "{}", hot.stderr);
-    holdfast_tests::eventually(PATIENCE, async || {
+    until(async || {
         let range = *cluster.led_by(2).await?.first().context("node 2 leads no range")?;
-        let check = cli.run(&format!("check --range {range}"))?.expect_code(3)?.text();
+        let check = cli.exits(&format!("check --range {range}"), 3)?.text();
         ensure!(check.contains(&remedy) && check.contains("1 not checked"), "{check}");
         Ok(())
     })
@@ -142,7 +135,7 @@ async fn missing_nodes_are_reported(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn clients_work_through_forwarded_ports_and_load_balancers() {
-    scenario(Options::nodes(3).left_empty(), async |cluster| {
+    scenario(Options::nodes(3).slow_elections().left_empty(), async |cluster| {
         let _ports = start_hidden(cluster).await?;
         let (nginx, balancers) = balance(cluster).await?;
         for (n, endpoint) in balancers.iter().chain([&cluster.node(1).client]).enumerate() {
@@ -157,7 +150,7 @@ fn clients_work_through_forwarded_ports_and_load_balancers() {
                 let client = Client::builder([endpoint]).deadline(PATIENCE).connect().await?;
                 let statuses = client.cluster().statuses().await?;
                 ensure!(statuses.iter().all(|(_, status)| status.is_ok()), "{statuses:?}");
-                let status = succeeds(&cli, "cluster status", "")?;
+                let status = until(async || succeeds(&cli, "cluster status", "")).await?;
                 ensure!(status.matches("serving").count() == 3, "{status}");
                 anyhow::Ok(())
             };

@@ -1,10 +1,9 @@
 //! The HTTP port: health endpoints and metrics.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Options, eventually, http_get, http_post, scenario, shared};
+use holdfast_tests::{Cluster, Options, ensure_eventually, http_get, http_post, scenario};
 
 /// Returns the sum of all series of the metric `name` whose labels contain `label`.
 fn sum(text: &str, name: &str, label: &str) -> f64 {
@@ -24,11 +23,10 @@ fn metrics(cluster: &Cluster, i: usize) -> Result<String> {
 
 #[test]
 fn a_serving_node_is_live_and_ready() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         for i in 1..=3 {
             for path in ["/livez", "/readyz"] {
-                let answer = http_get(&cluster.node(i).http, path)?;
-                ensure!(answer.status == 200, "{path} of node {i}: {answer:?}");
+                ensure_eventually!(http_get(&cluster.node(i).http, path)?.status == 200, "{path}");
             }
             let unknown = http_get(&cluster.node(i).http, "/nothing-here")?;
             ensure!(unknown.status == 404, "{unknown:?}");
@@ -41,7 +39,7 @@ fn a_serving_node_is_live_and_ready() {
 /// once they have been given one.
 #[test]
 fn documents_are_translated_on_threads_that_answer_no_health_check() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let node = cluster.node(1);
         let process = node.pid().context("node 1 does not run")?;
         let asked = [
@@ -64,26 +62,20 @@ fn documents_are_translated_on_threads_that_answer_no_health_check() {
 #[test]
 fn an_empty_node_is_live_and_not_ready() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         let http = cluster.node(1).http.clone();
         ensure!(http_get(&http, "/livez")?.status == 200, "not live");
         let ready = http_get(&http, "/readyz")?;
         ensure!(ready.status == 503, "{ready:?}");
         cluster.found().await?;
-        let limit = Duration::from_secs(20);
-        let ready = eventually(limit, async || {
-            let ready = http_get(&http, "/readyz")?;
-            ensure!(ready.status == 200, "{ready:?}");
-            Ok(())
-        });
-        ready.await
+        ensure_eventually!(http_get(&http, "/readyz")?.status == 200);
+        Ok(())
     });
 }
 
 #[test]
 fn metrics_count_what_is_asked_and_name_the_build() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let count = |what: &str| -> Result<f64> {
             let mut total = 0.0;

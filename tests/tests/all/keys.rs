@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use holdfast_client::{Compare, Error, Operation, ReadLevel, Relation};
-use holdfast_tests::{refusal, shared};
+use holdfast_tests::{Options, refusal, scenario};
 use holdfast_wire::v1;
 
-use crate::support::key_in_each_range;
+use crate::support::{key_in_each_range, put_batch};
 
 #[test]
 fn revisions_and_versions_follow_the_life_of_a_key() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let first = client.put("keys/life", "a").await?;
         ensure!(first.version == 1 && first.revision == first.create_revision, "{first:?}");
@@ -34,7 +34,7 @@ fn revisions_and_versions_follow_the_life_of_a_key() {
 
 #[test]
 fn a_condition_that_does_not_hold_changes_nothing_and_shows_what_stands_there() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let missing = client.cas("keys/cas", "a", "b").await?;
         ensure!(!missing.applied && missing.current.is_none(), "{missing:?}");
@@ -57,7 +57,7 @@ fn a_condition_that_does_not_hold_changes_nothing_and_shows_what_stands_there() 
 
 #[test]
 fn increments_add_and_refuse_what_is_no_number() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         ensure!(client.increment("keys/n", 5).await?.value == 5, "a missing key is 0");
         ensure!(client.increment("keys/n", -7).await?.value == -2, "5 − 7");
@@ -75,7 +75,7 @@ fn increments_add_and_refuse_what_is_no_number() {
 
 #[test]
 fn a_batch_over_all_ranges_answers_for_each_item_by_itself() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let mut batch = client.batch();
         for n in 0..1000 {
@@ -112,7 +112,7 @@ fn a_batch_over_all_ranges_answers_for_each_item_by_itself() {
 
 #[test]
 fn a_transaction_is_one_revision_and_all_or_nothing() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let start = client.txn().then(Operation::put("{keys}/a", "10"));
         let start = start.then(Operation::put("{keys}/b", "0")).await?;
@@ -147,15 +147,9 @@ fn a_transaction_is_one_revision_and_all_or_nothing() {
 
 #[test]
 fn a_scan_gives_every_key_once_in_order_as_of_its_first_page() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let mut batch = client.batch();
-        for n in 0..500 {
-            batch = batch.put(format!("keys/scan/{n:03}"), "old");
-        }
-        for answer in batch.await? {
-            answer?;
-        }
+        put_batch(&client, (0..500).map(|n| (format!("keys/scan/{n:03}"), "old"))).await?;
         let mut scan = client.scan("keys/scan/").page_keys(50).start()?;
         let mut found = scan.next_page().await?.context("no page")?.entries;
         // Later writes are not part of a scan that has already started.
@@ -180,7 +174,7 @@ fn a_scan_gives_every_key_once_in_order_as_of_its_first_page() {
 
 #[test]
 fn a_read_at_least_at_a_point_sees_what_was_written_there_on_any_replica() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?.with_read_level(ReadLevel::Follower);
         for n in 0..100 {
             let put = client.put("keys/own", n.to_string()).await?;
@@ -194,7 +188,7 @@ fn a_read_at_least_at_a_point_sees_what_was_written_there_on_any_replica() {
 
 #[test]
 fn a_fresh_enough_follower_read_is_never_older_than_asked_for() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         client.put("keys/fresh", "old").await?;
         client.put("keys/fresh", "new").await?;
@@ -212,7 +206,7 @@ fn a_fresh_enough_follower_read_is_never_older_than_asked_for() {
 
 #[test]
 fn a_repeated_request_of_a_session_runs_once_whichever_node_it_reaches() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let key = "keys/once";
         let map = client.map();

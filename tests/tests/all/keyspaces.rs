@@ -1,29 +1,22 @@
 //! The size and the replication factor of keyspaces on the command line.
-//!
-//! These tests run alone: their keyspaces would show in the status that others check.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cli, eventually, exclusive_shared};
+use holdfast_tests::{Cli, Options, scenario, until};
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-/// Longest wait for a change to show on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
-
 fn shown(cli: &Cli, name: &str) -> Result<Value> {
-    let line = format!("--timeout 30s -o json keyspace show {name}");
-    Ok(serde_json::from_slice(&cli.run(&line)?.expect_code(0)?.stdout)?)
+    cli.json(&format!("keyspace show {name}"))
 }
 
 /// Waits until `name` is shown with the replication factor `requested`.
 async fn has_requested(cli: &Cli, name: &str, requested: u32) -> Result<()> {
-    eventually(PATIENCE, async || {
+    until(async || {
         let shown = shown(cli, name)?;
         ensure!(shown["replication_factor_requested"] == requested, "{shown}");
         Ok(())
@@ -33,14 +26,14 @@ async fn has_requested(cli: &Cli, name: &str, requested: u32) -> Result<()> {
 
 #[test]
 fn every_node_counts_a_keyspace_without_a_quota_exactly() {
-    exclusive_shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
         // Each node has to ask others for some ranges, and some ranges take more than one part.
         let create = "keyspace create counted --ranges 2 --replication-factor 1 --history latest";
-        cli.run(create)?.expect_code(0)?;
+        cli.ok(create)?;
         let empty = shown(&cli, "counted")?;
         ensure!(empty["live_keys"] == 0 && empty["live_bytes"] == 0, "{empty}");
-        let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("counted");
+        let client = cluster.client().await?.keyspace("counted");
         for number in 0..320 {
             client.put(format!("{number:03}"), vec![b'v'; 30 << 10]).await?;
         }
@@ -53,25 +46,25 @@ fn every_node_counts_a_keyspace_without_a_quota_exactly() {
             ensure!((319 * 3..319 * 40).contains(&beyond_values), "node {i}: {shown}");
             ensure!(shown["data_bytes"].as_u64() > Some(0), "node {i}: {shown}");
         }
-        cli.run("keyspace drop counted --yes")?.expect_code(0)?;
+        cli.ok("keyspace drop counted --yes")?;
         Ok(())
     });
 }
 
 #[test]
 fn a_replication_factor_beyond_the_nodes_is_shown_beside_the_possible_one() {
-    exclusive_shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
         let created = cli.run("keyspace create wide --ranges 1 --replication-factor 4")?;
         ensure!(created.expect_code(0)?.stderr.contains("4 replicas requested"));
-        cli.run("keyspace alter wide --replication-factor 5")?.expect_code(0)?;
+        cli.ok("keyspace alter wide --replication-factor 5")?;
         has_requested(&cli, "wide", 5).await?;
         ensure!(shown(&cli, "wide")?["replication_factor"] == 3);
         for line in ["keyspace show wide", "keyspace list"] {
-            let table = cli.run(line)?.expect_code(0)?.text();
+            let table = cli.ok(line)?.text();
             ensure!(table.contains("3 (5 requested)"), "{table}");
         }
-        cli.run("keyspace drop wide --yes")?.expect_code(0)?;
+        cli.ok("keyspace drop wide --yes")?;
         Ok(())
     });
 }
@@ -98,11 +91,11 @@ fn on_terminal(cli: &Cli, line: &str, typed: &str) -> Result<(Option<i32>, Strin
 
 #[test]
 fn a_replication_factor_of_1_is_confirmed_on_a_terminal_and_warned_of_in_a_script() {
-    exclusive_shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        let lower = |name| format!("--timeout 30s keyspace alter {name} --replication-factor 1");
+        let lower = |name| format!("keyspace alter {name} --replication-factor 1");
         for name in ["asked", "warned"] {
-            cli.run(&format!("keyspace create {name} --ranges 1"))?.expect_code(0)?;
+            cli.ok(&format!("keyspace create {name} --ranges 1"))?;
         }
         // An empty line, a refusal, and the end of the input.
         for typed in ["\n", "n\n", "\x04"] {
@@ -117,7 +110,7 @@ fn a_replication_factor_of_1_is_confirmed_on_a_terminal_and_warned_of_in_a_scrip
         ensure!(script.stderr.contains("warning: a replication factor of 1"), "{script:?}");
         for name in ["asked", "warned"] {
             has_requested(&cli, name, 1).await?;
-            cli.run(&format!("keyspace drop {name} --yes"))?.expect_code(0)?;
+            cli.ok(&format!("keyspace drop {name} --yes"))?;
         }
         Ok(())
     });

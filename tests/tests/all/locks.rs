@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use holdfast_client::Error;
-use holdfast_tests::{Rpc, exclusive_shared, refusal, shared};
+use holdfast_client::{Client, Error};
+use holdfast_tests::{Options, Rpc, WAIT_MAX, ensure_eventually, in_some_round, refusal, scenario};
 use holdfast_wire::v1;
 
 #[test]
 fn a_lock_has_one_holder_and_goes_to_the_next_on_release_with_a_larger_token() {
-    shared(async |cluster| {
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?;
         let first = client.lock("locks/release").acquire().await?;
-        let other = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
+        let other = cluster.client().await?;
         let refused = other.lock("locks/release").try_acquire().await?;
         let state = refused.err().context("two hold it")?;
         ensure!(state.held && state.fencing_token == first.fencing_token(), "{state:?}");
@@ -21,7 +21,7 @@ fn a_lock_has_one_holder_and_goes_to_the_next_on_release_with_a_larger_token() {
             let guard = other.lock("locks/release").acquire().await;
             (guard, Instant::now())
         });
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        ensure_eventually!(client.lock("locks/release").inspect().await?.waiters == 1);
         ensure!(!waiting.is_finished(), "the second did not wait");
         let token = first.fencing_token();
         let released = Instant::now();
@@ -49,11 +49,11 @@ async fn take(rpc: &Rpc, name: &'static str, owner: u8) -> anyhow::Result<u64> {
 
 #[test]
 fn a_lock_whose_holder_fell_silent_goes_to_the_next_after_its_ttl_and_not_before() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let rpc = cluster.rpc(1).await?;
         let begun = Instant::now();
         let first = take(&rpc, "locks/silent", 1).await?;
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
+        let client = cluster.client().await?;
         let second = client.lock("locks/silent").acquire().await?;
         let waited = begun.elapsed();
         ensure!(waited >= Duration::from_millis(1_500), "granted after {waited:?}");
@@ -73,19 +73,19 @@ fn a_lock_whose_holder_fell_silent_goes_to_the_next_after_its_ttl_and_not_before
 #[test]
 fn a_waiter_that_gave_up_is_never_granted_the_lock() {
     // Under load, the waiter's last request can arrive after its withdrawal, and lasts for a TTL.
-    exclusive_shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let first = client.lock("locks/given-up").acquire().await?;
-        let impatient = client.with_deadline(Duration::from_secs(2))?;
-        let gave_up = impatient.lock("locks/given-up").acquire().await;
-        // The outcome is unknown if a slow machine answers too late.
-        let is_late = matches!(gave_up, Err(Error::Deadline { .. } | Error::Unknown(_)));
-        ensure!(is_late, "{gave_up:?}");
-        let token = first.fencing_token();
-        first.release().await?;
-        let next = client.lock("locks/given-up").acquire().await?;
-        let between = next.fencing_token() - token;
-        ensure!(between >= 1, "{token}, then {}", next.fencing_token());
-        Ok(())
+        let impatient = client.with_deadline(Duration::from_secs(1))?;
+        in_some_round("the lock is free", async |round| {
+            let lock = |client: &Client| client.lock(format!("given-up/{round}")).ttl(WAIT_MAX);
+            let first = lock(&client).acquire().await?;
+            let gave_up = lock(&impatient).acquire().await;
+            // The outcome is unknown if a slow machine answers too late.
+            let is_late = matches!(gave_up, Err(Error::Deadline { .. } | Error::Unknown(_)));
+            ensure!(is_late, "{gave_up:?}");
+            first.release().await?;
+            Ok(lock(&impatient).acquire().await.is_ok())
+        })
+        .await
     });
 }

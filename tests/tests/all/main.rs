@@ -1,6 +1,6 @@
 //! Tests of real processes, sockets and disks. Each states a fact about Holdfast in use.
 //!
-//! `make test` runs this program. Most of its tests share one cluster; slow ones belong in `long`.
+//! `make test` runs this program. Slow tests belong in `long`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod backups;

@@ -1,50 +1,24 @@
 //! Recovery from mistakes on the command line: `undelete` and `keyspace replace`.
-//!
-//! One node serves each test. The notes of `del --prefix` are kept per cluster.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error};
-use holdfast_tests::{Cli, Finished, Options, eventually, scenario};
+use holdfast_tests::{Cli, Options, scenario, until};
 use holdfast_wire::v1::ForgetScheduleRequest;
 use serde_json::{Value, json};
 
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::put_batch;
 
-/// The command line, with a directory of its own for notes.
-struct Shell<'a> {
-    cli: Cli,
-    state: &'a Path,
-}
-
-impl Shell<'_> {
-    fn run(&self, line: &str, code: i32) -> Result<Finished> {
-        let mut command = self.cli.command(["--timeout", "30s"].into_iter().chain(line.split(' ')));
-        command.env("XDG_STATE_HOME", self.state);
-        holdfast_tests::Running::start(command, b"")?.finish()?.expect_code(code)
-    }
-
-    fn json(&self, line: &str) -> Result<Value> {
-        Ok(serde_json::from_slice(&self.run(&format!("-o json {line}"), 0)?.stdout)?)
-    }
-
-    /// Runs `undelete`, and returns the numbers of restored, kept and left-out keys.
-    fn undelete(&self, options: &str) -> Result<Value> {
-        let result = self.json(format!("undelete --yes {options}").trim_end())?;
-        Ok(json!([result["restored"], result["kept"], result["left_out"]]))
-    }
+/// Runs `undelete`, and returns the numbers of restored, kept and left-out keys.
+fn undelete(cli: &Cli, options: &str) -> Result<Value> {
+    let result = cli.json(&format!("undelete --yes {options}"))?;
+    Ok(json!([result["restored"], result["kept"], result["left_out"]]))
 }
 
 async fn fill(client: &Client, prefix: &str, keys: usize) -> Result<()> {
-    let batch = (0..keys).fold(client.batch(), |batch, number| {
-        batch.put(format!("{prefix}{number:04}"), format!("value {number}"))
-    });
-    batch.await?.into_iter().try_for_each(|result| result.map(drop))?;
-    Ok(())
+    put_batch(client, (0..keys).map(|n| (format!("{prefix}{n:04}"), format!("value {n}")))).await
 }
 
 async fn count(client: &Client, prefix: &'static str) -> Result<usize> {
@@ -55,10 +29,9 @@ async fn count(client: &Client, prefix: &'static str) -> Result<usize> {
 fn undelete_undoes_exactly_the_last_prefix_deletion() {
     // With eight ranges, a deletion has several revisions.
     scenario(Options::single().splits(holdfast_client::Splits::Never), async |cluster| {
-        let state = cluster.folder().join("state");
-        let shell = Shell { cli: cluster.cli(), state: &state };
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
-        ensure!(shell.run("undelete --yes", 2)?.stderr.contains("--since"));
+        let cli = cluster.cli();
+        let client = cluster.client().await?;
+        ensure!(cli.exits("undelete --yes", 2)?.stderr.contains("--since"));
         fill(&client, "cfg/", 1_500).await?;
         client.delete("cfg/0001").await?;
         client.put("cfg/long", "x").ttl(Duration::from_secs(600)).await?;
@@ -69,20 +42,20 @@ fn undelete_undoes_exactly_the_last_prefix_deletion() {
             client.put(key, "x").lease(lease.id()).await?;
             leases.push(lease);
         }
-        let deleted = shell.run("del --prefix cfg/", 0)?;
+        let deleted = cli.ok("del --prefix cfg/")?;
         ensure!(deleted.text() == "deleted 1502\n" && deleted.stderr.is_empty(), "{deleted:?}");
         // Neither a deletion of nothing nor later writes change what is undone.
-        shell.run("del --prefix other/", 0)?;
+        cli.ok("del --prefix other/")?;
         client.put("cfg/0002", "newer").await?;
         client.put("cfg/later", "x").await?;
         client.delete("cfg/later").await?;
         leases.pop().context("two")?.revoke().await?;
 
-        ensure!(shell.run("undelete", 2)?.stderr.contains("--yes"));
-        ensure!(shell.json("undelete --dry-run")?["keys"] == 1_502);
+        ensure!(cli.exits("undelete", 2)?.stderr.contains("--yes"));
+        ensure!(cli.json("undelete --dry-run")?["keys"] == 1_502);
         ensure!(count(&client, "cfg/").await? == 1);
-        ensure!(shell.undelete("")? == json!([1_500, 1, 1]));
-        ensure!(shell.undelete("")?[0] == 0 && count(&client, "cfg/").await? == 1_501);
+        ensure!(undelete(&cli, "")? == json!([1_500, 1, 1]));
+        ensure!(undelete(&cli, "")?[0] == 0 && count(&client, "cfg/").await? == 1_501);
         let entry = async |key| client.get(key).await?.context("restored");
         ensure!(entry("cfg/0002").await?.value == "newer");
         ensure!(entry("cfg/1499").await?.value == "value 1499");
@@ -91,19 +64,22 @@ fn undelete_undoes_exactly_the_last_prefix_deletion() {
         ensure!(shifted.0.abs_diff(shifted.1) < 30_000, "{shifted:?}");
 
         // The deletions of single keys, which no note has.
-        let plan = shell.json("undelete --prefix cfg/later --since 10m --dry-run")?;
+        let plan = cli.json("undelete --prefix cfg/later --since 10m --dry-run")?;
         let (range, revision) = (&plan["deletions"][0]["range"], &plan["deletions"][0]["revision"]);
-        ensure!(shell.undelete(&format!("--prefix cfg/ --revision {range}:{revision}"))?[0] == 1);
-        ensure!(shell.undelete("--prefix cfg/000 --since 10m")? == json!([1, 9, 0]));
-        shell.run("undelete --prefix none/ --since 10m --yes", 1)?;
+        ensure!(undelete(&cli, &format!("--prefix cfg/ --revision {range}:{revision}"))?[0] == 1);
+        ensure!(undelete(&cli, "--prefix cfg/000 --since 10m")? == json!([1, 9, 0]));
+        cli.exits("undelete --prefix none/ --since 10m --yes", 1)?;
 
         // A process that is killed leaves the note that it wrote before its first step.
-        shell.run("del --prefix cfg/1", 0)?;
-        let note = std::fs::read_dir(state.join("holdfast"))?.next().context("a note")??.path();
+        cli.ok("del --prefix cfg/1")?;
+        let note = std::fs::read_dir(cluster.folder().join("state/holdfast"))?
+            .next()
+            .context("a note")??
+            .path();
         let mut content: Value = serde_json::from_slice(&std::fs::read(&note)?)?;
         (content["is_exact"], content["revisions"]) = (false.into(), json!({}));
         std::fs::write(note, content.to_string())?;
-        ensure!(shell.undelete("")? == json!([500, 0, 0]));
+        ensure!(undelete(&cli, "")? == json!([500, 0, 0]));
         Ok(())
     });
 }
@@ -111,38 +87,37 @@ fn undelete_undoes_exactly_the_last_prefix_deletion() {
 #[test]
 fn undelete_refuses_a_partial_history_and_reads_a_backup_instead() {
     scenario(Options::single(), async |cluster| {
-        let (state, store) = (cluster.folder().join("state"), cluster.folder().join("store"));
-        let shell = Shell { cli: cluster.cli(), state: &state };
-        let etcd = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("etcd");
+        let store = cluster.folder().join("store");
+        let cli = cluster.cli();
+        let etcd = cluster.client().await?.keyspace("etcd");
         fill(&etcd, "a/", 20).await?;
-        shell.run("--keyspace etcd del --all", 0)?;
-        let plan = shell.json("--keyspace etcd undelete --prefix a/ --since 1h --dry-run")?;
+        cli.ok("--keyspace etcd del --all")?;
+        let plan = cli.json("--keyspace etcd undelete --prefix a/ --since 1h --dry-run")?;
         ensure!(plan["deletions"][0]["revision"] == 22, "{plan}");
-        ensure!(shell.undelete("")? == json!([20, 0, 0]));
+        ensure!(undelete(&cli, "")? == json!([20, 0, 0]));
         ensure!(
-            shell.undelete("--keyspace etcd --prefix a/001 --revision 22")? == json!([0, 10, 0])
+            undelete(&cli, "--keyspace etcd --prefix a/001 --revision 22")? == json!([0, 10, 0])
         );
 
-        shell.run("keyspace create brief --ranges 2 --history 2", 0)?;
+        cli.ok("keyspace create brief --ranges 2 --history 2")?;
         let client = etcd.keyspace("brief");
         fill(&client, "b/", 50).await?;
-        shell.run(&format!("backup create {}", store.display()), 0)?;
+        cli.ok(&format!("backup create {}", store.display()))?;
         // The marks of a backup would retain the history.
         for schedule in client.backups().list_schedules().await?.schedules {
             client.backups().forget_schedule(ForgetScheduleRequest { name: schedule.name }).await?;
         }
-        shell.run("--keyspace brief del --prefix b/", 0)?;
+        cli.ok("--keyspace brief del --prefix b/")?;
         // Only one of the two ranges loses its history.
-        eventually(PATIENCE, async || {
+        until(async || {
             client.put("busy", "x").await?;
-            shell.run("undelete --dry-run", 2).map(drop)
+            cli.exits("undelete --dry-run", 2).map(drop)
         })
         .await?;
-        let refusal = shell.run("undelete --yes", 2)?;
-        ensure!(refusal.stderr.contains("--from STORE"), "{refusal:?}");
+        cli.reports("undelete --yes", 2, "--from STORE")?;
         ensure!(count(&client, "b/").await? == 0);
         client.put("b/0007", "newer").await?;
-        ensure!(shell.undelete(&format!("--from {}", store.display()))? == json!([49, 1, 0]));
+        ensure!(undelete(&cli, &format!("--from {}", store.display()))? == json!([49, 1, 0]));
         Ok(())
     });
 }
@@ -150,15 +125,14 @@ fn undelete_refuses_a_partial_history_and_reads_a_backup_instead() {
 #[test]
 fn clients_continue_after_a_replacement_and_count_no_increment_twice() {
     scenario(Options::single(), async |cluster| {
-        let state = cluster.folder().join("state");
-        let shell = Shell { cli: cluster.cli(), state: &state };
-        shell.run("keyspace create shop --ranges 2", 0)?;
-        shell.run("keyspace create copy --ranges 4", 0)?;
-        let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+        let cli = cluster.cli();
+        cli.ok("keyspace create shop --ranges 2")?;
+        cli.ok("keyspace create copy --ranges 4")?;
+        let client = cluster.client().await?.keyspace("shop");
         client.keyspace("copy").put("origin", "copy").await?;
         let mut watch = client.watch_prefix("quiet/").start().await?;
-        ensure!(shell.run("keyspace replace shop --with copy", 2)?.stderr.contains("--yes"));
-        ensure!(shell.json("keyspace replace shop --with copy --dry-run")?["replaced"] == "copy");
+        ensure!(cli.exits("keyspace replace shop --with copy", 2)?.stderr.contains("--yes"));
+        ensure!(cli.json("keyspace replace shop --with copy --dry-run")?["replaced"] == "copy");
 
         let is_done = AtomicBool::new(false);
         let increments = async {
@@ -171,20 +145,19 @@ fn clients_continue_after_a_replacement_and_count_no_increment_twice() {
             Ok(acknowledged)
         };
         let replace = async {
-            let running = shell.cli.start("keyspace replace shop --with copy --yes".split(' '));
-            let finished = tokio::task::spawn_blocking(|| running?.finish()).await;
+            let replaced = cli.json_async("keyspace replace shop --with copy --yes").await;
             is_done.store(true, Ordering::Relaxed);
-            finished??.expect_code(0)
+            replaced
         };
         let (acknowledged, _) = tokio::try_join!(increments, replace)?;
         ensure!(matches!(watch.next().await, Err(Error::Compacted { .. })));
         ensure!(client.get("origin").await?.is_some());
-        ensure!(shell.run("keyspace list", 0)?.text().contains("suspended"));
+        ensure!(cli.ok("keyspace list")?.text().contains("suspended"));
         let in_new = client.increment("n", 0).await?.value;
-        shell.run("keyspace replace shop --with copy --yes", 0)?;
+        cli.ok("keyspace replace shop --with copy --yes")?;
         let in_old = client.increment("n", 0).await?.value;
         ensure!(in_old + in_new == acknowledged, "{in_old} + {in_new} of {acknowledged}");
-        ensure!(shell.json("keyspace show copy")?["suspended"] == true);
-        shell.run("keyspace drop copy --yes", 0).map(drop)
+        ensure!(cli.json("keyspace show copy")?["suspended"] == true);
+        cli.ok("keyspace drop copy --yes").map(drop)
     });
 }

@@ -1,13 +1,9 @@
 //! Semaphores and elections of a user whose role is limited to a prefix.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use holdfast_client::{Client, Error};
-use holdfast_tests::{Options, eventually, scenario};
+use holdfast_tests::{Options, PATIENCE, scenario, until};
 use tokio::time::timeout;
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_role_with_a_prefix_shares_the_semaphores_and_elections_with_that_prefix() {
@@ -15,14 +11,14 @@ fn a_role_with_a_prefix_shares_the_semaphores_and_elections_with_that_prefix() {
         let cli = cluster.cli();
         let mut keys = Vec::new();
         // A node that has just started refuses this until it has read the users.
-        eventually(PATIENCE, async || cli.run("auth role add team")?.expect_code(0)).await?;
-        cli.run("auth role grant team all default --prefix a/")?.expect_code(0)?;
+        until(async || cli.ok("auth role add team")).await?;
+        cli.ok("auth role grant team all default --prefix a/")?;
         for (user, role) in [("root", "root"), ("anna", "team")] {
-            cli.run(&format!("auth user add {user} --role {role}"))?.expect_code(0)?;
-            let key = cli.run(&format!("auth key add {user}"))?.expect_code(0)?.text();
+            cli.ok(&format!("auth user add {user} --role {role}"))?;
+            let key = cli.ok(&format!("auth key add {user}"))?.text();
             keys.push(key.trim().to_owned());
         }
-        cli.run("auth enable")?.expect_code(0)?;
+        cli.ok("auth enable")?;
         let connect = |key| Client::builder(cluster.endpoints()).deadline(PATIENCE).token(key);
         let root = connect(&keys[0]).connect().await?;
         let anna = connect(&keys[1]).connect().await?;

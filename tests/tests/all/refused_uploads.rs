@@ -2,14 +2,12 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::shared;
+use holdfast_tests::{Options, PATIENCE, scenario};
 
 /// More than any limit on a body, and than the buffers of a socket hold.
 const BODY_BYTES: usize = 40 << 20;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request with a large body, and only then reads the status line.
 fn upload(address: &str, what: &str, connection: &str, is_chunked: bool) -> Result<String> {
@@ -20,8 +18,8 @@ fn upload(address: &str, what: &str, connection: &str, is_chunked: bool) -> Resu
     let head =
         format!("{what} HTTP/1.1\r\nhost: {address}\r\nconnection: {connection}\r\n{length}\r\n");
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
     for part in [head.as_bytes(), &vec![0; BODY_BYTES], end.as_bytes()] {
         stream.write_all(part)?;
     }
@@ -32,7 +30,7 @@ fn upload(address: &str, what: &str, connection: &str, is_chunked: bool) -> Resu
 
 #[test]
 fn a_client_that_sends_first_and_reads_later_sees_the_refusal() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let node = cluster.node(1);
         for (address, what, status) in [
             (&node.http, "PUT /v1/keys/refused-upload", " 413 "),

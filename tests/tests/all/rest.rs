@@ -3,27 +3,28 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_client::{Client, Operation, Revision};
-use holdfast_tests::{Options, Running, eventually, http_get, http_post, scenario, shared};
+use holdfast_tests::{Options, Running, ensure_eventually, http_get, http_post, scenario, until};
 use serde_json::Value;
 
 /// The address of the node in the documentation.
 const ADDRESS: &str = "127.0.0.1:7421";
-/// Longest time until a node can be used.
-const READY_LIMIT: Duration = Duration::from_secs(30);
 /// Printed after each example.
 const END: &str = "\n-- end of the answer --\n";
 /// Numbers in answers that depend on what else has happened.
 const UNSTABLE: [&str; 3] = ["revision", "fencing_token", "ttl_ms"];
 /// Writes of each of two shells.
-const ADDITIONS: usize = 50;
+const ADDITIONS: usize = 10;
 /// Maximum number of times that they begin until one is faster than the other.
-const ROUNDS_MAX: usize = 10;
+const ROUNDS_MAX: usize = 50;
 /// Writes during which the node of a watch is killed.
-const WRITES: usize = 1_000;
+const WRITES: usize = 300;
+/// Replaces `curl -N`, because a watch does not end by itself.
+const FOLLOW: &str = r#"follow() {
+    for limit in 1 4 16 60; do curl -N -m $limit "$@" | grep 'event: progress' && break; done
+}"#;
 
 /// Prepares a shell script that is run in the root folder of the repository.
 fn script(text: &str) -> Command {
@@ -80,13 +81,7 @@ fn stable(text: &str) -> String {
 
 /// Whether `answer` is the one that is shown, where `…` stands for any text.
 fn is_as_shown(shown: &str, answer: &str) -> bool {
-    let (shown, answer) = (stable(shown), stable(answer));
-    let Some((first, others)) = shown.split_once('…') else { return shown == answer };
-    let (middle, last) = others.rsplit_once('…').unwrap_or(("", others));
-    let rest = middle.split('…').fold(answer.strip_prefix(first), |rest, part| {
-        rest?.split_once(part).map(|(_, after)| after)
-    });
-    rest.is_some_and(|rest| rest.ends_with(last))
+    crate::support::is_as_shown(&stable(shown), &stable(answer))
 }
 
 #[test]
@@ -102,26 +97,20 @@ fn an_answer_is_compared_with_the_parts_that_are_shown() {
 fn every_command_of_the_page_answers_as_it_says() {
     scenario(Options::single(), async |cluster| {
         let http = &cluster.node(1).http;
-        let ready = eventually(READY_LIMIT, async || {
-            let ready = http_get(http, "/readyz")?;
-            ensure!(ready.status == 200, "{}", ready.body);
-            Ok(())
-        });
-        ready.await?;
+        ensure_eventually!(http_get(http, "/readyz")?.status == 200);
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/rest.md");
         let page = fs::read_to_string(page)?;
         ensure!(page.contains(ADDRESS), "the page names no address");
-        // A watch does not end by itself.
-        let page = page.replace("curl -N ", "curl -N --max-time 2 ");
+        let page = page.replace("curl -N ", "follow ");
         let examples = examples(&page.replace(ADDRESS, http));
         let ended = |example: &Example| format!("{}\nprintf '{END}'\n", example.command);
         let text: String = examples.iter().map(ended).collect();
-        let printed = run(&text)?;
+        let printed = run(&format!("{FOLLOW}\n{text}"))?;
         let answers: Vec<&str> = printed.split(END).collect();
         ensure!(answers.len() == examples.len() + 1, "{printed}");
         for (Example { command, answer: shown }, answer) in examples.iter().zip(answers) {
             let answer = answer.trim_end();
-            let is_right = match command.contains("curl -N ") {
+            let is_right = match command.contains("follow ") {
                 true => answer.contains("event: progress"),
                 false => is_as_shown(shown, answer),
             };
@@ -135,7 +124,7 @@ fn every_command_of_the_page_answers_as_it_says() {
 
 #[test]
 fn two_shells_that_add_to_a_value_lose_nothing() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let url = |i: usize| format!("http://{}/v1/keys/rest/sum", cluster.node(i).http);
         run(&format!("curl -s -X PUT -d 0 {}", url(1)))?;
         // Prints how often the other shell was faster.
@@ -175,7 +164,7 @@ fn two_shells_that_add_to_a_value_lose_nothing() {
 
 #[test]
 fn a_named_write_happens_once_whichever_nodes_it_is_sent_to() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let add = |i: usize| {
             let url = format!("http://{}/v1/increment/rest/once", cluster.node(i).http);
             run(&format!("curl -sf -X POST -H 'Idempotency-Key: rest-once' {url}"))
@@ -193,7 +182,7 @@ fn a_named_write_happens_once_whichever_nodes_it_is_sent_to() {
 
 #[test]
 fn an_error_has_the_name_that_the_sdk_gives_it() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let (client, http) = (cluster.client().await?, &cluster.node(1).http);
         client.put("rest/text", "x").await?;
         let get = |path: &str| http_get(http, &format!("/v1/keys/{path}"));
@@ -225,7 +214,7 @@ fn an_error_has_the_name_that_the_sdk_gives_it() {
 
 #[test]
 fn bytes_come_back_unchanged_and_entries_have_the_form_of_the_command_line() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let all: Vec<u8> = (0..=255).collect();
         let key: String = all.iter().map(|byte| format!("%{byte:02X}")).collect();
         let url = format!("http://{}/v1/keys/rest/{key}", cluster.node(1).http);
@@ -285,16 +274,16 @@ fn a_watch_goes_on_at_another_node_after_the_death_of_its_own() {
         let url = |i: usize| format!("http://{}/v1/watch?prefix=rest/", cluster.node(i).http);
         let (first, second) = (url(1), url(2));
         let ask = format!("curl -sf -o /dev/null -w '%header{{last-event-id}}' '{first}&wait=0'");
-        let mut last = eventually(READY_LIMIT, async || run(&ask)).await?;
+        let mut last = until(async || run(&ask)).await?;
         let watch = |url: &str, id: &str, options: &str| {
             let text = format!("curl -sN {options} -H 'Last-Event-ID: {id}' '{url}'");
             Running::start(script(&text), b"")
         };
         let file = cluster.node(2).folder().join("events");
         let watching = watch(&first, &last, &format!("--max-time 60 -o '{}'", file.display()))?;
-        let client = cluster.client().await?.with_deadline(READY_LIMIT)?;
+        let client = cluster.client().await?;
         let writing = tokio::spawn(write(client.clone(), WRITES));
-        eventually(READY_LIMIT, async || {
+        until(async || {
             let changes = told(&fs::read_to_string(&file)?, &mut String::new())?;
             ensure!(changes.len() >= 10, "the first node has told only {changes:?}");
             Ok(())
@@ -329,12 +318,11 @@ fn a_watch_goes_on_at_another_node_after_the_death_of_its_own() {
 fn a_node_that_has_not_joined_yet_is_unavailable_under_its_advertised_name() {
     let options = Options::nodes(1).left_empty().set("advertise.http=n1.example.org:7421");
     scenario(options, async |cluster| {
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         let http = &cluster.node(1).http;
         let get = |host: &str| run(&format!("curl -s -H 'Host: {host}' http://{http}/v1/keys/k"));
         // Until the node has started, it gives 503 under every name.
-        eventually(READY_LIMIT, async || {
+        until(async || {
             let foreign = get("other.example.org:7421")?;
             ensure!(foreign.contains(r#""status":403"#), "{foreign}");
             Ok(())

@@ -6,19 +6,16 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use holdfast_client::Client;
-use holdfast_tests::{Cluster, Nginx, Options, Running, eventually, scenario, shared};
+use holdfast_tests::{Cluster, Nginx, Options, PATIENCE, Running, scenario, until};
 use serde_json::Value;
 
 const PAGE: &str = include_str!("../../../docs/how-to/proxies.md");
 /// The public name on that page.
 const NAME: &str = "kv.example.org";
-/// Longest wait for the node, or for an event.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the code block of the page that is in `language`.
 fn block(language: &str) -> Result<&'static str> {
@@ -102,9 +99,9 @@ fn the_documented_configuration_serves_the_whole_api() {
     let names = block("toml").unwrap().lines().find(|line| line.contains('=')).unwrap();
     let setting = format!("listen.{}", names.trim().replace(" = ", "="));
     scenario(Options::single().set(setting), async |cluster| {
-        let Some(mut nginx) = Nginx::prepare()? else { return Ok(()) };
+        let Some(mut nginx) = Nginx::prepare() else { return Ok(()) };
         let proxy = Proxy::documented(&mut nginx, cluster).await?;
-        eventually(TIMEOUT, async || proxy.expect(200, "GET /v1/keys", &[], b"")).await?;
+        until(async || proxy.expect(200, "GET /v1/keys", &[], b"")).await?;
         keys_stay_unchanged(&proxy, &cluster.client().await?).await?;
         compare_and_swap_works(&proxy, "swapped")?;
         large_values_pass(&proxy)?;
@@ -173,8 +170,8 @@ fn long_poll_returns_a_change(proxy: &Proxy) -> Result<()> {
 
 #[test]
 fn the_defaults_of_nginx_serve_own_pages_and_watches() {
-    shared(async |cluster| {
-        let Some(mut nginx) = Nginx::prepare()? else { return Ok(()) };
+    scenario(Options::nodes(1), async |cluster| {
+        let Some(mut nginx) = Nginx::prepare() else { return Ok(()) };
         let (address, node) = (nginx.address(0), &cluster.node(1).http);
         let config = format!(
             "upstream holdfast_nodes {{ server {node}; }}
@@ -217,7 +214,7 @@ fn only_own_pages_are_served(proxy: &Proxy) -> Result<()> {
 
 fn watch_is_not_buffered(proxy: &Proxy, address: &str) -> Result<()> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(b"GET /v1/watch?key=reverse-proxy/watched HTTP/1.1\r\nhost: kv\r\n\r\n")?;
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     ensure!(lines.any(|line| line == "event: progress"), "the watch did not start");

@@ -1,24 +1,18 @@
 //! A range that an operator splits while clients list and watch its keys.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cli, Cluster, eventually, http_get, shared};
+use holdfast_tests::{Cluster, Options, PATIENCE, http_get, scenario, until};
 use serde_json::Value;
+
+use crate::support::put_batch;
 
 const KEYSPACE: &str = "splits";
 const KEYS: usize = 60;
 /// Number of keys on a page.
 const PAGE: usize = 25;
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-fn json(cli: &Cli, line: &str) -> Result<Value> {
-    let finished = cli.run(&format!("--timeout 60s -o json {line}"))?.expect_code(0)?;
-    Ok(serde_json::from_slice(&finished.stdout)?)
-}
 
 /// Returns the response of node `i` to `GET /v1/QUERY` in the keyspace.
 fn get(cluster: &Cluster, i: usize, query: &str) -> Result<Value> {
@@ -34,8 +28,7 @@ fn keys_in(response: &Value, name: &str) -> Vec<String> {
 }
 
 async fn put_all(client: &Client, keys: &[String], value: &'static str) -> Result<()> {
-    let batch = keys.iter().fold(client.batch(), |batch, key| batch.put(key.clone(), value));
-    Ok(batch.await?.into_iter().try_for_each(|result| result.map(drop))?)
+    put_batch(client, keys.iter().map(|key| (key.clone(), value))).await
 }
 
 /// Returns the keys of `page` and of all later pages, each of which comes from another node.
@@ -52,7 +45,7 @@ fn listed_from(cluster: &Cluster, mut page: Value) -> Result<Vec<String>> {
 /// Returns the sorted keys of at least `count` events that follow the poll `last`.
 async fn polled_after(cluster: &Cluster, mut last: Value, count: usize) -> Result<Vec<String>> {
     let mut keys = Vec::new();
-    let polled = eventually(PATIENCE, async || {
+    let polled = until(async || {
         let id = last["id"].as_str().context("no id")?;
         last = get(cluster, 2, &format!("watch?prefix=k&wait=1s&after={id}"))?;
         keys.extend(keys_in(&last, "events"));
@@ -66,11 +59,11 @@ async fn polled_after(cluster: &Cluster, mut last: Value, count: usize) -> Resul
 
 #[test]
 fn page_tokens_and_watches_continue_across_a_split_on_the_command_line() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        let created = json(&cli, &format!("keyspace create {KEYSPACE}"))?;
+        let created = cli.json(&format!("keyspace create {KEYSPACE}"))?;
         ensure!(created["ranges"] == 1 && created["splits"] == "auto", "{created}");
-        let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace(KEYSPACE);
+        let client = cluster.client().await?.keyspace(KEYSPACE);
         let keys: Vec<String> = (0..KEYS).map(|n| format!("k{n:02}")).collect();
         let mut watch = client.watch_prefix("k").start().await?;
         let poll = get(cluster, 1, "watch?prefix=k&wait=0")?;
@@ -79,7 +72,7 @@ fn page_tokens_and_watches_continue_across_a_split_on_the_command_line() {
         ensure!(page["next"].is_string(), "{page}");
 
         let parent = client.map().lookup(KEYSPACE, 0)?.id.0;
-        let split = json(&cli, &format!("cluster split {parent} --wait"))?;
+        let split = cli.json(&format!("cluster split {parent} --wait"))?;
         let child = split["child"].as_u64().with_context(|| format!("no child: {split}"))?;
         put_all(&client, &keys, "after").await?;
 
@@ -101,15 +94,18 @@ fn page_tokens_and_watches_continue_across_a_split_on_the_command_line() {
             ensure!(values == ["before", "after"], "{key} had the values {values:?}");
         }
         ensure!(cluster.splits_finished(&client, None, PATIENCE).await? == 2);
-        json(&cli, &format!("keyspace drop {KEYSPACE} --yes")).map(drop)
+        cli.json(&format!("keyspace drop {KEYSPACE} --yes")).map(drop)
     });
 }
 
 #[test]
 fn range_of_a_keyspace_that_never_splits_is_refused_with_the_remedy() {
-    shared(async |cluster| {
-        let refused = cluster.cli().run("--timeout 60s cluster split 1")?.expect_code(2)?;
-        ensure!(refused.stderr.contains("alter default --splits manual"), "{refused:?}");
+    scenario(Options::nodes(1), async |cluster| {
+        cluster.cli().reports(
+            "--timeout 60s cluster split 1",
+            2,
+            "alter default --splits manual",
+        )?;
         Ok(())
     });
 }

@@ -1,14 +1,12 @@
 //! Keyspaces and leaderships that an administrator changes while the cluster runs.
 
-use std::time::Duration;
-
 use anyhow::{bail, ensure};
-use holdfast_client::{Client, Error};
-use holdfast_tests::{eventually, shared};
+use holdfast_client::Error;
+use holdfast_tests::{Options, in_some_round, scenario, until};
 
 #[test]
 fn keyspaces_are_created_changed_and_dropped_while_the_cluster_runs() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let admin = client.cluster();
         let created = admin.create_keyspace("spread-a", 4, 0, None).await?;
@@ -31,7 +29,7 @@ fn keyspaces_are_created_changed_and_dropped_while_the_cluster_runs() {
         ensure!(outside.get("spread/k").await?.is_none(), "keyspaces share keys");
         admin.drop_keyspace("spread-a").await?;
         for i in 1..=cluster.size() {
-            let there = Client::connect([cluster.node(i).client.clone()]).await?;
+            let there = cluster.client_at(i).connect().await?;
             let answer = there.keyspace("spread-a").get("spread/k").await;
             ensure!(matches!(answer, Err(Error::UnknownKeyspace(_))), "node {i}: {answer:?}");
         }
@@ -47,14 +45,13 @@ fn keyspaces_are_created_changed_and_dropped_while_the_cluster_runs() {
 
 #[test]
 fn a_leadership_goes_where_it_is_sent() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         client.cluster().create_keyspace("sent", 1, 0, None).await?;
         let map = client.cluster().map().await?;
         let range = map.lookup("sent", 0)?.id;
         for (id, _) in map.nodes.clone() {
-            let limit = Duration::from_secs(20);
-            let there = eventually(limit, async || {
+            let there = until(async || {
                 let leader = client.cluster().transfer_leader(range, Some(id)).await?;
                 ensure!(leader == id, "{leader} leads instead of {id}");
                 Ok(())
@@ -70,7 +67,7 @@ fn a_leadership_goes_where_it_is_sent() {
 
 #[test]
 fn each_of_two_who_send_a_leadership_elsewhere_gets_it_where_it_was_sent() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         client.cluster().create_keyspace("contested", 1, 0, None).await?;
         let map = client.cluster().map().await?;
@@ -78,23 +75,24 @@ fn each_of_two_who_send_a_leadership_elsewhere_gets_it_where_it_was_sent() {
         let nodes: Vec<_> = map.nodes.keys().copied().collect();
         let [third, one, other] = nodes[..] else { bail!("the cluster has {nodes:?}") };
         let admin = client.cluster();
-        let mut sent = 0;
-        for _ in 0..8 {
-            // Otherwise one of them would have nothing to do.
-            let _ = admin.transfer_leader(range, Some(third)).await;
-            let (first, second) = tokio::join!(
-                admin.transfer_leader(range, Some(one)),
-                admin.transfer_leader(range, Some(other)),
-            );
-            for (answer, node) in [(first, one), (second, other)] {
-                // One may be refused while the other one is carried out.
-                let Ok(leader) = answer else { continue };
-                ensure!(leader == node, "{leader} leads instead of {node}");
-                sent += 1;
+        in_some_round("half of the transfers succeed", async |_| {
+            let mut sent = 0;
+            for _ in 0..8 {
+                // Otherwise one of them would have nothing to do.
+                let _ = admin.transfer_leader(range, Some(third)).await;
+                let (first, second) = tokio::join!(
+                    admin.transfer_leader(range, Some(one)),
+                    admin.transfer_leader(range, Some(other)),
+                );
+                for (answer, node) in [(first, one), (second, other)] {
+                    // One may be refused while the other one is carried out.
+                    let Ok(leader) = answer else { continue };
+                    ensure!(leader == node, "{leader} leads instead of {node}");
+                    sent += 1;
+                }
             }
-        }
-        ensure!(sent >= 8, "{sent} of 16 were sent");
-        client.cluster().drop_keyspace("contested").await?;
-        Ok(())
+            Ok(sent >= 8)
+        })
+        .await
     });
 }

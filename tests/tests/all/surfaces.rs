@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Running, binary, http_get_as, http_status, shared};
+use holdfast_tests::{Cluster, Options, Running, binary, http_get_as, http_status, scenario};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
+use crate::support::server;
 use crate::support::surface::{Surface, entries, is_whole, missing, released};
 
 /// Global options are listed for this command only, not for the others.
@@ -121,9 +122,7 @@ fn commands(program: &str) -> Result<Surface> {
 
 /// Returns every configuration key with its type.
 fn configuration() -> Result<Surface> {
-    let mut command = Command::new(binary("holdfastd"));
-    command.arg("--print-config");
-    let printed = Running::start(command, b"")?.finish()?.expect_code(0)?.text();
+    let printed = server(&["--print-config"])?.expect_code(0)?.text();
     let (mut found, mut section) = (Surface::new(), "");
     for line in printed.lines() {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
@@ -193,16 +192,14 @@ fn every_released_key_of_the_configuration_is_there() -> Result<()> {
 fn the_released_configuration_files_are_accepted() -> Result<()> {
     for release in ["5b9a5c7", "fcd813d4", "7ea52f5a"] {
         let file = format!("{}/released/reference-{release}.toml", env!("CARGO_MANIFEST_DIR"));
-        let mut command = Command::new(binary("holdfastd"));
-        command.args(["--config", &file, "--check-config"]);
-        Running::start(command, b"")?.finish()?.expect_code(0).context(release)?;
+        server(&["--config", &file, "--check-config"])?.expect_code(0).context(release)?;
     }
     Ok(())
 }
 
 #[test]
 fn every_released_page_and_metric_is_there() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         is_whole("pages.txt", &pages(cluster, &released("pages.txt")?)?)?;
         is_whole("metrics.txt", &metrics(cluster)?)
     });

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error, KeyspaceKind, KeyspaceOptions};
-use holdfast_tests::{Rpc, http_get, refusal, shared};
+use holdfast_tests::{Options, Rpc, http_get, refusal, scenario};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use holdfast_wire::v1;
@@ -39,7 +39,8 @@ async fn delete_and_find(client: &Client, keyspace_id: u64) -> Result<()> {
 
 #[test]
 fn every_api_reports_a_suspension_and_works_at_the_floor_afterwards() {
-    shared(async |cluster| {
+    // The refusals come at the deadline.
+    scenario(Options::nodes(3).set("limits.deadline_default_ms=5000"), async |cluster| {
         let client = cluster.client().await?.keyspace(KEYSPACE);
         let options = KeyspaceOptions { kind: KeyspaceKind::Etcd, ..KeyspaceOptions::default() };
         let id = client.cluster().create_keyspace_with(KEYSPACE, options).await?.id;

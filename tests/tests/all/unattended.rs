@@ -6,18 +6,14 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Finished, Options, Running, binary, eventually, scenario, shared};
+use holdfast_tests::{Finished, Options, PATIENCE, Running, binary, scenario, until};
 
-/// Time limit for anything that a node is expected to do.
-const LIMIT: Duration = Duration::from_secs(60);
 /// Notifications that may precede the expected one.
 const NOTIFICATIONS_MAX: usize = 100;
 
 fn command(program: &str, dir: &Path, line: &str) -> Command {
-    fs::create_dir_all(dir).expect("the directory of the test");
     let mut command = Command::new(binary(program));
     command.current_dir(dir).args(line.split(' '));
     command
@@ -59,7 +55,7 @@ fn node_notifies_before_bootstrap_and_passes_the_probe_only_after_it() {
         let (dir, node) = (cluster.folder(), cluster.node(1));
         let name = format!("holdfast-test-{}-{}", std::process::id(), node.http);
         let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
-        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_read_timeout(Some(PATIENCE))?;
         let http = [("HOLDFAST_LISTEN__HTTP", node.http.as_str())];
         ensure!(probe(&dir, &http, 1)?.contains("cannot connect"));
 
@@ -70,13 +66,13 @@ fn node_notifies_before_bootstrap_and_passes_the_probe_only_after_it() {
         ensure!(ready.contains("\nSTATUS=") && !ready.contains("STATUS=ok"), "{ready}");
         ensure!(probe(&dir, &http, 1)?.contains("not ready: "));
 
-        cluster.found().await?;
+        until(async || cluster.found().await).await?;
         notified(&socket, "STATUS=ok")?;
-        let ok = eventually(LIMIT, async || probe(&dir, &http, 0)).await?;
+        let ok = until(async || probe(&dir, &http, 0)).await?;
         ensure!(ok.starts_with("ok"), "{ok}");
         // The server would refuse this without `--insecure` and `advertise.client`.
         let exposed = [http[0], ("HOLDFAST_LISTEN__CLIENT", "0.0.0.0:1")];
-        eventually(LIMIT, async || probe(&dir, &exposed, 0)).await?;
+        until(async || probe(&dir, &exposed, 0)).await?;
         ensure!(!dir.join("holdfast-data").exists(), "the probe created a data directory");
 
         server.terminate()?;
@@ -101,7 +97,7 @@ fn probe_passes_over_tls_although_the_certificate_lacks_the_address() {
         let server = Running::start(server, b"")?;
         let http = ("HOLDFAST_LISTEN__HTTP", node.http.as_str());
         let tls = [http, ("HOLDFAST_TLS__DIR", "certs/n")];
-        eventually(LIMIT, async || probe(&dir, &tls, 0)).await?;
+        until(async || probe(&dir, &tls, 0)).await?;
         ensure!(probe(&dir, &[http], 1)?.contains("connect with TLS"));
         server.terminate()?;
         server.finish()?.expect_code(0).map(drop)
@@ -140,7 +136,7 @@ fn man_pages(dir: &Path, name: &str, endpoints: &str) -> Result<BTreeMap<String,
 
 #[test]
 fn man_pages_cover_commands_and_keys_and_do_not_depend_on_the_environment() {
-    shared(async |cluster| {
+    scenario(Options::single().left_empty(), async |cluster| {
         let dir = cluster.folder();
         let pages = man_pages(&dir, "man/first", "a.invalid:1")?;
         ensure!(pages == man_pages(&dir, "man/second", "b.invalid:1")?, "the pages differ");

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use holdfast_client::{Client, Event, EventKind, RangeId, Revision, Watch};
-use holdfast_tests::{Options, scenario, shared};
+use holdfast_tests::{Options, WAIT_MAX, scenario};
 
-/// Collects events until one for the key `last` arrives; checks that batches are complete and in
-/// order.
-async fn collect(watch: &mut Watch, last: &str) -> Result<Vec<(RangeId, Event)>> {
+use crate::support::{key_in_each_range, put_batch};
+
+/// Collects events until `count` have keys with the prefix `last`; checks that batches are
+/// complete and in order.
+async fn collect(watch: &mut Watch, last: &str, count: usize) -> Result<Vec<(RangeId, Event)>> {
     let mut events = Vec::new();
     let mut newest: BTreeMap<RangeId, Revision> = BTreeMap::new();
     loop {
-        let next = tokio::time::timeout(Duration::from_secs(40), watch.next()).await;
+        let next = tokio::time::timeout(WAIT_MAX, watch.next()).await;
         let Ok(batch) = next else {
             bail!("no event {last} after {} events", events.len());
         };
@@ -26,9 +28,9 @@ async fn collect(watch: &mut Watch, last: &str) -> Result<Vec<(RangeId, Event)>>
         }
         let last_of_batch = batch.events.last().map(|event| event.entry.revision);
         *newest = last_of_batch.unwrap_or_default().max(*newest);
-        let is_last = batch.events.iter().any(|event| event.entry.key == last);
+        let is_last = |one: &&(RangeId, Event)| one.1.entry.key.starts_with(last.as_bytes());
         events.extend(batch.events.into_iter().map(|event| (batch.range, event)));
-        if is_last {
+        if events.iter().filter(is_last).count() >= count {
             return Ok(events);
         }
     }
@@ -54,7 +56,7 @@ fn told(events: &[(RangeId, Event)]) -> Vec<(String, String, u64)> {
 
 #[test]
 fn a_watch_over_all_ranges_tells_each_change_once_and_each_range_in_order() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let mut watch = client.watch_prefix("watches/all/").start().await?;
         let written = write(client.clone(), "watches/all/", 100).await?;
@@ -82,7 +84,7 @@ fn a_watch_over_all_ranges_tells_each_change_once_and_each_range_in_order() {
 
 #[test]
 fn a_watch_tells_deletes_and_previous_entries_and_filters_what_is_not_wanted() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let mut all = client.watch("watches/kinds").previous().start().await?;
         let mut deletes = client.watch("watches/kinds").no_puts().start().await?;
@@ -105,7 +107,7 @@ fn a_watch_tells_deletes_and_previous_entries_and_filters_what_is_not_wanted() {
 
 #[test]
 fn a_transaction_is_told_whole() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let mut watch = client.watch_prefix("{watches}/").start().await?;
         for _ in 0..20 {
@@ -131,7 +133,7 @@ fn a_transaction_is_told_whole() {
 
 #[test]
 fn a_watch_from_an_old_revision_tells_what_was_and_goes_on_with_what_is() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let admin = cluster.client().await?;
         admin.cluster().create_keyspace("watches-old", 1, 0, None).await?;
         let client = admin.keyspace("watches-old");
@@ -140,7 +142,7 @@ fn a_watch_from_an_old_revision_tells_what_was_and_goes_on_with_what_is() {
         let mut watch = client.watch_prefix("k").from_revision(from).start().await?;
         let after = write(client.clone(), "k", 20).await?;
         client.put("k-last", "x").await?;
-        let events = collect(&mut watch, "k-last").await?;
+        let events = collect(&mut watch, "k-last", 1).await?;
         let mut told = told(&events);
         told.pop();
         let expected: Vec<_> = before.into_iter().skip(10).chain(after).collect();
@@ -151,7 +153,7 @@ fn a_watch_from_an_old_revision_tells_what_was_and_goes_on_with_what_is() {
         let batch = first.next().await?;
         client.put("k-end", "x").await?;
         let rest = client.watch_prefix("k").resume(batch.resume_token.clone()).start();
-        let rest = collect(&mut rest.await?, "k-end").await?;
+        let rest = collect(&mut rest.await?, "k-end", 1).await?;
         let both = batch.events.len() + rest.len();
         ensure!(both == told.len() + 2, "{both} instead of {} events", told.len() + 2);
         Ok(())
@@ -160,7 +162,7 @@ fn a_watch_from_an_old_revision_tells_what_was_and_goes_on_with_what_is() {
 
 #[test]
 fn a_watch_from_a_revision_of_the_future_is_silent_until_the_range_has_reached_it() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let admin = cluster.client().await?;
         // With only one replica, two of the three nodes follow the range through the third.
         for copies in [3, 1] {
@@ -169,8 +171,8 @@ fn a_watch_from_a_revision_of_the_future_is_silent_until_the_range_has_reached_i
             let before = write(admin.keyspace(&name), "k", 3).await?;
             let from = Revision(before[2].2 + 6);
             let mut watches = Vec::new();
-            for endpoint in cluster.endpoints() {
-                let client = Client::connect([endpoint]).await?.keyspace(&name);
+            for i in 1..=3 {
+                let client = cluster.client_at(i).connect().await?.keyspace(&name);
                 watches.push(client.watch_prefix("k").from_revision(from).start().await?);
             }
             let mut after = write(admin.keyspace(&name), "k", 10).await?;
@@ -178,7 +180,7 @@ fn a_watch_from_a_revision_of_the_future_is_silent_until_the_range_has_reached_i
             ensure!(after.len() == 5, "{after:?}");
             admin.keyspace(&name).put("k-last", "x").await?;
             for (i, watch) in watches.iter_mut().enumerate() {
-                let mut told = told(&collect(watch, "k-last").await?);
+                let mut told = told(&collect(watch, "k-last", 1).await?);
                 told.pop();
                 ensure!(told == after, "node {}: told {told:?}\nwritten {after:?}", i + 1);
             }
@@ -190,9 +192,12 @@ fn a_watch_from_a_revision_of_the_future_is_silent_until_the_range_has_reached_i
 #[test]
 fn a_watch_goes_on_across_the_death_of_leaders_without_a_gap_or_a_duplicate() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+        let client = cluster.client().await?;
         let mut watch = client.watch_prefix("w/").start().await?;
-        let telling = tokio::spawn(async move { collect(&mut watch, "w/last").await });
+        // Ranges report independently, so each gets a last key.
+        let last = key_in_each_range(&client, "w/last")?;
+        let count = last.len();
+        let telling = tokio::spawn(async move { collect(&mut watch, "w/last", count).await });
         let mut written = Vec::new();
         for _ in 0..2 {
             written.extend(write(client.clone(), "w/", 100).await?);
@@ -204,19 +209,14 @@ fn a_watch_goes_on_across_the_death_of_leaders_without_a_gap_or_a_duplicate() {
             cluster.node_mut(leader).start()?;
             cluster.healthy().await?;
         }
-        // This key is written last, but events of another range may arrive later; the pause avoids
-        // that.
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        client.put("w/last", "x").await?;
+        put_batch(&client, last.into_iter().map(|key| (key, "x"))).await?;
         let events = telling.await??;
         let told = told(&events);
         let unique: BTreeSet<_> = told.iter().collect();
         ensure!(unique.len() == told.len(), "something was told twice");
         let missing: Vec<_> = written.iter().filter(|change| !unique.contains(change)).collect();
         ensure!(missing.is_empty(), "{} changes were not told: {missing:?}", missing.len());
-        ensure!(told.len() == written.len() + 1, "{} of {}", told.len(), written.len());
-        let last = told.last().context("nothing")?;
-        ensure!(last.0 == "w/last", "{last:?}");
+        ensure!(told.len() == written.len() + count, "{} of {}", told.len(), written.len());
         Ok(())
     });
 }

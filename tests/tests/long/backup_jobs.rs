@@ -3,46 +3,26 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Finished, Options, Running, WrongClock, eventually, scenario};
+use holdfast_tests::{Cluster, Options, WrongClock, copy_directory, scenario, until};
 use serde_json::Value;
-
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Starts a command in the directory of the stores.
-fn start(cluster: &Cluster, line: &str) -> Result<Running> {
-    fs::create_dir_all(cluster.folder())?;
-    let mut command = cluster.cli().command(line.split(' '));
-    command.args(["-o", "json"]).env("HOLDFAST_TIMEOUT", "30s").current_dir(cluster.folder());
-    Running::start(command, b"")
-}
-
-fn exits(cluster: &Cluster, line: &str, code: i32) -> Result<Finished> {
-    start(cluster, line)?.finish()?.expect_code(code).context(line.to_owned())
-}
-
-fn run(cluster: &Cluster, line: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&exits(cluster, line, 0)?.stdout)?)
-}
 
 /// Writes a key, and creates a backup that must be of this kind.
 fn create(cluster: &Cluster, arguments: &str, kind: &str) -> Result<Value> {
-    run(cluster, "incr counter")?;
-    let created = run(cluster, &format!("backup create {arguments}"))?;
+    cluster.cli().json("incr counter")?;
+    let created = cluster.cli().json(&format!("backup create {arguments}"))?;
     ensure!(created["kind"] == kind, "{arguments}: {created}");
     Ok(created)
 }
 
 fn schedules(cluster: &Cluster) -> Result<Vec<Value>> {
-    run(cluster, "cluster status")?[0]["backups"].as_array().cloned().context("no schedules")
+    cluster.cli().json("cluster status")?[0]["backups"].as_array().cloned().context("no schedules")
 }
 
 /// Waits until the status has one schedule, of which `is_so` holds.
 async fn shows(cluster: &Cluster, is_so: impl Fn(&Value) -> bool) -> Result<()> {
-    eventually(PATIENCE, async || {
+    until(async || {
         let all = schedules(cluster)?;
         ensure!(matches!(&all[..], [one] if is_so(one)), "{all:?}");
         Ok(())
@@ -51,7 +31,7 @@ async fn shows(cluster: &Cluster, is_so: impl Fn(&Value) -> bool) -> Result<()> 
 }
 
 fn warnings(cluster: &Cluster) -> Result<String> {
-    Ok(run(cluster, "cluster status")?[0]["cluster_warnings"].to_string())
+    Ok(cluster.cli().json("cluster status")?[0]["cluster_warnings"].to_string())
 }
 
 /// Returns the path of an object of a backup in `store`.
@@ -70,10 +50,11 @@ fn dated_directories_never_exhaust_the_schedules() {
         create(cluster, "named/1 --name named --expect-every 1h", "full")?;
         create(cluster, "named/2 --name named --expect-every 1h", "full")?;
         for day in 0..40 {
-            run(cluster, &format!("backup create dated/{day}"))?;
+            cluster.cli().json(&format!("backup create dated/{day}"))?;
         }
         for day in 40..73 {
-            let created = run(cluster, &format!("backup create dated/{day} --expect-every 1d"))?;
+            let created =
+                cluster.cli().json(&format!("backup create dated/{day} --expect-every 1d"))?;
             ensure!(created["warnings"].to_string().contains("--name") == (day > 40), "{created}");
         }
         create(cluster, "named/2 --name named", "incremental")?;
@@ -90,19 +71,19 @@ fn daily_job_that_is_late_stores_only_changes_and_begins_a_chain_each_week() {
             cluster.node_mut(1).set_wrong_clock(Some(clock));
             cluster.node_mut(1).start()?;
             cluster.healthy().await?;
-            run(cluster, "--keyspace shop incr changing")
+            cluster.cli().json("--keyspace shop incr changing")
         };
         let is_complete = |created: Value| created["warnings"] == Value::Array(Vec::new());
-        run(cluster, "keyspace create shop --ranges 1 --history latest")?;
+        cluster.cli().json("keyspace create shop --ranges 1 --history latest")?;
         for job in ["once", "rare", "daily", "weekly --expect-every 7d"] {
             create(cluster, job, "full")?;
         }
         // After a compaction, only marks retain this change.
-        let revision = run(cluster, "--keyspace shop incr changing")?["revision"].take();
-        run(cluster, "--keyspace shop incr changing")?;
-        eventually(PATIENCE, async || {
+        let revision = cluster.cli().json("--keyspace shop incr changing")?["revision"].take();
+        cluster.cli().json("--keyspace shop incr changing")?;
+        until(async || {
             let line = format!("--keyspace shop get changing --revision {revision}");
-            let read = start(cluster, &line)?.finish()?;
+            let read = cluster.cli().run(&line)?;
             ensure!(read.stderr.to_lowercase().contains("compacted"), "{read:?}");
             Ok(())
         })
@@ -114,7 +95,7 @@ fn daily_job_that_is_late_stores_only_changes_and_begins_a_chain_each_week() {
         ensure!(!is_complete(create(cluster, "rare --full-every 0", "incremental")?));
         create(cluster, "daily", "full")?;
         create(cluster, "other", "full")?;
-        eventually(PATIENCE, async || {
+        until(async || {
             let all = Value::from(schedules(cluster)?).to_string();
             ensure!(all.contains("daily-") && !all.contains("once-"), "{all}");
             Ok(())
@@ -135,7 +116,7 @@ fn emptied_store_fails_until_it_returns_or_is_declared_new() {
         shows(cluster, |schedule| schedule["damage"].is_null()).await?;
         rename(cluster, "store", "unmounted")?;
         for line in ["backup create store", "backup create store --full", "backup run store"] {
-            ensure!(exits(cluster, line, 3)?.stderr.contains("--new-store"));
+            ensure!(cluster.cli().exits(line, 3)?.stderr.contains("--new-store"));
         }
         shows(cluster, |schedule| schedule["failure"].is_string()).await?;
         ensure!(warnings(cluster)?.contains("check that the store is mounted"));
@@ -153,10 +134,7 @@ fn emptied_store_fails_until_it_returns_or_is_declared_new() {
 fn moved_store_keeps_its_schedule_and_an_outdated_copy_gets_another() {
     scenario(Options::single(), async |cluster| {
         let first = create(cluster, "store", "full")?;
-        let mut copy = std::process::Command::new("cp");
-        ensure!(
-            copy.args(["-R", "store", "copy"]).current_dir(cluster.folder()).status()?.success()
-        );
+        copy_directory(&cluster.folder().join("store"), &cluster.folder().join("copy"))?;
         rename(cluster, "store", "moved")?;
         ensure!(create(cluster, "moved", "incremental")?["schedule"] == first["schedule"]);
         for other in ["copy", "store"] {
@@ -165,7 +143,7 @@ fn moved_store_keeps_its_schedule_and_an_outdated_copy_gets_another() {
             create(cluster, other, "incremental")?;
         }
         rename(cluster, "moved", "unmounted")?;
-        exits(cluster, "backup create moved --expect-every 1d", 3).map(drop)
+        cluster.cli().exits("-o json backup create moved --expect-every 1d", 3).map(drop)
     });
 }
 
@@ -176,18 +154,18 @@ fn damage_ends_its_chain_and_is_in_the_status_until_it_is_pruned() {
         let mut content = fs::read(&path)?;
         *content.last_mut().context("an empty object")? ^= 1;
         fs::write(&path, content)?;
-        exits(cluster, "backup verify store", 1)?;
+        cluster.cli().exits("-o json backup verify store", 1)?;
         shows(cluster, |schedule| schedule["damage"].is_string()).await?;
         ensure!(warnings(cluster)?.contains("has damaged backups"));
         create(cluster, "store", "full")?;
-        run(cluster, "backup verify store --backup latest")?;
+        cluster.cli().json("backup verify store --backup latest")?;
         shows(cluster, |one| one["damage"].is_string() && one["verified_age_ms"].is_u64()).await?;
-        exits(cluster, "backup prune store --keep 0 --yes", 0)?;
+        cluster.cli().ok("-o json backup prune store --keep 0 --yes")?;
         shows(cluster, |schedule| schedule["damage"].is_null()).await?;
 
         cluster.node_mut(1).kill()?;
-        ensure!(exits(cluster, "backup verify store", 0)?.stderr.is_empty());
-        exits(cluster, "backup verify store --ca missing.crt", 0).map(drop)
+        ensure!(cluster.cli().ok("-o json backup verify store")?.stderr.is_empty());
+        cluster.cli().ok("-o json backup verify store --ca missing.crt").map(drop)
     });
 }
 
@@ -201,7 +179,7 @@ fn object_that_is_lost_in_the_middle_of_a_chain_is_noticed_and_recorded() {
         let next = create(cluster, "store", "full")?;
         ensure!(next["warnings"].to_string().contains("000001.data is missing"), "{next}");
         create(cluster, "store", "incremental")?;
-        exits(cluster, "backup list store", 1)?;
+        cluster.cli().exits("-o json backup list store", 1)?;
         shows(cluster, |schedule| schedule["damage"].is_string()).await
     });
 }
@@ -225,7 +203,7 @@ fn unreadable_backups_block_no_further_one() {
 #[test]
 fn running_schedule_backs_up_on_request() {
     scenario(Options::single(), async |cluster| {
-        let mut runner = start(cluster, "backup run store --every 1h")?;
+        let mut runner = cluster.cli().start("backup run store --every 1h".split(' '))?;
         shows(cluster, |schedule| schedule["last"].is_object()).await?;
         ensure!(create(cluster, "store --full", "full")?["versions"] == 1);
         ensure!(create(cluster, "store", "incremental")?["versions"] == 1);
@@ -238,12 +216,12 @@ fn running_schedule_backs_up_on_request() {
 #[test]
 fn stopped_schedule_saves_the_last_writes() {
     scenario(Options::single(), async |cluster| {
-        let runner = start(cluster, "backup run store --every 1h")?;
+        let runner = cluster.cli().start("backup run store --every 1h".split(' '))?;
         shows(cluster, |schedule| schedule["last"].is_object()).await?;
-        run(cluster, "put last write")?;
+        cluster.cli().json("put last write")?;
         runner.terminate()?;
         runner.finish()?.expect_code(0)?;
-        let listed = run(cluster, "backup list store")?;
+        let listed = cluster.cli().json("backup list store")?;
         ensure!(listed["backups"][1]["versions"] == 1, "{listed}");
         Ok(())
     });
@@ -254,13 +232,10 @@ fn restored_cluster_expects_the_backups_of_the_previous_one() {
     scenario(Options::single(), async |cluster| {
         create(cluster, "store --expect-every 1h", "full")?;
         let mut other = cluster.neighbor().await?;
-        other.node_mut(1).start()?;
-        other.answers(1).await?;
-        other.found().await?;
-        other.healthy().await?;
+        other.bootstrap().await?;
         ensure!(schedules(&other)?.is_empty());
         fs::rename(cluster.folder().join("store"), other.folder().join("moved"))?;
-        exits(&other, "restore moved --yes", 0)?;
+        other.cli().ok("-o json restore moved --yes")?;
         shows(&other, |one| one["interval_ms"] == 3_600_000 && one["last"].is_null()).await?;
         create(&other, "moved", "full")?;
         shows(&other, |schedule| schedule["last"].is_object()).await

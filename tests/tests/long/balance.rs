@@ -1,10 +1,11 @@
 //! The balance of leaders between nodes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cluster, Options, eventually, exclusive_scenario};
+use holdfast_tests::{Cluster, Options, scenario, until};
+
+use crate::support::put_batch;
 
 /// Returns the number of ranges that each node leads, in `keyspace` or in total.
 async fn led(cluster: &Cluster, keyspace: Option<&str>) -> Result<BTreeMap<usize, usize>> {
@@ -20,14 +21,11 @@ async fn led(cluster: &Cluster, keyspace: Option<&str>) -> Result<BTreeMap<usize
 
 #[test]
 fn leaders_of_64_ranges_are_spread_evenly_also_after_a_node_was_away() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let created = cluster.cli().run("keyspace create wide --ranges 64")?;
         created.expect_code(0)?;
         let client = cluster.client().await?.keyspace("wide");
-        for n in 0..200 {
-            client.put(format!("k{n}"), n.to_string()).await?;
-        }
-        let limit = Duration::from_secs(60);
+        put_batch(&client, (0..200).map(|n| (format!("k{n}"), n.to_string()))).await?;
         let is_even = async |cluster: &Cluster| {
             let wide = led(cluster, Some("wide")).await?;
             ensure!(wide.values().sum::<usize>() == 64, "not all of 64 are led: {wide:?}");
@@ -37,10 +35,7 @@ fn leaders_of_64_ranges_are_spread_evenly_also_after_a_node_was_away() {
             ensure!(difference <= 1, "uneven: {all:?}, of these in `wide` {wide:?}");
             Ok(all)
         };
-        println!(
-            "leaders by node: {:?}",
-            eventually(limit, async || is_even(cluster).await).await?
-        );
+        println!("leaders by node: {:?}", until(async || is_even(cluster).await).await?);
         cluster.node_mut(3).kill()?;
         for n in 0..200 {
             let entry = client.get(format!("k{n}")).await?;
@@ -48,7 +43,7 @@ fn leaders_of_64_ranges_are_spread_evenly_also_after_a_node_was_away() {
         }
         cluster.node_mut(3).start()?;
         cluster.healthy().await?;
-        println!("again: {:?}", eventually(limit, async || is_even(cluster).await).await?);
+        println!("again: {:?}", until(async || is_even(cluster).await).await?);
         Ok(())
     });
 }

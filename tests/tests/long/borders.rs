@@ -1,23 +1,19 @@
 //! Unusual values in every field of every request of both APIs.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use holdfast_client::Splits;
-use holdfast_tests::borders::{
-    self, Asked, Caller, HELD, KEYS, Numbers, OWNER, Surroundings, retold,
-};
-use holdfast_tests::{Cluster, Options, Rpc, exclusive_scenario, http_get, scenario};
+use holdfast_tests::borders::{self, Caller, HELD, KEYS, Numbers, OWNER, Surroundings, retold};
+use holdfast_tests::{Cluster, Options, PATIENCE, Rpc, in_some_round, scenario, until};
 use holdfast_wire::etcd::etcdserverpb as etcd;
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::etcd::v3electionpb::CampaignRequest;
 use holdfast_wire::etcd::v3electionpb::election_client::ElectionClient;
 use holdfast_wire::v1;
+use prost_reflect::MethodDescriptor;
 use tonic::Request;
 
-/// Timeout of requests that must succeed even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Methods that need not succeed, although their requests are valid: they need other nodes, a
 /// range that applies nothing at the time, or a keyspace to spare.
 const MAY_BE_REFUSED: [&str; 9] = [
@@ -125,28 +121,42 @@ fn alone() -> Options {
     options.set("limits.deadline_default_ms=2000").set("etcd.bcrypt_cost=4")
 }
 
-#[allow(clippy::print_stdout)] // Shows a reader of the output how many requests were sent.
-fn is_fine(cluster: &mut Cluster, what: &str, asked: &Asked, all_heard: bool) -> Result<()> {
-    let faults = asked.faults.join("\n  ");
-    ensure!(cluster.node_mut(1).is_running(), "{what}: the node has ended; one of\n  {faults}");
-    ensure!(asked.faults.is_empty(), "{what}:\n  {faults}");
-    let unheard = asked.unheard.iter().filter(|name| !MAY_BE_REFUSED.contains(&name.as_str()));
-    let unheard: Vec<_> = unheard.collect();
-    let count = asked.questions;
-    ensure!(!all_heard || unheard.is_empty(), "{what}: never answered of {count}: {unheard:?}");
-    let page = http_get(&cluster.node(1).http, "/metrics")?.body;
-    ensure!(page.contains("holdfast_request_panics_total 0\n"), "{what}: a request panicked");
+/// Sends all variants of the requests of `methods`. If `must_succeed`, each method must accept one.
+async fn ask_all(
+    cluster: &mut Cluster,
+    methods: &[MethodDescriptor],
+    caller: &Caller,
+    around: &Surroundings,
+    must_succeed: bool,
+) -> Result<()> {
+    let rpc = cluster.rpc(1).await?;
+    let mut left = methods.to_vec();
+    // A slow node can miss the short deadline in all requests of a method.
+    let asked = in_some_round("every method succeeds", async |_| {
+        let asked = borders::ask_all(&rpc, &left, caller, around).await?;
+        ensure!(asked.faults.is_empty(), "{caller:?}:\n  {}", asked.faults.join("\n  "));
+        is_unharmed(cluster)?;
+        left.retain(|method| asked.unheard.contains(method.full_name()));
+        left.retain(|method| !MAY_BE_REFUSED.contains(&method.full_name()));
+        Ok(left.is_empty() || !must_succeed)
+    })
+    .await;
+    asked.with_context(|| format!("{:?}", left.iter().map(|one| one.name()).collect::<Vec<_>>()))
+}
+
+fn is_unharmed(cluster: &mut Cluster) -> Result<()> {
+    ensure!(cluster.node_mut(1).is_running(), "the node has exited");
+    ensure!(cluster.node(1).metric("holdfast_request_panics_total")? == 0.0, "a request panicked");
     Ok(())
 }
 
 #[test]
 fn no_value_in_a_request_of_the_native_api_harms_a_node() {
-    exclusive_scenario(alone(), async |cluster| {
+    scenario(alone(), async |cluster| {
         let rpc = cluster.rpc(1).await?;
         let methods = borders::methods(v1::DESCRIPTORS)?;
         let around = surroundings(&rpc, "numbers", v1::KeyspaceKind::Native).await?;
-        let asked = borders::ask_all(&rpc, &methods, &Caller::default(), &around).await?;
-        is_fine(cluster, "native", &asked, true)
+        ask_all(cluster, &methods, &Caller::default(), &around, true).await
     });
 }
 
@@ -158,28 +168,23 @@ fn no_value_in_a_request_of_the_etcd_api_harms_a_node_with_or_without_users() {
         let around = surroundings(&rpc, "guarded", v1::KeyspaceKind::Etcd).await?;
         let nobody = Caller { keyspace: Some(around.keyspace.clone()), token: None };
         let around = elected(&rpc, &nobody, around).await?;
-        let asked = borders::ask_all(&rpc, &methods, &nobody, &around).await?;
-        is_fine(cluster, "etcd", &asked, true)?;
+        ask_all(cluster, &methods, &nobody, &around, true).await?;
         let token = with_users(&rpc, &around.keyspace).await?;
         // Before the requests with a token, because those change everything.
-        let asked = borders::ask_all(&rpc, &methods, &nobody, &around).await?;
-        is_fine(cluster, "etcd, without a token", &asked, false)?;
+        ask_all(cluster, &methods, &nobody, &around, false).await?;
         let mut native = borders::methods(v1::DESCRIPTORS)?;
         // Users of a keyspace have no permissions that concern the cluster.
         native.retain(|method| method.parent_service().name() != "Cluster");
-        let asked = borders::ask_all(&rpc, &native, &nobody, &around).await?;
-        is_fine(cluster, "native, without a token", &asked, false)?;
+        ask_all(cluster, &native, &nobody, &around, false).await?;
         let root = Caller { token: Some(token), ..nobody };
-        let asked = borders::ask_all(&rpc, &native, &root, &around).await?;
-        is_fine(cluster, "native, with a token", &asked, false)?;
+        ask_all(cluster, &native, &root, &around, false).await?;
         let around = elected(&rpc, &root, around).await?;
-        let asked = borders::ask_all(&rpc, &methods, &root, &around).await?;
-        is_fine(cluster, "etcd, with a token", &asked, true)
+        ask_all(cluster, &methods, &root, &around, true).await
     });
 }
 
-/// Enables authentication in the keyspace; returns a token of root.
-async fn with_users(rpc: &Rpc, keyspace: &str) -> Result<String> {
+/// Enables authentication in an etcd keyspace; returns a token of root, whose password is "secret".
+pub async fn with_users(rpc: &Rpc, keyspace: &str) -> Result<String> {
     let mut auth = AuthClient::new(rpc.channel());
     let (name, password) = ("root".to_owned(), "secret".to_owned());
     let user = etcd::AuthUserAddRequest {
@@ -202,34 +207,35 @@ fn no_number_in_a_resume_token_harms_a_node() {
     scenario(alone(), async |cluster| {
         let rpc = cluster.rpc(1).await?;
         let around = surroundings(&rpc, "tokens", v1::KeyspaceKind::Native).await?;
-        try_tokens(cluster, &rpc, &around.keyspace, 1).await?;
-        cluster.cli().run("keyspace alter tokens --splits manual")?.expect_code(0)?;
-        holdfast_tests::eventually(PATIENCE, async || {
+        try_tokens(&rpc, &around.keyspace, 1).await?;
+        cluster.cli().ok("keyspace alter tokens --splits manual")?;
+        until(async || {
             let keyspaces = rpc.cluster().map(v1::MapRequest {}).await?.into_inner().keyspaces;
             let mut own = keyspaces.iter().filter(|one| one.name == around.keyspace);
             ensure!(own.any(|one| one.splits() == v1::Splits::Manual), "{keyspaces:?}");
             Ok(())
         })
         .await?;
-        try_tokens(cluster, &rpc, &around.keyspace, 2).await?;
-        is_fine(cluster, "tokens", &Asked::default(), true)
+        try_tokens(&rpc, &around.keyspace, 2).await?;
+        is_unharmed(cluster)
     });
 }
 
 /// Resumes a scan and a watch from tokens of `version` with unusual numbers.
-async fn try_tokens(cluster: &mut Cluster, rpc: &Rpc, keyspace: &str, version: u8) -> Result<()> {
+async fn try_tokens(rpc: &Rpc, keyspace: &str, version: u8) -> Result<()> {
     let scan = |resume_token| v1::ScanRequest {
         keyspace: keyspace.to_owned(),
         page_keys: 3,
         resume_token,
         ..Default::default()
     };
-    let page = rpc.kv().scan(scan(Bytes::new())).await?.into_inner().message().await?;
+    let page = rpc.kv().scan(patient(scan(Bytes::new()))).await?.into_inner().message().await?;
     let seen = page.context("no page")?.resume_token;
     let watched = watch(rpc, keyspace, Bytes::new()).await??.resume_token;
     ensure!(seen.get(1) == Some(&version), "{seen:?} does not have version {version}");
     for number in [Numbers::Revision, Numbers::Clock] {
-        for value in [0, 1, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, u64::MAX - 1, u64::MAX] {
+        let values = [0, 1, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, u64::MAX - 1, u64::MAX];
+        let resume = async |value: u64| {
             let scanned = match rpc.kv().scan(scan(retold(&seen, number, value)?)).await {
                 Ok(pages) => pages.into_inner().message().await.map(|_| ()),
                 Err(status) => Err(status),
@@ -241,8 +247,10 @@ async fn try_tokens(cluster: &mut Cluster, rpc: &Rpc, keyspace: &str, version: u
                 let is_clear = code != Some(tonic::Code::Internal);
                 ensure!(is_clear, "{what} with {number:?} {value}: {answer:?}");
             }
-            ensure!(cluster.node_mut(1).is_running(), "{number:?} {value} ended the node");
-        }
+            anyhow::Ok(())
+        };
+        // At the same time, because many wait until their deadline.
+        try_join_all(values.iter().map(|value| resume(*value))).await?;
     }
     Ok(())
 }

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Options, WrongClock, eventually, http_get_as, scenario};
+use anyhow::{Result, ensure};
+use holdfast_tests::{Cluster, Options, WrongClock, ensure_eventually, scenario, until};
 
 use crate::released::expected;
 
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Data of release fcd813d4 with range clocks in 1970; see `tests/data/README.md`.
 const CLOCK_1970: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/clock-1970-fcd813d4.tar.gz");
 
@@ -30,15 +29,8 @@ async fn nothing_has_expired(cluster: &Cluster) -> Result<()> {
 fn data_with_range_clocks_in_1970_opens_without_expiring_anything() {
     scenario(Options::kept(3, CLOCK_1970), async |cluster| {
         nothing_has_expired(cluster).await?;
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
-        for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-        }
-        for i in 1..=3 {
-            cluster.answers(i).await?;
-        }
+        cluster.kill(1..=3)?;
+        cluster.start_all().await?;
         cluster.healthy().await?;
         nothing_has_expired(cluster).await
     });
@@ -55,15 +47,13 @@ fn status_and_metrics_report_the_node_whose_clock_is_off() {
         let id = cluster.status(2).await?.node_id;
         let line = format!("node {id}: clock skew: the wall clock is 60.0 min behind the other");
         let reported = async || {
-            let said = cluster.cli().run("cluster status")?.expect_code(3)?.stderr;
+            let said = cluster.cli().exits("cluster status", 3)?.stderr;
             ensure!(said.contains(&line) && said.matches("clock skew").count() == 1, "{said}");
             Ok(())
         };
-        eventually(PATIENCE, reported).await?;
-        let page = http_get_as(&cluster.node(2).http, "/metrics", "text/plain")?.body;
-        let sample = page.lines().find_map(|l| l.strip_prefix("holdfast_clock_offset_seconds "));
-        let offset_s: f64 = sample.context("the metric is missing")?.parse()?;
-        ensure!((-3_601.0..-3_599.0).contains(&offset_s), "{offset_s}");
+        until(reported).await?;
+        let offset_s = || cluster.node(2).metric("holdfast_clock_offset_seconds");
+        ensure_eventually!((-3_601.0..-3_599.0).contains(&offset_s()?), "{:?}", offset_s());
         Ok(())
     });
 }

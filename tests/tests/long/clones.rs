@@ -1,40 +1,36 @@
 //! Nodes that are started from copies of data directories, and the way back from a refusal.
 
 use std::fs;
-use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cluster, Finished, Node, Options, Running, binary, eventually, scenario};
+use holdfast_tests::{
+    Cluster, Finished, Node, Options, PATIENCE, copy_directory, ensure_eventually, scenario, until,
+};
 use holdfast_wire::peer::v1::HandshakeRequest;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::v1::MapRequest;
 
-use crate::founding::copy;
 use crate::support::etcd::channel;
-
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::support::server;
 
 /// Starts `node`, which must exit with code 1, and returns its reason.
 async fn refusal(node: &mut Node) -> Result<String> {
     node.start()?;
-    let status = node.ended(LIMIT).await?;
+    let status = node.ended(PATIENCE).await?;
     ensure!(status.code() == Some(1), "it exited with {status}");
     Ok(node.log().rsplit("holdfastd: ").next().unwrap_or_default().to_owned())
 }
 
 fn clear_refusal(node: &Node, flags: &[&str]) -> Result<Finished> {
-    let mut command = Command::new(binary("holdfastd"));
-    command.arg("--config").arg(node.config()).arg("--clear-refusal").args(flags);
-    Running::start(command, b"")?.finish()
+    server(&[&["--config", &node.config().to_string_lossy(), "--clear-refusal"], flags].concat())
 }
 
 fn put(cluster: &Cluster, value: &str) -> Result<()> {
-    cluster.cli().run(&format!("--timeout 30s put k {value}"))?.expect_code(0).map(drop)
+    cluster.cli().ok(&format!("put k {value}")).map(drop)
 }
 
-fn has(cluster: &Cluster, value: &str) -> Result<()> {
-    let found = cluster.cli().run("--timeout 30s -o raw get k")?.expect_code(0)?;
+pub fn has(cluster: &Cluster, value: &str) -> Result<()> {
+    let found = cluster.cli().ok("-o raw get k")?;
     ensure!(found.stdout == value.as_bytes(), "{found:?}");
     Ok(())
 }
@@ -52,7 +48,7 @@ async fn is_by_itself(cluster: &mut Cluster) -> Result<()> {
     for i in 1..=3 {
         cluster.answers(i).await?;
     }
-    eventually(LIMIT, async || {
+    until(async || {
         for i in 1..=3 {
             let map = cluster.rpc(i).await?.cluster().map(MapRequest {}).await?.into_inner();
             let is_mapped = |j| map.nodes.iter().any(|n| n.peer_address == cluster.node(j).peer);
@@ -69,13 +65,12 @@ fn copies_of_a_stopped_cluster_and_their_originals_run_side_by_side() {
     scenario(Options::nodes(3), async |cluster| {
         put(cluster, "before")?;
         let mut copies = cluster.neighbor().await?;
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
-        (1..=3).try_for_each(|i| copy(&cluster.node(i).data(), &copies.node(i).data()))?;
+        cluster.kill(1..=3)?;
+        (1..=3)
+            .try_for_each(|i| copy_directory(&cluster.node(i).data(), &copies.node(i).data()))?;
         (1..=3).try_for_each(|i| copies.node_mut(i).start())?;
         // The copies have met each other, and their maps still have the original addresses.
-        eventually(LIMIT, async || {
+        until(async || {
             for (i, j) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
                 let known = fs::read(copies.node(i).data().join("IDENTITY"))?;
                 ensure!(String::from_utf8_lossy(&known).contains(&copies.node(j).peer));
@@ -104,9 +99,9 @@ fn a_copy_of_a_quiet_node_stops_and_its_original_continues() {
         copies.node_mut(2).set_arguments(advertised);
         for i in [1, 2] {
             // If the node was not quiet, its copy is refused as outdated instead.
-            eventually(LIMIT, async || {
+            until(async || {
                 cluster.node(3).pause()?;
-                copy(&cluster.node(3).data(), &copies.node(i).data())?;
+                copy_directory(&cluster.node(3).data(), &copies.node(i).data())?;
                 cluster.node(3).resume()?;
                 let reason = refusal(copies.node_mut(i)).await;
                 ensure!(cluster.node_mut(3).is_running(), "the original has exited");
@@ -127,11 +122,7 @@ fn a_copy_of_a_quiet_node_stops_and_its_original_continues() {
 #[test]
 fn a_peer_that_is_cut_off_from_an_original_does_not_accept_its_copy() {
     // On a busy machine, short heartbeats would break the other connections too.
-    let options = Options::nodes(3)
-        .linked()
-        .set("raft.heartbeat_ms=1000")
-        .set("raft.election_min_ms=2000")
-        .set("raft.election_max_ms=2800");
+    let options = Options::nodes(3).linked().slow_elections();
     scenario(options.set("cluster.balance_leaders=false"), async |cluster| {
         let mut copies = cluster.neighbor().await?;
         let advertised = format!("--set=advertise.peer={}", cluster.node(3).peer);
@@ -144,21 +135,19 @@ fn a_peer_that_is_cut_off_from_an_original_does_not_accept_its_copy() {
             }
         };
         cut(true);
-        eventually(LIMIT, async || {
-            ensure!(!cluster.status(2).await?.connected_node_ids.contains(&3), "still connected");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(
+            !cluster.status(2).await?.connected_node_ids.contains(&3),
+            "still connected"
+        );
         for i in [1, 2] {
             cluster.node(3).pause()?;
-            copy(&cluster.node(3).data(), &copies.node(i).data())?;
+            copy_directory(&cluster.node(3).data(), &copies.node(i).data())?;
             cluster.node(3).resume()?;
             // After a long pause, node 1 has to connect to the original again.
-            eventually(LIMIT, async || {
-                ensure!(cluster.status(1).await?.connected_node_ids.contains(&3), "not connected");
-                Ok(())
-            })
-            .await?;
+            ensure_eventually!(
+                cluster.status(1).await?.connected_node_ids.contains(&3),
+                "not connected"
+            );
             refusal(copies.node_mut(i)).await?;
             ensure!(accepted_start(cluster, 3, 2).await? == Some(1), "copy {i} was accepted");
         }
@@ -171,24 +160,20 @@ fn a_peer_that_is_cut_off_from_an_original_does_not_accept_its_copy() {
 fn an_outdated_node_in_a_majority_at_new_addresses_stops_when_a_witness_arrives() {
     scenario(Options::nodes(3), async |cluster| {
         let mut moved = cluster.neighbor().await?;
-        (1..=3).try_for_each(|i| cluster.node_mut(i).kill())?;
-        (1..=2).try_for_each(|i| copy(&cluster.node(i).data(), &moved.node(i).data()))?;
+        cluster.kill(1..=3)?;
+        (1..=2).try_for_each(|i| copy_directory(&cluster.node(i).data(), &moved.node(i).data()))?;
         // Nodes 1 and 3 meet, but commit nothing: conflicting logs could stop the witness first.
         for i in [1, 3] {
             cluster.node_mut(i).set_arguments(vec!["--set=raft.election_max_ms=60000".into()]);
             cluster.node_mut(i).start()?;
         }
-        eventually(LIMIT, async || {
-            ensure!(accepted_start(cluster, 1, 3).await? == Some(2), "they have not met");
-            Ok(())
-        })
-        .await?;
-        [1, 3].into_iter().try_for_each(|i| cluster.node_mut(i).kill())?;
-        copy(&cluster.node(3).data(), &moved.node(3).data())?;
+        ensure_eventually!(accepted_start(cluster, 1, 3).await? == Some(2), "they have not met");
+        cluster.kill([1, 3])?;
+        copy_directory(&cluster.node(3).data(), &moved.node(3).data())?;
         (1..=2).try_for_each(|i| moved.node_mut(i).start())?;
-        eventually(LIMIT, async || put(&moved, "v")).await?;
+        until(async || put(&moved, "v")).await?;
         moved.node_mut(3).start()?;
-        ensure!(moved.node_mut(1).ended(LIMIT).await?.code() == Some(1));
+        ensure!(moved.node_mut(1).ended(PATIENCE).await?.code() == Some(1));
         ensure!(moved.node(1).log().contains("its disk was rolled back"));
         has(&moved, "v")
     });
@@ -199,10 +184,10 @@ fn an_original_whose_copy_took_its_place_resumes_once_all_nodes_agree() {
     scenario(Options::nodes(3), async |cluster| {
         let mut copies = cluster.neighbor().await?;
         cluster.node_mut(3).kill()?;
-        copy(&cluster.node(3).data(), &copies.node(3).data())?;
+        copy_directory(&cluster.node(3).data(), &copies.node(3).data())?;
         // This is also how a node moves to another machine.
         copies.node_mut(3).start()?;
-        copies.answers(3).await?;
+        ensure_eventually!(copies.status(3).await?.connected_node_ids.len() == 2);
         put(cluster, "kept")?;
         let reason = refusal(cluster.node_mut(3)).await?;
         ensure!(reason.contains(&format!("last ran at {}", copies.node(3).peer)), "{reason}");
@@ -219,7 +204,7 @@ fn an_original_whose_copy_took_its_place_resumes_once_all_nodes_agree() {
         ensure!(cleared.text().contains("cleared the refusal"), "{cleared:?}");
         refusal(cluster.node_mut(3)).await?;
 
-        (1..=2).try_for_each(|i| cluster.node_mut(i).kill())?;
+        cluster.kill(1..=2)?;
         for i in 1..=3 {
             clear_refusal(cluster.node(i), &["--forget-starts"])?.expect_code(0)?;
         }
@@ -236,16 +221,16 @@ fn originals_resume_with_their_data_after_one_of_them_has_joined_the_copies() {
     scenario(Options::nodes(3), async |cluster| {
         put(cluster, "production")?;
         let mut copies = cluster.neighbor().await?;
-        (1..=3).try_for_each(|i| cluster.node_mut(i).kill())?;
-        (1..=2).try_for_each(|i| copy(&cluster.node(i).data(), &copies.node(i).data()))?;
+        cluster.kill(1..=3)?;
+        (1..=2)
+            .try_for_each(|i| copy_directory(&cluster.node(i).data(), &copies.node(i).data()))?;
         (1..=2).try_for_each(|i| copies.node_mut(i).start())?;
-        eventually(LIMIT, async || put(&copies, "staging")).await?;
+        until(async || put(&copies, "staging")).await?;
         cluster.node_mut(3).start()?;
-        eventually(LIMIT, async || {
-            ensure!(cluster.status(3).await?.connected_node_ids.len() == 2, "it has not joined");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(
+            cluster.status(3).await?.connected_node_ids.len() == 2,
+            "it has not joined"
+        );
         for i in 1..=2 {
             let reason = refusal(cluster.node_mut(i)).await?;
             ensure!(reason.contains("choose the one whose data is to continue"), "{reason}");

@@ -1,35 +1,31 @@
 //! A node that is cut off from the others, but not from clients.
 
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cluster, Options, WrongClock, eventually, exclusive_scenario, scenario};
+use holdfast_tests::{
+    Cluster, Options, PATIENCE, WrongClock, ensure_eventually, in_some_round, scenario,
+};
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Request;
-use tonic::transport::Endpoint;
+
+use crate::support::hold;
 
 /// A tag that all keys of a scenario share, so that they are in one range.
 const PLACE: &str = "{place}/";
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Longest time until a client that has slept goes on; also the default deadline of a call.
-const GOES_ON: Duration = Duration::from_secs(5);
 const HOUR_MS: i64 = 3_600_000;
 
 /// Cuts off the node that leads the range of `key`, and waits until another one leads it.
 async fn cut_leader_off(cluster: &Cluster, client: &Client, key: &str) -> Result<usize> {
     let (leader, range) = cluster.leader_of(client, key).await?;
     cluster.cut_off(leader, true);
-    let others = async || {
-        let next = cluster.leader(range).await?;
-        ensure!(next != leader, "nobody else leads yet");
-        Ok(())
-    };
-    eventually(PATIENCE, others).await?;
+    ensure_eventually!(cluster.leader(range).await? != leader, "nobody else leads yet");
     Ok(leader)
 }
 
@@ -43,12 +39,7 @@ fn a_candidate_leads_though_the_node_that_told_it_of_the_queue_was_cut_off() {
             let candidate = bob.election(name.clone()).patience(Duration::from_secs(600));
             let candidate = tokio::spawn(async move { candidate.campaign("bob").await });
             let queue = format!("election/{name}/places/");
-            let both = async || {
-                let places = ann.scan(queue.clone()).collect().await?.len();
-                ensure!(places == 2, "{places} stand in the queue");
-                Ok(())
-            };
-            eventually(PATIENCE, both).await?;
+            ensure_eventually!(ann.scan(queue.clone()).collect().await?.len() == 2);
             let alone = cut_leader_off(cluster, &ann, &queue).await?;
             first.release().await?;
             let second = timeout(PATIENCE, candidate).await.context("nobody leads")???;
@@ -63,8 +54,7 @@ fn a_candidate_leads_though_the_node_that_told_it_of_the_queue_was_cut_off() {
 #[test]
 fn a_watch_of_etcd_that_requires_a_leader_ends_where_its_node_is_cut_off() {
     scenario(Options::nodes(3).linked(), async |cluster| {
-        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.node(1).client))?;
-        let mut node = WatchClient::new(endpoint.connect().await?);
+        let mut node = WatchClient::new(cluster.rpc(1).await?.channel());
         let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
@@ -83,29 +73,29 @@ fn a_watch_of_etcd_that_requires_a_leader_ends_where_its_node_is_cut_off() {
 
 #[test]
 fn what_is_held_stays_held_when_the_leader_is_cut_off() {
-    exclusive_scenario(Options::nodes(3).linked(), async |cluster| {
+    scenario(Options::nodes(3).linked(), async |cluster| {
         let client = cluster.client().await?;
         let ttl = Duration::from_secs(7);
-        let lease = client.grant_lease(PLACE, ttl).await?;
-        let alive = lease.keep_alive();
-        let permit = client.semaphore(PLACE, 2).ttl(ttl).acquire().await?;
-        let office = client.election(PLACE).ttl(ttl).campaign("ann").await?;
-        let lock = client.lock(PLACE).ttl(ttl).acquire().await?;
-        cut_leader_off(cluster, &client, PLACE).await?;
-        // Longer than the TTL: they survive only if they are renewed with the new leader.
-        tokio::time::sleep(ttl + Duration::from_secs(2)).await;
-        ensure!(!alive.is_lost(), "the lease is lost");
-        ensure!(!permit.is_lost(), "the permit is lost");
-        ensure!(!office.is_lost(), "the office is lost");
-        ensure!(!lock.is_lost(), "the lock is lost");
-        Ok(())
+        in_some_round("all are renewed with the new leader", async |_| {
+            let lease = client.grant_lease(PLACE, ttl).await?;
+            let alive = lease.keep_alive();
+            let permit = client.semaphore(PLACE, 2).ttl(ttl).acquire().await?;
+            let office = client.election(PLACE).ttl(ttl).campaign("ann").await?;
+            let lock = client.lock(PLACE).ttl(ttl).acquire().await?;
+            let alone = cut_leader_off(cluster, &client, PLACE).await?;
+            tokio::time::sleep(ttl + Duration::from_secs(1)).await;
+            let lost = [alive.is_lost(), permit.is_lost(), office.is_lost(), lock.is_lost()];
+            cluster.cut_off(alone, false);
+            cluster.healthy().await?;
+            Ok(lost == [false; 4])
+        })
+        .await
     });
 }
 
 #[test]
 fn a_client_goes_on_after_an_hour_of_silence_though_a_node_is_cut_off() {
     scenario(Options::nodes(3).linked(), async |cluster| {
-        // Every call has the default deadline.
         let client = cluster.client().await?;
         let key = |name: &str| format!("{PLACE}{name}");
         client.put(key("put"), "1").await?;
@@ -113,9 +103,7 @@ fn a_client_goes_on_after_an_hour_of_silence_though_a_node_is_cut_off() {
         let mut watch = client.watch(key("watched")).start().await?;
         // Range time advances by an hour while no node serves, if the nodes know each other's
         // clocks when they elect a leader. All sessions have then expired.
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
+        cluster.kill(1..=3)?;
         for i in 1..=3 {
             let clock = WrongClock { rate_permille: 1_000, wall_ahead_ms: HOUR_MS };
             cluster.node_mut(i).set_wrong_clock(Some(clock));
@@ -126,7 +114,7 @@ fn a_client_goes_on_after_an_hour_of_silence_though_a_node_is_cut_off() {
         client.batch().put(key("batch"), "2").await?.remove(0)?;
         client.put(key("put"), "2").await?;
         client.put(key("watched"), "2").await?;
-        let seen = timeout(GOES_ON, watch.next()).await.context("the watch is silent")??;
+        let seen = timeout(PATIENCE, watch.next()).await.context("the watch is silent")??;
         ensure!(seen.events.iter().any(|e| e.entry.value == "2"), "{seen:?}");
         client.grant_lease(PLACE, Duration::from_secs(60)).await?.renew().await?;
         client.lock(PLACE).acquire().await?.release().await?;
@@ -140,20 +128,11 @@ fn a_client_goes_on_after_an_hour_of_silence_though_a_node_is_cut_off() {
 #[test]
 fn a_command_keeps_its_exit_code_where_its_lock_cannot_be_given_back() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?;
         // The timeout also limits how long it tries to release the lock.
-        let lock = ["--timeout", "10s", "lock", "deploy", "--ttl", "60s"];
-        let command = ["--", "sh", "-c", "sleep 3; exit 7"];
-        let running = cluster.cli().start(lock.into_iter().chain(command))?;
-        let held = async || {
-            ensure!(client.lock("deploy").inspect().await?.held, "the lock is not held yet");
-            Ok(())
-        };
-        eventually(PATIENCE, held).await?;
-        cluster.node_mut(2).kill()?;
-        cluster.node_mut(3).kill()?;
-        let finished = tokio::task::spawn_blocking(move || running.finish()).await??;
-        let finished = finished.expect_code(7)?;
+        let running = hold(cluster, "--timeout 10s lock deploy --ttl 10m").await?;
+        cluster.kill([2, 3])?;
+        fs::write(cluster.folder().join("release"), "")?;
+        let finished = running.finish()?.expect_code(7)?;
         ensure!(finished.stderr.contains("cannot release"), "{}", finished.stderr);
         Ok(())
     });

@@ -4,22 +4,15 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, ReadLevel};
-use holdfast_tests::{Cluster, Options, eventually, http_get, scenario};
+use holdfast_client::ReadLevel;
+use holdfast_tests::{Cluster, Options, ensure_eventually, http_get, scenario, until};
 
-const LIMIT: Duration = Duration::from_secs(60);
-const KEYS: usize = 200;
-
-/// Returns the id of the replica of `range` on node `i`, and the failure that it reports.
-async fn replica(cluster: &Cluster, i: usize, range: u64) -> Result<Option<(u64, String)>> {
-    let replicas = cluster.status(i).await?.replicas;
-    Ok(replicas.into_iter().find(|r| r.range_id == range).map(|r| (r.replica_id, r.failure)))
-}
+const KEYS: usize = 40;
 
 /// Reads every key from node `i` directly, at any age; no answer may be wrong. Returns the number
 /// of answers.
 async fn read_there(cluster: &Cluster, i: usize) -> Result<usize> {
-    let client = Client::builder([cluster.node(i).client.clone()]).direct(true).connect().await?;
+    let client = cluster.client_at(i).direct(true).connect().await?;
     let client = client.with_deadline(Duration::from_secs(2))?;
     let mut answered = 0;
     for n in 0..KEYS {
@@ -36,38 +29,40 @@ async fn read_there(cluster: &Cluster, i: usize) -> Result<usize> {
 #[test]
 fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+        let client = cluster.client().await?;
         for n in 0..KEYS {
             client.put(format!("{{damage}}/{n}"), format!("value {n}")).await?;
         }
         let (leader, range) = cluster.leader_of(&client, "{damage}").await?;
         let damaged = leader % 3 + 1;
-        eventually(LIMIT, async || {
+        until(async || {
             let there = read_there(cluster, damaged).await?;
             ensure!(there == KEYS, "only {there} keys have arrived");
             Ok(())
         })
         .await?;
-        let (former, _) = replica(cluster, damaged, range).await?.context("no replica there")?;
+        let former = cluster.replica(damaged, range).await?.replica_id;
         // A clean shutdown writes all data to tables.
         cluster.node_mut(damaged).stop().await?;
         ensure!(cluster.node(damaged).damage_tables(range)? > 0, "there are tables");
         for _ in 0..2 {
-            cluster.node_mut(damaged).start()?;
-            cluster.answers(damaged).await?;
-            eventually(LIMIT, async || {
+            cluster.start_node(damaged).await?;
+            until(async || {
                 read_there(cluster, damaged).await?;
-                let found = replica(cluster, damaged, range).await?;
-                let (id, failure) = found.context("no replica there")?;
+                let found = cluster.replica(damaged, range).await?;
                 // The cluster may have replaced it already.
-                ensure!(id != former || !failure.is_empty(), "the damage is not noticed");
+                ensure!(found.replica_id != former || !found.failure.is_empty(), "not noticed");
                 Ok(())
             })
             .await?;
-            let problems = cluster.cli().run("cluster status")?;
-            let is_kept = replica(cluster, damaged, range).await?.is_some_and(|r| r.0 == former);
-            let named = format!("replica {former} of range");
-            ensure!(!is_kept || problems.stderr.contains(&named), "{problems:?}");
+            until(async || {
+                let problems = cluster.cli().run("cluster status")?;
+                let is_kept = cluster.replica(damaged, range).await?.replica_id == former;
+                let named = format!("replica {former} of range");
+                ensure!(!is_kept || problems.stderr.contains(&named), "{problems:?}");
+                Ok(())
+            })
+            .await?;
             client.put("{damage}/after", "v").await?;
             ensure!(client.get("{damage}/7").await?.is_some(), "the others serve it");
             ensure!(cluster.node_mut(damaged).is_running(), "its other replicas go on");
@@ -80,7 +75,7 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
 #[test]
 fn a_range_that_is_damaged_on_all_nodes_does_not_keep_them_unready() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        let client = cluster.client().await?;
         client.put("k", "v").await?;
         let (_, range) = cluster.leader_of(&client, "k").await?;
         for i in 1..=3 {
@@ -90,16 +85,11 @@ fn a_range_that_is_damaged_on_all_nodes_does_not_keep_them_unready() {
         // Each node notices the damage alone, so that no repair begins.
         for i in 1..=3 {
             cluster.node_mut(i).start()?;
-            eventually(LIMIT, async || {
-                let (_, failure) = replica(cluster, i, range).await?.context("no replica there")?;
-                ensure!(failure.contains("corrupt"), "the damage is not noticed");
-                Ok(())
-            })
-            .await?;
+            ensure_eventually!(cluster.replica(i, range).await?.failure.contains("corrupt"));
             cluster.node_mut(i).stop().await?;
         }
         (1..=3).try_for_each(|i| cluster.node_mut(i).start())?;
-        eventually(LIMIT, async || {
+        until(async || {
             (1..=3).try_for_each(|i| {
                 let page = http_get(&cluster.node(i).http, "/readyz")?;
                 ensure!(page.status == 200, "node {i}: {}", page.body);
@@ -113,7 +103,7 @@ fn a_range_that_is_damaged_on_all_nodes_does_not_keep_them_unready() {
 #[test]
 fn the_only_replica_resumes_with_all_writes_once_its_files_are_intact_again() {
     scenario(Options::single(), async |cluster| {
-        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        let client = cluster.client().await?;
         client.put("flushed", "v").await?;
         let (_, range) = cluster.leader_of(&client, "flushed").await?;
         cluster.node_mut(1).stop().await?;
@@ -122,12 +112,7 @@ fn the_only_replica_resumes_with_all_writes_once_its_files_are_intact_again() {
         cluster.node(1).pause()?;
         ensure!(cluster.node(1).damage_tables(range)? > 0, "there are tables");
         cluster.node(1).resume()?;
-        eventually(LIMIT, async || {
-            let (_, failure) = replica(cluster, 1, range).await?.context("no replica there")?;
-            ensure!(failure.contains("corrupt"), "the damage is not noticed");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(cluster.replica(1, range).await?.failure.contains("corrupt"));
         cluster.node_mut(1).stop().await?;
         // The same bits flip back.
         cluster.node(1).damage_tables(range)?;

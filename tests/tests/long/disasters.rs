@@ -6,7 +6,7 @@ use holdfast_tests::{Options, scenario};
 
 /// Runs the first steps of a seed, which must check results of the given kinds.
 fn matches_model(seed: u64, steps: usize, kinds: &[&str]) {
-    // The run starts its own clusters, so this one only waits for the test's turn.
+    // The run starts its own clusters, with the settings that a scenario selects for tests.
     scenario(Options::single().left_empty(), async |_| {
         let counts = disasters(seed, steps).await?;
         ensure!(kinds.iter().all(|kind| counts.contains_key(kind)), "{counts:?}");

@@ -1,11 +1,10 @@
 //! Keyspaces are dropped while clients write to them, and leave no files behind.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::ensure;
 use holdfast_tests::trials::drops;
-use holdfast_tests::{Options, eventually, exclusive_scenario, scenario};
+use holdfast_tests::{Options, scenario, until};
 
 /// Number of rounds; `make trials ONLY=drops` runs two hundred.
 const ROUNDS: u64 = 6;
@@ -13,7 +12,7 @@ const ROUNDS: u64 = 6;
 #[test]
 fn keyspaces_dropped_under_load_end_no_node_and_leave_no_directory() {
     let options = Options::nodes(3).set("engine.memtable_bytes=1048576");
-    exclusive_scenario(options, async |cluster| drops(cluster, ROUNDS).await.map(drop));
+    scenario(options, async |cluster| drops(cluster, ROUNDS).await.map(drop));
 }
 
 #[test]
@@ -28,9 +27,8 @@ fn what_a_power_cut_has_left_of_removals_and_snapshots_is_removed_at_the_next_st
             fs::create_dir(dir)?;
             fs::write(dir.join("0000000001.tbl"), "a table")?;
         }
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
-        eventually(Duration::from_secs(20), async || {
+        cluster.start_node(1).await?;
+        until(async || {
             ensure!(!remains.exists(), "nobody needs what was being destroyed");
             let is_staged =
                 |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with("97-1097");

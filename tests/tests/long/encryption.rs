@@ -3,20 +3,20 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
-use holdfast_tests::{Cluster, Load, Options, Rpc, Running, busy, eventually, scenario};
+use holdfast_tests::{
+    Cluster, Load, Options, Rpc, Running, busy, ensure_eventually, scenario, until,
+};
 use holdfast_wire::etcd::etcdserverpb::MemberListRequest;
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::v1;
 
 use crate::authority::{Authority, Subject, write};
 
-/// Longest time until nodes use changed files.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(20);
 /// Seconds in a day.
 const DAY_S: u64 = 24 * 3_600;
 /// Number of nodes.
@@ -97,16 +97,15 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
         ];
         for (round, (net, settings)) in (1..).zip(rounds) {
             cluster.connects_over(net.cloned());
-            let client = cluster.client().await?.with_deadline(Duration::from_secs(10))?;
+            let client = cluster.client().await?;
             let load = Load::keyspace(&client, &format!("round{round}"), 2).await?;
             let load = Load::start(&load, busy(round));
             for i in 1..=NODES {
-                load.acknowledges(50).await?;
+                load.acknowledges(35).await?;
                 cluster.node_mut(i).stop().await?;
                 let arguments = settings.map(|more| certificates.arguments(i, more));
                 cluster.node_mut(i).set_arguments(arguments.unwrap_or_default());
-                cluster.node_mut(i).start()?;
-                cluster.answers(i).await?;
+                cluster.start_node(i).await?;
                 cluster.healthy().await?;
             }
             load.stop().await?.is_flawless().with_context(|| format!("round {round}"))?;
@@ -126,35 +125,24 @@ pub async fn found(cluster: &mut Cluster, certificates: &Certificates) -> Result
     for i in 1..=NODES {
         let arguments = certificates.arguments(i, &[]);
         cluster.node_mut(i).set_arguments(arguments);
-        cluster.node_mut(i).start()?;
     }
-    for i in 1..=NODES {
-        cluster.answers(i).await?;
-    }
-    cluster.found().await?;
-    cluster.healthy().await
+    cluster.bootstrap().await
+}
+
+/// Waits until all nodes have read changed files `times` times.
+async fn all_have_read(cluster: &Cluster, times: usize) -> Result<()> {
+    let read = |i| cluster.node(i).log().matches("reloaded the certificates").count();
+    ensure_eventually!((1..=NODES).all(|i| read(i) >= times), "fewer than {times} reloads");
+    Ok(())
 }
 
 /// Waits until new connections to all client ports show a certificate with this serial number.
 async fn all_show(cluster: &Cluster, net: &dyn Net, serial: &str) -> Result<()> {
     for i in 1..=NODES {
-        eventually(FOLLOW_LIMIT, async || {
+        until(async || {
             let stream = net.connect(&cluster.node(i).client).await?;
             let shown = stream.ends().proven.context("node without a certificate")?;
             ensure!(shown.serial == serial, "node {i} shows {}, not {serial}", shown.serial);
-            Ok(())
-        })
-        .await?;
-    }
-    Ok(())
-}
-
-/// Waits until all nodes have read changed files `times` times.
-async fn all_have_read(cluster: &Cluster, times: usize) -> Result<()> {
-    for i in 1..=NODES {
-        eventually(FOLLOW_LIMIT, async || {
-            let read = cluster.node(i).log().matches("reloaded the certificates").count();
-            ensure!(read >= times, "node {i} has read its files {read} times, not {times}");
             Ok(())
         })
         .await?;
@@ -169,7 +157,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         found(cluster, &certificates).await?;
         let processes: Vec<_> = (1..=NODES).map(|i| cluster.node(i).pid()).collect();
         let net = certificates.net()?;
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(10))?;
+        let client = cluster.client().await?;
         let load = Load::start(&Load::keyspace(&client, "load", 2).await?, busy(1));
         certificates.renew(2);
         all_show(cluster, &*net, "02").await?;
@@ -180,7 +168,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         certificates.renew(3);
         certificates.trust(&[&former, &certificates.authority]);
         all_show(cluster, &*net, "03").await?;
-        eventually(FOLLOW_LIMIT, async || {
+        until(async || {
             let is_renewed = |i| cluster.node(i).log().contains("renewed all connections");
             ensure!((1..=NODES).any(is_renewed), "no node has renewed its connections");
             Ok(())
@@ -193,12 +181,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         load.acknowledges(50).await?;
         // Files that cannot be used are named, and change nothing.
         write(&certificates.folder(1).join("node.key"), "junk");
-        eventually(FOLLOW_LIMIT, async || {
-            let log = cluster.node(1).log();
-            ensure!(log.contains("node.key contains no private key"), "the log lacks the file");
-            Ok(())
-        })
-        .await?;
+        cluster.node(1).logs("node.key contains no private key").await?;
         let metrics = curl(cluster, &certificates.folder(0), "/metrics", false)?;
         ensure!(value(&metrics, "holdfast_certificate_reload_failures_total")? > 0, "no failure");
         all_show(cluster, &*certificates.net()?, "03").await?;
@@ -207,8 +190,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         ensure!(now == processes, "{now:?} are not {processes:?}");
         // A node that is restarted finds the others by their new certificates.
         cluster.node_mut(3).stop().await?;
-        cluster.node_mut(3).start()?;
-        cluster.answers(3).await?;
+        cluster.start_node(3).await?;
         cluster.healthy().await
     });
 }
@@ -243,12 +225,7 @@ fn only_nodes_enter_the_peer_port_and_only_health_is_shown_to_strangers() {
         let plain = Rpc::over(Arc::new(RealNet), &cluster.node(1).peer)?;
         let refused = plain.cluster().status(v1::StatusRequest::default()).await;
         ensure!(refused.is_err(), "the peer port serves callers without encryption");
-        eventually(FOLLOW_LIMIT, async || {
-            let log = cluster.node(1).log();
-            ensure!(log.contains("belongs to \"anna\", but only nodes may connect"), "no reason");
-            Ok(())
-        })
-        .await?;
+        cluster.node(1).logs("belongs to \"anna\", but only nodes may connect").await?;
         let metrics = curl(cluster, &folder, "/metrics", false)?;
         for (name, least) in [
             ("holdfast_certificate_left_seconds{section=\"tls\"}", 1),
@@ -293,15 +270,9 @@ fn the_end_of_a_certificate_is_announced_by_the_log_and_a_metric() {
         arguments.push("--single".to_owned());
         cluster.connects_over(Some(certificates.net()?));
         cluster.node_mut(1).set_arguments(arguments);
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
-        eventually(FOLLOW_LIMIT, async || {
-            let log = cluster.node(1).log();
-            ensure!(log.contains("the certificate expires at"), "the log does not warn");
-            Ok(())
-        })
-        .await?;
-        let left = eventually(FOLLOW_LIMIT, async || {
+        cluster.start_node(1).await?;
+        cluster.node(1).logs("the certificate expires at").await?;
+        let left = until(async || {
             let metrics = curl(cluster, &certificates.folder(0), "/metrics", false)?;
             value(&metrics, "holdfast_certificate_left_seconds{section=\"tls\"}")
         });
@@ -324,8 +295,7 @@ fn connections_between_nodes_can_have_certificates_of_their_own() {
         let arguments = clients.arguments(1, &[&setting]);
         cluster.connects_over(Some(clients.net()?));
         cluster.node_mut(1).set_arguments(arguments);
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         let node = cluster.node(1);
         for (of, address, serial) in [(&clients, &node.client, "01"), (&peers, &node.peer, "07")] {
             let proven = of.net()?.connect(address).await?.ends().proven;
@@ -347,13 +317,12 @@ fn a_revoked_user_is_refused_while_others_are_served() {
         let arguments = certificates.arguments(1, &[&setting]);
         cluster.connects_over(Some(certificates.net()?));
         cluster.node_mut(1).set_arguments(arguments);
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         // A connection that is open serves anna no longer, and she gets no other.
         let open = cluster.rpc(1).await?;
         open.cluster().status(v1::StatusRequest::default()).await?;
         write(&list, &certificates.authority.revoke(&[100]));
-        eventually(FOLLOW_LIMIT, async || {
+        until(async || {
             let served = open.cluster().status(v1::StatusRequest::default()).await;
             ensure!(served.is_err(), "anna is still served");
             Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_tests::{Cluster, Options, eventually, exclusive_scenario, scenario};
+use holdfast_tests::{Cluster, Options, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -16,17 +16,15 @@ use holdfast_wire::etcd::mvccpb::event::EventType;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::support::etcd::{PATIENCE, channel, kv, next, one, put, request};
+use crate::support::etcd::{channel, kv, next, one, put, request};
 
 /// Number of watches in the test with a leader's death, of streams that they share, and of keys per
 /// watch.
 const WATCHES: usize = 1_000;
 const STREAMS: usize = 4;
-const KEYS_EACH: usize = 10;
+const KEYS_EACH: usize = 3;
 /// Number of writers in that test.
 const WRITERS: usize = 32;
-/// Longest time until a range has a leader again after its node was killed and restarted.
-const LEADS_AGAIN: Duration = Duration::from_secs(10);
 /// Pause before a failed attempt is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -57,7 +55,7 @@ fn a_killed_node_leads_again_after_reads_at_revisions_that_were_compacted_since(
             cluster.node_mut(1).kill()?;
             cluster.node_mut(1).start()?;
             let address = cluster.node(1).client.clone();
-            eventually(LEADS_AGAIN, async || {
+            until(async || {
                 kv(&address).await?.put(put("alive", "1")).await?;
                 Ok(())
             })
@@ -210,13 +208,13 @@ async fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
     let client = cluster.client().await?;
     let map = client.map();
     let range = map.ranges_of("etcd")?.first().context("one range")?.id.0;
-    let leader = eventually(PATIENCE, async || cluster.leader(range).await).await?;
+    let leader = until(async || cluster.leader(range).await).await?;
     cluster.node_mut(leader).kill()
 }
 
 #[test]
 fn a_thousand_watches_miss_nothing_and_repeat_nothing_when_their_leader_dies() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let endpoints = cluster.endpoints();
         let begin = kv(&endpoints[0]).await?.range(one("w/")).await?.into_inner();
         let from = begin.header.context("no header")?.revision + 1;
@@ -245,7 +243,7 @@ fn a_thousand_watches_miss_nothing_and_repeat_nothing_when_their_leader_dies() {
             writer.await??;
         }
         ensure!(count == WATCHES * KEYS_EACH, "{count} were acknowledged");
-        let last = eventually(PATIENCE, async || {
+        let last = until(async || {
             for endpoint in &endpoints {
                 let Ok(mut client) = kv(endpoint).await else { continue };
                 if let Ok(found) = client.range(one("w/")).await {

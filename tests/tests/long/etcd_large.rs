@@ -7,7 +7,7 @@ use std::pin::Pin;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use holdfast_tests::{Cluster, Options, scenario};
+use holdfast_tests::{Cluster, Options, PATIENCE, scenario};
 use holdfast_wire::etcd::etcdserverpb as pb;
 use holdfast_wire::etcd::mvccpb::KeyValue;
 use http_body::Body as _;
@@ -22,7 +22,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower_service::Service as _;
 
-use crate::support::etcd::{self, PATIENCE, kv};
+use crate::support::etcd::{self, kv};
 
 const KEYS: usize = 200;
 /// Keys below this number have long values, 22 MB in total.
@@ -34,7 +34,6 @@ fn nodes(count: usize) -> Options {
     Options::nodes(count)
         .set("admission.range_bytes_max=17MiB")
         .set("admission.node_bytes_max=17MiB")
-        .set("limits.deadline_default_ms=60000")
 }
 
 /// Writes the keys in a shuffled order, and returns their entries in key order.

@@ -5,26 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
 use holdfast_client::{Client, Entry};
-use holdfast_tests::{Cli, Options, scenario};
+use holdfast_tests::{Options, PATIENCE, scenario};
 use holdfast_wire::etcd::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use holdfast_wire::v1::{CutRequest, FillRequest, ImportRequest};
-use serde_json::Value;
 
 use crate::support::etcd;
 
-/// Runs a command that must fail with exit code 2 and print `reason`.
-fn refuses(cli: &Cli, line: &str, reason: &str) -> Result<()> {
-    let finished = cli.run(line)?.expect_code(2)?;
-    ensure!(finished.stderr.contains(reason), "{line}: {finished:?}");
-    Ok(())
-}
-
-fn json(cli: &Cli, line: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&cli.run(&format!("-o json {line}"))?.expect_code(0)?.stdout)?)
-}
-
 async fn entries(address: &str, keyspace: &str) -> Result<Vec<Entry>> {
-    let client = Client::builder([address.to_owned()]).keyspace(keyspace).build()?;
+    let client = Client::builder([address]).deadline(PATIENCE).keyspace(keyspace).build()?;
     Ok(client.scan("").collect().await?)
 }
 
@@ -40,23 +28,23 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
         }
         let original = entries(&node.client, "etcd").await?;
 
-        let exported = json(&cli, &format!("etcd export {file} --suspend --yes"))?;
+        let exported = cli.json(&format!("etcd export {file} --suspend --yes"))?;
         ensure!(exported["keys"] == 3 && exported["suspended"] == true, "{exported}");
-        let waited = cli.run("cluster wait --timeout 30s")?.expect_code(0)?;
+        let waited = cli.ok("cluster wait --timeout 30s")?;
         ensure!(waited.stderr.contains("it was exported"), "{waited:?}");
         ensure!(path.metadata()?.permissions().mode() & 0o777 == 0o600);
-        let backups = Client::builder([node.client.clone()]).build()?.backups();
+        let backups = cluster.client_at(1).build()?.backups();
         let cut = CutRequest { holder: "test".into(), keep_ms: 60_000, ..<_>::default() };
         ensure!(backups.cut(cut).await?.keyspaces.iter().any(|one| one.name == "etcd"));
-        ensure!(json(&cli, "etcd resume --yes")?["resumed"] == true);
-        refuses(&cli, &format!("etcd export {file}"), "add --yes")?;
+        ensure!(cli.json("etcd resume --yes")?["resumed"] == true);
+        cli.reports(&format!("etcd export {file}"), 2, "add --yes")?;
 
-        refuses(&cli, &format!("etcd import {file} --yes"), "is not empty")?;
+        cli.reports(&format!("etcd import {file} --yes"), 2, "is not empty")?;
         ensure!(entries(&node.client, "etcd").await? == original);
 
-        let exact = json(&cli, &format!("--keyspace exact etcd import {file} --exact --yes"))?;
+        let exact = cli.json(&format!("--keyspace exact etcd import {file} --exact --yes"))?;
         ensure!(exact["revision"] == exported["revision"], "{exact}");
-        let later = json(&cli, &format!("--keyspace later etcd import {file} --yes"))?;
+        let later = cli.json(&format!("--keyspace later etcd import {file} --yes"))?;
         ensure!(later["revision"].as_u64() > Some(1 << 40), "{later}");
         for keyspace in ["exact", "later"] {
             ensure!(entries(&node.client, keyspace).await? == original, "{keyspace}");
@@ -65,8 +53,8 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
         let mut damaged = fs::read(&path)?;
         damaged[50_000] ^= 1;
         fs::write(&path, damaged)?;
-        refuses(&cli, &format!("--keyspace damaged etcd import {file} --yes"), "SHA-256")?;
-        ensure!(!cli.run("keyspace list")?.expect_code(0)?.text().contains("damaged"));
+        cli.reports(&format!("--keyspace damaged etcd import {file} --yes"), 2, "SHA-256")?;
+        ensure!(!cli.ok("keyspace list")?.text().contains("damaged"));
         Ok(())
     });
 }
@@ -78,24 +66,24 @@ fn built_in_keyspace_is_exchanged_by_an_import_and_by_an_abort() {
         let file = node.folder().join("export.db").display().to_string();
         let mut kv = etcd::kv(&node.client).await?;
         let delete = || DeleteRangeRequest { key: "a".into(), ..<_>::default() };
-        cli.run("keyspace alter etcd --quota 1GiB")?.expect_code(0)?;
+        cli.ok("keyspace alter etcd --quota 1GiB")?;
         kv.put(etcd::put("a", "1")).await?;
         let original = entries(&node.client, "etcd").await?;
-        json(&cli, &format!("etcd export {file} --yes"))?;
+        cli.json(&format!("etcd export {file} --yes"))?;
         kv.delete_range(delete()).await?;
-        json(&cli, &format!("etcd import {file} --exact --yes"))?;
+        cli.json(&format!("etcd import {file} --exact --yes"))?;
         ensure!(entries(&node.client, "etcd").await? == original);
 
         // The cursor of an import that was killed at its start.
         kv.delete_range(delete()).await?;
-        let backups = Client::builder([node.client.clone()]).build()?.backups();
+        let backups = cluster.client_at(1).build()?.backups();
         let map = backups.current_map().await?;
         let id = map.keyspaces.iter().find(|one| one.name == "etcd").unwrap().id;
         let range_id = map.ranges.iter().find(|one| one.keyspace_id == id).unwrap().id;
         backups.suspend(FillRequest { range_id }).await?;
         let cursor = [&b"etcd\x01"[..], &[0; 59]].concat().into();
         backups.import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
-        ensure!(json(&cli, "etcd abort --yes")?["discarded"] == true);
+        ensure!(cli.json("etcd abort --yes")?["discarded"] == true);
 
         kv.put(etcd::put("b", "2")).await?;
         let keyspaces = backups.current_map().await?.keyspaces;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes};
 use holdfast_client::Backups;
 use holdfast_runtime::timeout;
-use holdfast_tests::{Cluster, Options, scenario};
+use holdfast_tests::{Cluster, Options, PATIENCE, scenario};
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -21,7 +21,6 @@ use tonic::transport::Channel;
 
 use crate::support::etcd;
 
-const LIMIT: Duration = Duration::from_secs(25);
 const SWITCHING: u8 = 2;
 const SWITCHED: u8 = 3;
 
@@ -71,7 +70,8 @@ async fn until_close(address: &str, path: &str, body: &str) -> Result<()> {
 
 #[test]
 fn suspended_keyspace_closes_the_connections_of_etcd_clients() {
-    scenario(Options::single(), async |cluster| {
+    // The refusals come at the deadline.
+    scenario(Options::single().set("limits.deadline_default_ms=5000"), async |cluster| {
         suspend(cluster).await?;
         let address = &cluster.node(1).client;
         let closed = futures_util::future::try_join4(
@@ -80,7 +80,7 @@ fn suspended_keyspace_closes_the_connections_of_etcd_clients() {
             until_close(address, "/v3/kv/range", r#"{"key": "aw=="}"#),
             until_close(address, "/v3/watch", r#"{"create_request": {"key": "aw=="}}"#),
         );
-        timeout(LIMIT, closed).await.ok().context("a connection stays open")?.map(drop)
+        timeout(PATIENCE, closed).await.ok().context("a connection stays open")?.map(drop)
     });
 }
 
@@ -102,7 +102,7 @@ fn switch_serves_logins_delays_writes_and_confirms_renewals_only_when_it_is_fina
 
         let mut kv = KvClient::new(channel.clone());
         let mut put = Request::new(etcd::put("k", "v"));
-        put.set_timeout(2 * LIMIT);
+        put.set_timeout(PATIENCE);
         let switch = async {
             let is_held = async || {
                 !matches!(

@@ -35,7 +35,7 @@ impl Shell {
         bash.args(["-e", "-o", "pipefail", "-c", script]).current_dir(&self.directory).env_clear();
         bash.env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH")?));
         bash.env("HOME", &self.directory).env("TMPDIR", &self.directory);
-        bash.env("HOLDFAST_ENDPOINTS", &self.endpoint);
+        bash.env("HOLDFAST_ENDPOINTS", &self.endpoint).env("HOLDFAST_TIMEOUT", "60s");
         Running::start(bash, b"")?.finish()
     }
 

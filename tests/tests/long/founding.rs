@@ -1,13 +1,18 @@
 //! The creation of clusters, and nodes that may not join them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Splits;
-use holdfast_tests::{Cluster, Options, Running, binary, eventually, refusal, scenario};
+use holdfast_tests::{
+    Cluster, Options, PATIENCE, Running, binary, copy_directory, ensure_eventually, refusal,
+    scenario, until,
+};
 use holdfast_wire::v1::{ErrorCode, InitRequest};
+
+use crate::clones::has;
 
 /// Requires that the keyspace `default` has this number of ranges and this setting for splits.
 async fn default_has(cluster: &Cluster, ranges: u32, splits: Splits) -> Result<()> {
@@ -20,9 +25,7 @@ async fn default_has(cluster: &Cluster, ranges: u32, splits: Splits) -> Result<(
 #[test]
 fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
     scenario(Options::nodes(3).left_empty(), async |cluster| {
-        for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-        }
+        cluster.start_all().await?;
         for i in 1..=3 {
             let status = cluster.answers(i).await?;
             ensure!(status.state == "empty", "node {i} is {}", status.state);
@@ -32,8 +35,8 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
             let state = cluster.status(i).await?.state;
             ensure!(state == "empty", "nobody founded it, yet node {i} is {state}");
         }
-        cluster.cli().run("--timeout 1s put k v")?.expect_code(3)?;
-        let founded = cluster.found().await?;
+        cluster.cli().exits("--timeout 1s put k v", 3)?;
+        let founded = until(async || cluster.found().await).await?;
         ensure!(!founded.already && founded.nodes.len() == 3, "{founded:?}");
         cluster.healthy().await?;
         // The request has no setting for splits, like that of an older client.
@@ -46,7 +49,7 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
         let answer = cluster.rpc(2).await?.cluster().init(request).await;
         let (_, info) = refusal(answer)?;
         ensure!(info.code() == ErrorCode::FailedPrecondition, "{info:?}");
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         Ok(())
     });
 }
@@ -55,29 +58,19 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
 fn no_cluster_is_founded_with_a_node_that_advertises_the_address_of_another() {
     scenario(Options::nodes(3).left_empty(), async |cluster| {
         let wrong = format!("advertise.peer={}", cluster.node(2).peer);
-        cluster.node_mut(3).set_arguments(vec!["--set".to_owned(), wrong]);
+        cluster.node_mut(3).configure(&[&wrong]);
         for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-            cluster.answers(i).await?;
+            cluster.start_node(i).await?;
         }
-        let error = cluster.found().await.err().context("it was founded")?;
-        ensure!(format!("{error:#}").contains("correct advertise.peer"), "{error:#}");
+        until(async || {
+            let error = cluster.found().await.expect_err("it was founded");
+            ensure!(format!("{error:#}").contains("correct advertise.peer"), "{error:#}");
+            Ok(())
+        })
+        .await?;
         ensure!(cluster.status(1).await?.state == "empty");
         Ok(())
     });
-}
-
-/// Starts node `i` and waits until its log contains one of `words`, whether it is still running or
-/// not.
-async fn says(cluster: &mut Cluster, i: usize, words: &[&str]) -> Result<()> {
-    cluster.node_mut(i).start()?;
-    let limit = Duration::from_secs(20);
-    let said = eventually(limit, async || {
-        let log = cluster.node(i).log().to_lowercase();
-        ensure!(words.iter().any(|word| log.contains(word)), "nothing about {words:?} in its log");
-        Ok(())
-    });
-    said.await
 }
 
 #[test]
@@ -86,16 +79,17 @@ fn founders_bootstrap_a_cluster_once_all_of_them_are_up() {
         let peers: Vec<String> = (1..=3).map(|i| cluster.node(i).peer.clone()).collect();
         let founders = format!("cluster.founders={}", peers.join(","));
         for i in 1..=3 {
-            cluster.node_mut(i).set_arguments(vec!["--set".to_owned(), founders.clone()]);
+            cluster.node_mut(i).configure(&[&founders]);
         }
         for i in [3, 1] {
-            says(cluster, i, &["waiting for all of cluster.founders"]).await?;
+            cluster.start_node(i).await?;
+            cluster.node(i).logs("waiting for all of cluster.founders").await?;
             ensure!(cluster.answers(i).await?.state == "empty");
         }
         cluster.node_mut(2).start()?;
         cluster.healthy().await?;
         default_has(cluster, 1, Splits::Auto).await?;
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         Ok(())
     });
 }
@@ -103,30 +97,18 @@ fn founders_bootstrap_a_cluster_once_all_of_them_are_up() {
 #[test]
 fn a_wiped_node_joins_its_cluster_as_a_new_one_and_cannot_found_a_second_cluster() {
     scenario(Options::nodes(3), async |cluster| {
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         cluster.node_mut(2).kill()?;
         std::fs::remove_dir_all(cluster.node(2).data())?;
-        says(cluster, 2, &["joined the cluster"]).await?;
-        let status = cluster.status(2).await?;
-        ensure!(status.node_id == 4, "it is node {}", status.node_id);
+        cluster.start_node(2).await?;
+        cluster.node(2).logs("joined the cluster").await?;
+        ensure_eventually!(cluster.status(2).await?.node_id == 4);
         let peers = vec![cluster.node(2).peer.clone()];
         let request = InitRequest { peer_addresses: peers, ..InitRequest::default() };
         let answer = cluster.rpc(2).await?.cluster().init(request).await;
         ensure!(answer.is_err(), "it founded a cluster of its own");
-        let answer = cluster.cli().run("-o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
-}
-
-/// Replaces the directory `to` by a copy of `from`.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
-    if to.exists() {
-        std::fs::remove_dir_all(to)?;
-    }
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
-    ensure!(copied.success(), "copying {}", from.display());
-    Ok(())
 }
 
 /// Starts node `i`, which must end with code 1 because its disk was rolled back, before it
@@ -134,7 +116,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
 async fn is_refused(cluster: &mut Cluster, i: usize) -> Result<()> {
     let log_before = cluster.node(i).log().len();
     cluster.node_mut(i).start()?;
-    let status = cluster.node_mut(i).ended(Duration::from_secs(20)).await?;
+    let status = cluster.node_mut(i).ended(PATIENCE).await?;
     ensure!(status.code() == Some(1), "it ended with {status}");
     let log = cluster.node(i).log().split_off(log_before);
     ensure!(log.contains("rolled back"), "it does not say why it ended");
@@ -149,25 +131,20 @@ fn a_node_whose_disk_was_rolled_back_stays_refused() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.node_mut(2).stop().await?;
         let (data, old) = (cluster.node(2).data(), cluster.node(2).folder().join("old"));
-        copy(&data, &old)?;
-        cluster.node_mut(2).start()?;
-        cluster.answers(2).await?;
+        copy_directory(&data, &old)?;
+        cluster.start_node(2).await?;
         cluster.healthy().await?;
-        cluster.cli().run("put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         cluster.node_mut(2).kill()?;
-        copy(&old, &data)?;
+        copy_directory(&old, &data)?;
         is_refused(cluster, 2).await?;
         // After the first refusal the node refuses itself, without other nodes.
-        for i in [1, 3] {
-            cluster.node_mut(i).kill()?;
-        }
+        cluster.kill([1, 3])?;
         is_refused(cluster, 2).await?;
         for i in [1, 3] {
             cluster.node_mut(i).start()?;
         }
-        let answer = cluster.cli().run("--timeout 20s -o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
 }
 
@@ -176,7 +153,7 @@ fn a_node_whose_disk_was_rolled_back_stays_refused() {
 fn snapshot(cluster: &Cluster, i: usize) -> Result<PathBuf> {
     let old = cluster.node(i).folder().join("old");
     cluster.node(i).pause()?;
-    let copied = copy(&cluster.node(i).data(), &old);
+    let copied = copy_directory(&cluster.node(i).data(), &old);
     cluster.node(i).resume()?;
     copied.map(|()| old)
 }
@@ -184,17 +161,15 @@ fn snapshot(cluster: &Cluster, i: usize) -> Result<PathBuf> {
 #[test]
 fn a_node_restored_from_a_snapshot_of_its_running_machine_stays_refused() {
     scenario(Options::nodes(3), async |cluster| {
-        cluster.cli().run("put before v")?.expect_code(0)?;
+        cluster.cli().ok("put before v")?;
         let old = snapshot(cluster, 2)?;
         cluster.healthy().await?;
-        cluster.cli().run("--timeout 20s put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         cluster.node_mut(2).kill()?;
-        copy(&old, &cluster.node(2).data())?;
+        copy_directory(&old, &cluster.node(2).data())?;
         is_refused(cluster, 2).await?;
         is_refused(cluster, 2).await?;
-        let answer = cluster.cli().run("--timeout 20s -o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
 }
 
@@ -205,20 +180,17 @@ fn a_snapshot_of_a_running_machine_is_refused_by_one_that_only_heard_how_far_it_
         cluster.healthy().await?;
         // Only node 1 is up when node 2 acknowledges a write; it later reports that to node 3.
         cluster.node_mut(3).kill()?;
-        cluster.cli().run("--timeout 20s put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         cluster.node_mut(2).kill()?;
         cluster.node_mut(3).start()?;
-        cluster.cli().run("--timeout 20s put other v")?.expect_code(0)?;
+        cluster.cli().ok("put other v")?;
         // Now only node 3 is up, and has itself been restarted since.
-        cluster.node_mut(1).kill()?;
-        cluster.node_mut(3).kill()?;
-        cluster.node_mut(3).start()?;
-        copy(&old, &cluster.node(2).data())?;
+        cluster.kill([1, 3])?;
+        cluster.start_node(3).await?;
+        copy_directory(&old, &cluster.node(2).data())?;
         is_refused(cluster, 2).await?;
         cluster.node_mut(1).start()?;
-        let answer = cluster.cli().run("--timeout 20s -o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
 }
 
@@ -227,24 +199,21 @@ fn a_rolled_back_node_is_refused_by_one_that_only_heard_of_its_latest_start() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.node_mut(2).stop().await?;
         let (data, old) = (cluster.node(2).data(), cluster.node(2).folder().join("old"));
-        copy(&data, &old)?;
+        copy_directory(&data, &old)?;
         // Only node 1 is up when node 2 starts again and acknowledges a write.
         cluster.node_mut(3).kill()?;
         cluster.node_mut(2).start()?;
-        cluster.cli().run("--timeout 20s put k v")?.expect_code(0)?;
+        cluster.cli().ok("put k v")?;
         cluster.node_mut(2).kill()?;
         cluster.node_mut(3).start()?;
-        cluster.cli().run("--timeout 20s put other v")?.expect_code(0)?;
+        cluster.cli().ok("put other v")?;
         // Now only node 3 is up, and has itself been restarted since.
-        cluster.node_mut(1).kill()?;
-        cluster.node_mut(3).kill()?;
-        cluster.node_mut(3).start()?;
-        copy(&old, &data)?;
+        cluster.kill([1, 3])?;
+        cluster.start_node(3).await?;
+        copy_directory(&old, &data)?;
         is_refused(cluster, 2).await?;
         cluster.node_mut(1).start()?;
-        let answer = cluster.cli().run("--timeout 20s -o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
 }
 
@@ -253,30 +222,24 @@ fn a_rolled_back_node_that_found_nobody_ends_when_another_comes() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.node_mut(2).stop().await?;
         let (data, old) = (cluster.node(2).data(), cluster.node(2).folder().join("old"));
-        copy(&data, &old)?;
-        cluster.node_mut(2).start()?;
-        cluster.answers(2).await?;
+        copy_directory(&data, &old)?;
+        cluster.start_node(2).await?;
         cluster.healthy().await?;
-        cluster.cli().run("put k v")?.expect_code(0)?;
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
-        copy(&old, &data)?;
-        cluster.node_mut(2).start()?;
-        cluster.answers(2).await?;
+        cluster.cli().ok("put k v")?;
+        cluster.kill(1..=3)?;
+        copy_directory(&old, &data)?;
+        cluster.start_node(2).await?;
         let alone = cluster.cli_at(2).run("--timeout 1s put k outside")?;
         ensure!(alone.code == 3 || alone.code == 4, "one of three took a write: {alone:?}");
         let log_before = cluster.node(2).log().len();
         cluster.node_mut(1).start()?;
-        let status = cluster.node_mut(2).ended(Duration::from_secs(20)).await?;
+        let status = cluster.node_mut(2).ended(PATIENCE).await?;
         ensure!(status.code() == Some(1), "it ended with {status}");
         let log = cluster.node(2).log().split_off(log_before);
         ensure!(log.contains("rolled back"), "it does not say why it ended");
         ensure!(!log.contains("connected node"), "it exchanged something");
         cluster.node_mut(3).start()?;
-        let answer = cluster.cli().run("--timeout 20s -o raw get k")?.expect_code(0)?;
-        ensure!(answer.stdout == b"v", "{answer:?}");
-        Ok(())
+        has(cluster, "v")
     });
 }
 
@@ -294,7 +257,7 @@ fn a_node_that_has_moved_is_found_there_or_ends_and_names_both_addresses() {
         };
         cluster.node_mut(3).set_arguments(arguments(&wrong));
         cluster.node_mut(3).start()?;
-        let status = cluster.node_mut(3).ended(Duration::from_secs(20)).await?;
+        let status = cluster.node_mut(3).ended(PATIENCE).await?;
         ensure!(status.code() == Some(1), "it ended with {status}");
         let log = cluster.node(3).log();
         ensure!(log.contains(&format!("know this node as {known}")), "it names no address");
@@ -312,8 +275,7 @@ fn a_single_node_serves_and_keeps_its_data_and_an_empty_one_refuses_seeds() {
         default_has(cluster, 1, Splits::Auto).await?;
         client.put("k", "v").await?;
         cluster.node_mut(1).kill()?;
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
+        cluster.start_node(1).await?;
         cluster.healthy().await?;
         let entry = client.get("k").await?.context("lost")?;
         ensure!(entry.value == "v" && entry.version == 1, "{entry:?}");

@@ -7,24 +7,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use holdfast_model::{ClusterMap, ETCD_KEYSPACE, position};
-use holdfast_tests::{Cli, Cluster, Options, eventually, http_get, scenario};
+use holdfast_tests::{Cli, Cluster, Options, ensure_eventually, http_get, scenario, until};
 use holdfast_wire::v1;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::encryption::{Certificates, found};
+use crate::fixtures::FULL_DISK;
 
-/// Longest time until reports and reality agree.
-const LIMIT: Duration = Duration::from_secs(40);
 /// Time after which a request counts as failed.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// Settings with which a node considers its disk full.
-const FULL: [&str; 4] = [
-    "--set",
-    "disk.read_only_below_bytes=1000000000000000",
-    "--set",
-    "disk.recover_above_bytes=2000000000000000",
-];
 
 /// The requests that a range served through one node.
 #[derive(Clone, Copy, Debug)]
@@ -116,7 +108,7 @@ async fn agree(
     nodes: &[usize],
     expected: impl Fn(&Status) -> Result<()>,
 ) -> Result<()> {
-    eventually(LIMIT, async || {
+    until(async || {
         let status = Status::of(cli)?;
         expected(&status)?;
         let reality = Reality::through(cluster, nodes).await?;
@@ -126,7 +118,8 @@ async fn agree(
             ensure!(status.code == 3 && !status.said.contains("all ranges available"));
         }
 
-        cli.run("--timeout 200ms cluster wait")?.expect_code(status.code)?;
+        let limit = if status.code == 0 { "5s" } else { "200ms" };
+        cli.exits(&format!("--timeout {limit} cluster wait"), status.code)?;
         let unavailable = unavailable_by_metrics(cluster, nodes)?;
         let unreadable = reality.without(|one| one.reads);
         ensure!(unavailable == unreadable, "alert for {unavailable:?}, but {unreadable:?} fail");
@@ -178,11 +171,10 @@ fn is_healthy(status: &Status) -> Result<()> {
     Ok(())
 }
 
-async fn restart(cluster: &mut Cluster, node: usize, arguments: &[&str]) -> Result<()> {
+async fn restart(cluster: &mut Cluster, node: usize, settings: &[&str]) -> Result<()> {
     cluster.node_mut(node).stop().await?;
-    cluster.node_mut(node).set_arguments(arguments.iter().map(|&one| one.to_owned()).collect());
-    cluster.node_mut(node).start()?;
-    cluster.answers(node).await.map(drop)
+    cluster.node_mut(node).configure(settings);
+    cluster.start_node(node).await
 }
 
 #[test]
@@ -199,9 +191,9 @@ fn five_nodes_report_a_zone_that_is_cut_off_and_two_lost_nodes() {
         agree(cluster, &cluster.cli(), &all, is_healthy).await?;
         cut(true);
         let create = "keyspace create late --ranges 8";
-        eventually(LIMIT, async || cluster.cli_at(3).run(create)?.expect_code(0)).await?;
+        until(async || cluster.cli_at(3).ok(create)).await?;
         let ranges = |cli: Cli| -> Result<usize> {
-            let listed = cli.run("-o json cluster ranges")?.expect_code(0)?.text();
+            let listed = cli.ok("-o json cluster ranges")?.text();
             Ok(serde_json::from_str::<Vec<Value>>(&listed)?.len())
         };
         let current = ranges(cluster.cli_at(3))?;
@@ -219,8 +211,7 @@ fn five_nodes_report_a_zone_that_is_cut_off_and_two_lost_nodes() {
         cut(false);
         cluster.healthy().await?;
 
-        cluster.node_mut(2).kill()?;
-        cluster.node_mut(3).kill()?;
+        cluster.kill([2, 3])?;
         agree(cluster, &cluster.cli(), &[1, 4, 5], |status| {
             ensure!(!status.unwritable.is_empty(), "{status:?}");
             status.says("unavailable: no leader has a quorum")
@@ -233,17 +224,17 @@ fn five_nodes_report_a_zone_that_is_cut_off_and_two_lost_nodes() {
 fn three_nodes_report_a_quota_a_full_disk_and_a_lost_majority() {
     scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("keyspace create app --ranges 2 --quota 10KiB")?.expect_code(0)?;
+        cli.ok("keyspace create app --ranges 2 --quota 10KiB")?;
         cli.run_with("--keyspace app put big -", &[b'x'; 20_000])?.expect_code(0)?;
         agree(cluster, &cli, &[1, 2, 3], |status| {
             ensure!(status.unwritable.len() == 2, "{status:?}");
             status.says("keyspace \"app\" rejects writes: its quota is reached")
         })
         .await?;
-        cli.run("cluster wait --ignore-quotas")?.expect_code(0)?;
-        cli.run("keyspace drop app --yes")?.expect_code(0)?;
+        cli.ok("cluster wait --ignore-quotas")?;
+        cli.ok("keyspace drop app --yes")?;
 
-        restart(cluster, 3, &FULL).await?;
+        restart(cluster, 3, &FULL_DISK).await?;
         cluster.node_mut(2).kill()?;
         agree(cluster, &cli, &[1, 3], |status| status.says("reject writes: free disk space"))
             .await?;
@@ -258,8 +249,7 @@ fn three_nodes_report_a_quota_a_full_disk_and_a_lost_majority() {
         for lost in [2, 3] {
             std::fs::remove_dir_all(cluster.node(lost).data())?;
             cluster.node_mut(lost).set_arguments(Vec::new());
-            cluster.node_mut(lost).start()?;
-            cluster.answers(lost).await?;
+            cluster.start_node(lost).await?;
         }
         agree(cluster, &cli, &[1], |status| {
             ensure!(!status.said.contains("upgrade"), "{status:?}");
@@ -275,7 +265,7 @@ fn a_node_that_only_clients_cannot_reach_is_not_reported_down() {
         // The system accepts connections to this port, but nothing responds to them.
         let deaf = std::net::TcpListener::bind("127.0.0.1:0")?;
         let advertised = format!("advertise.client={}", deaf.local_addr()?);
-        restart(cluster, 3, &["--set", &advertised]).await?;
+        restart(cluster, 3, &[&advertised]).await?;
         agree(cluster, &cluster.cli_at(1), &[1, 2, 3], |status| {
             is_healthy(status)?;
             status.says("is unreachable from here")?;
@@ -295,7 +285,7 @@ fn a_cluster_that_grows_from_one_node_is_not_healthy_while_it_depends_on_it() {
         cluster.add_node().await?;
         let cli = cluster.cli();
         // The new replicas vote after a minute. Until then, no moment may look healthy.
-        eventually(LIMIT, async || {
+        until(async || {
             let wait = cli.run("--timeout 200ms cluster wait")?;
             assert_eq!(wait.code, 3, "{wait:?}");
             let status = Status::of(&cli)?;
@@ -303,9 +293,9 @@ fn a_cluster_that_grows_from_one_node_is_not_healthy_while_it_depends_on_it() {
             status.says("still depend on one node")
         })
         .await?;
-        let overview = http_get(&cluster.node(1).http, "/console/api/overview")?.body;
-        ensure!(overview.contains("\"level\":\"warn\""), "{overview}");
-        let waited = cli.run("cluster wait")?.expect_code(0)?;
+        let overview = || http_get(&cluster.node(1).http, "/console/api/overview");
+        ensure_eventually!(overview()?.body.contains("\"level\":\"warn\""));
+        let waited = cli.ok("cluster wait")?;
         let mut warnings = waited.stderr.lines().filter(|line| line.contains("warning"));
         ensure!(!warnings.any(|line| line.contains("on one node")), "{waited:?}");
         cluster.node_mut(1).kill()?;
@@ -326,7 +316,7 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
         };
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         certificates.expire(3, now_s + 3_000);
-        eventually(LIMIT, async || {
+        until(async || {
             let said = status(cluster).await?.expect_code(0)?.stderr;
             ensure!(
                 said.contains("the certificate in [tls] expires in less than an hour"),
@@ -339,7 +329,7 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
         let mut opened = cluster.rpc(3).await?.cluster();
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         certificates.expire(3, now_s + 8);
-        eventually(LIMIT, async || {
+        until(async || {
             let unready = opened.status(v1::StatusRequest::default()).await?.into_inner().unready;
             ensure!(unready.contains("has expired"), "{unready:?}");
             ensure!(cluster.status(3).await.is_err(), "clients can still connect");
@@ -349,8 +339,9 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
             Ok(())
         })
         .await?;
-        let reality = Reality::through(cluster, &[1, 2]).await?;
-        ensure!(reality.0.iter().all(|one| one.writes), "{:?}", reality.0);
+        ensure_eventually!(
+            Reality::through(cluster, &[1, 2]).await?.0.iter().all(|one| one.writes)
+        );
         Ok(())
     });
 }
@@ -364,7 +355,7 @@ fn nodes_without_a_replica_report_that_a_range_has_no_disk_space() {
         for replica in range.replicas.iter().take(2) {
             let address = &map.nodes[&replica.node].client_address;
             let node = (1..=4).find(|i| cluster.node(*i).client == *address).context("a node")?;
-            restart(cluster, node, &FULL).await?;
+            restart(cluster, node, &FULL_DISK).await?;
         }
         agree(cluster, &cluster.cli(), &[1, 2, 3, 4], |status| {
             ensure!(status.unwritable.contains(&range.id.0), "{status:?}");

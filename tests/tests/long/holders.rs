@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
 use holdfast_client::{Client, Error, Lease};
 use holdfast_runtime::sleep;
-use holdfast_tests::{Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cluster, Options, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
 use holdfast_wire::etcd::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use holdfast_wire::etcd::v3electionpb::{CampaignRequest, election_client::ElectionClient};
@@ -16,7 +16,7 @@ use holdfast_wire::etcd::v3lockpb::{LockRequest, lock_client::LockClient};
 use holdfast_wire::v1;
 use serde_json::Value;
 
-use crate::support::etcd::{self, PATIENCE};
+use crate::support::etcd;
 
 const TTL: Duration = Duration::from_secs(2);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -25,21 +25,14 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The first number that Lua clients round.
 const LUA_END: u64 = 100_000_000_000_000;
 
-/// Runs a command at node 1, with the cluster's directory for `DIR`, and returns its JSON. Other
-/// futures continue meanwhile.
+/// Runs a command at node 1, and returns its JSON. Other futures continue meanwhile.
 async fn run(cluster: &Cluster, line: &str) -> Result<Value> {
-    let directory = cluster.folder();
-    let words = line.split(' ').map(|word| word.replace("DIR", &directory.to_string_lossy()));
-    let words = ["-o", "json", "--timeout", "60s"].map(String::from).into_iter().chain(words);
-    let running = cluster.cli_at(1).start(words)?;
-    let finished = tokio::task::spawn_blocking(move || running.finish()).await??;
-    Ok(serde_json::from_slice(&finished.expect_code(0).context(line.to_owned())?.stdout)?)
+    cluster.cli_at(1).json_async(&format!("--timeout 60s {line}")).await
 }
 
 /// Returns a client without sessions or a map from before a restore.
 async fn connect(cluster: &Cluster, keyspace: &str) -> Result<Client> {
-    let builder = Client::builder([cluster.node(1).client.clone()]).keyspace(keyspace);
-    Ok(builder.deadline(PATIENCE).connect().await?)
+    Ok(cluster.client_at(1).keyspace(keyspace).connect().await?)
 }
 
 async fn write(cluster: &Cluster, keyspace: &str) -> Result<u64> {
@@ -163,7 +156,7 @@ impl Contest {
 
     /// Waits until every office has had a holder after `time`.
     async fn held_after(&self, time: Instant) -> Result<()> {
-        eventually(PATIENCE, async || {
+        until(async || {
             for office in OFFICES {
                 let is_later = |one: &Term| one.office == office && one.end > one.start.max(time);
                 ensure!(self.terms.borrow().iter().any(is_later), "{office:?} has no holder");
@@ -193,7 +186,7 @@ impl Contest {
 fn holders_learn_of_a_restore_within_their_ttl() {
     scenario(Options::nodes(1), async |cluster| {
         run(cluster, "keyspace create shop --ranges 1 --splits never").await?;
-        run(cluster, "backup create DIR/store").await?;
+        run(cluster, "backup create store").await?;
         let cuts =
             [("shop", write(cluster, "shop").await?), ("etcd", write(cluster, "etcd").await?)];
         let client = connect(cluster, "shop").await?;
@@ -203,11 +196,11 @@ fn holders_learn_of_a_restore_within_their_ttl() {
         let operator = async {
             contest.held_after(Instant::now()).await?;
             // This backup lists the leases of the holders, whose keys are newer than the cuts.
-            run(cluster, "backup create DIR/store").await?;
+            run(cluster, "backup create store").await?;
             let from = Instant::now();
             for (keyspace, revision) in cuts {
                 let choice = format!("--keyspace {keyspace} --revision {revision}");
-                run(cluster, &format!("restore DIR/store {choice} --replace --yes")).await?;
+                run(cluster, &format!("restore store {choice} --replace --yes")).await?;
             }
             let to = Instant::now() + TTL;
             contest.held_after(to + TTL / 4).await?;
@@ -231,7 +224,7 @@ fn holder_notices_that_its_key_is_deleted() {
         client.delete("semaphore/{pool}/slots/0").await?;
         client.delete("election/{leader}/slots/0").await?;
         let are_lost = || permit.is_lost() && leadership.is_lost();
-        eventually(PATIENCE, async || are_lost().then_some(()).context("one is still held")).await
+        until(async || are_lost().then_some(()).context("one is still held")).await
     });
 }
 
@@ -248,9 +241,9 @@ fn lease_survives_a_replacement_only_with_the_same_keys() {
             }
             same.push(client.grant_lease("unused", HOUR).await?);
             let changed = client.grant_lease("lock", HOUR).await?;
-            run(cluster, "backup create DIR/store").await?;
+            run(cluster, "backup create store").await?;
             let choice = format!("--keyspace {name} --as {name}-copy{ranges}");
-            run(cluster, &format!("restore DIR/store {choice} --yes")).await?;
+            run(cluster, &format!("restore store {choice} --yes")).await?;
 
             // The copy is complete before this write.
             client.put("lock", "").lease(changed.id()).await?;
@@ -278,7 +271,7 @@ fn lease_survives_a_replacement_only_with_the_same_keys() {
 fn restore_under_a_free_name_ends_all_leases_and_counts_missing_keys() {
     scenario(Options::nodes(1), async |cluster| {
         run(cluster, "keyspace create shop --ranges 1 --splits never").await?;
-        run(cluster, "backup create DIR/store").await?;
+        run(cluster, "backup create store").await?;
         for name in ["shop", "etcd"] {
             let client = connect(cluster, name).await?;
             let early = register(&client, "early").await?;
@@ -286,9 +279,9 @@ fn restore_under_a_free_name_ends_all_leases_and_counts_missing_keys() {
             let revision = write(cluster, name).await?;
             brief.revoke().await?;
             let late = register(&client, "late").await?;
-            run(cluster, "backup create DIR/store").await?;
+            run(cluster, "backup create store").await?;
             let choice = format!("--keyspace {name} --revision {revision} --as {name}-copy");
-            let restored = run(cluster, &format!("restore DIR/store {choice} --yes")).await?;
+            let restored = run(cluster, &format!("restore store {choice} --yes")).await?;
             let copy = connect(cluster, &format!("{name}-copy")).await?;
             let leases = [early, late].map(|lease| copy.lease(lease.id()));
             let renewable = try_join_all(leases.iter().map(is_renewable)).await?;
@@ -304,8 +297,8 @@ fn restore_under_a_free_name_ends_all_leases_and_counts_missing_keys() {
 fn keyspace_that_begins_at_the_floor_has_its_whole_history() {
     scenario(Options::nodes(1), async |cluster| {
         write(cluster, "default").await?;
-        run(cluster, "backup create DIR/store").await?;
-        run(cluster, "restore DIR/store --replace --yes").await?;
+        run(cluster, "backup create store").await?;
+        run(cluster, "restore store --replace --yes").await?;
         for (kind, end) in [("native", 1 << 53), ("etcd", LUA_END)] {
             let name = format!("new-{kind}");
             run(cluster, &format!("keyspace create {name} --kind {kind}")).await?;
@@ -340,13 +333,13 @@ fn etcd_revisions_grow_and_keep_their_scale() {
         for (round, above, end) in [("short", 0, LUA_END), ("long", MICROSECONDS, 1 << 53)] {
             advance(cluster, "etcd", above).await?;
             let mut last = write(cluster, "etcd").await?;
-            run(cluster, "backup create DIR/store").await?;
-            run(cluster, &format!("etcd export DIR/{round}.db")).await?;
+            run(cluster, "backup create store").await?;
+            run(cluster, &format!("etcd export {round}.db")).await?;
             for (keyspace, line) in [
-                ("#-1", "--keyspace #-1 etcd import DIR/#.db"),
-                ("#-2", "restore DIR/store --keyspace etcd --as #-2"),
-                ("#-3", "restore DIR/store --keyspace etcd --as #-3"),
-                ("etcd", "restore DIR/store --keyspace etcd --replace"),
+                ("#-1", "--keyspace #-1 etcd import #.db"),
+                ("#-2", "restore store --keyspace etcd --as #-2"),
+                ("#-3", "restore store --keyspace etcd --as #-3"),
+                ("etcd", "restore store --keyspace etcd --replace"),
                 // In the second round, only the replaced keyspace counts in microseconds.
                 ("etcd", "keyspace replace etcd --with short-1"),
             ] {
@@ -389,23 +382,19 @@ fn recovery_ends_the_leases_of_ranges_that_lost_writes() {
         {
             held.push((name, end, register(&connect(cluster, name).await?, "{a}").await?, 0));
         }
-        run(cluster, "backup create DIR/store").await?;
+        run(cluster, "backup create store").await?;
         // Once every replica has the leases, the survivors do.
-        eventually(PATIENCE, async || cluster.cli().run("check")?.expect_code(0)).await?;
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        until(async || cluster.cli().ok("check")).await?;
+        let client = cluster.client().await?;
         cluster.node_mut(1).kill()?;
         for (name, _, lease, last) in &mut held {
             *last = client.keyspace(name).put("{a}/lock", "").lease(lease.id()).await?.revision.0;
         }
-        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        cluster.kill([2, 3])?;
         cluster.node_mut(1).start()?;
 
-        let recover = "cluster recover --lost 2,3 --from DIR/store";
-        eventually(PATIENCE, async || {
-            sleep(TTL / 4).await;
-            run(cluster, &format!("{recover} --dry-run")).await
-        })
-        .await?;
+        let recover = "cluster recover --lost 2,3 --from store";
+        until(async || run(cluster, &format!("{recover} --dry-run")).await).await?;
         run(cluster, &format!("{recover} --yes")).await?;
         intact.renew().await?;
         for (name, end, lease, last) in held {

@@ -1,14 +1,13 @@
 //! The answers of every command with `-o json`, compared with those in `docs/reference/json.md`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_tests::{Cli, Cluster, Finished, Options, Running, binary, scenario, shared};
+use holdfast_tests::{Finished, Options, Running, binary, scenario, until};
 use serde_json::{Deserializer, Value, json};
 
+use crate::checkout::{Checkout, read};
 use crate::support::surface::{entries, is_whole};
 
 /// Stands for any value, for further fields, and for further documents.
@@ -37,11 +36,6 @@ impl Example {
     /// Whether it runs the command `name`.
     fn runs(&self, name: &str) -> bool {
         format!("{} ", self.command).contains(&format!("{name} "))
-    }
-
-    /// Returns the documents that are shown on standard output.
-    fn documents(&self) -> Result<Vec<Value>> {
-        documents(self.results.trim_end_matches("\n…\n"))
     }
 }
 
@@ -154,9 +148,9 @@ fn shapes_are_told_apart() {
 
 #[test]
 fn a_pipe_gets_results_alone_and_what_is_missing_or_refused_is_on_standard_error() {
-    shared(async |cluster| {
+    scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
-        cli.run("put json/a 1")?.expect_code(0)?;
+        cli.ok("put json/a 1")?;
         for (line, code, results) in [
             ("get json/none", 1, 0),
             ("mget json/none json/a json/no", 1, 1),
@@ -166,7 +160,7 @@ fn a_pipe_gets_results_alone_and_what_is_missing_or_refused_is_on_standard_error
             ("put json/a", 2, 0),
             ("--keyspace json-none get a", 2, 0),
         ] {
-            let finished = cli.run(&format!("-o json {line}"))?.expect_code(code)?;
+            let finished = cli.exits(&format!("-o json {line}"), code)?;
             ensure!(finished.text().lines().count() == results, "{line}: {finished:?}");
             let refusals = documents(&finished.stderr)?.len();
             ensure!(refusals > 0, "{line}: {finished:?}");
@@ -213,8 +207,7 @@ fn add_fields(value: &Value, found: &mut BTreeSet<String>) {
 
 #[test]
 fn every_released_field_is_on_the_page() -> Result<()> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/json.md");
-    let (examples, mut present) = (examples(&fs::read_to_string(page)?)?, BTreeSet::new());
+    let (examples, mut present) = (examples(&read("docs/reference/json.md")?)?, BTreeSet::new());
     for name in commands()? {
         let mut fields = BTreeSet::new();
         for example in examples.iter().filter(|example| example.runs(&name)) {
@@ -225,80 +218,27 @@ fn every_released_field_is_on_the_page() -> Result<()> {
     is_whole("json.txt", &present)
 }
 
-/// A shell in a folder with a local cluster; dropping it removes the cluster in any case.
-struct Shell {
-    cli: Cli,
-    folder: PathBuf,
-    host: String,
-    port_base: u16,
-}
-
-impl Shell {
-    /// Returns a shell whose cluster gets the addresses of the only node of `cluster`.
-    fn beside(cluster: &Cluster) -> Result<Self> {
-        let node = cluster.node(1);
-        let (host, port) = node.client.split_once(':').context("no port")?;
-        let port_base = port.parse::<u16>()? - 1;
-        let folder = node.folder().join("json");
-        fs::create_dir_all(&folder)?;
-        let endpoints = [1, 2, 3].map(|i| format!("{host}:{}", port_base + i));
-        Ok(Self { cli: Cli::new(&endpoints), folder, host: host.to_owned(), port_base })
-    }
-
-    /// Returns `page` with the addresses of this cluster, and with an end for what has none.
-    fn fitted(&self, page: &str) -> String {
-        let page = page.replace("$ holdfast elect ", &format!("$ {INTERRUPTED} holdfast elect "));
-        (1..=3).fold(page, |page, i| {
-            let peer = format!("{}:{}", self.host, self.port_base + 10 + i);
-            page.replace(&format!("127.0.0.1:741{i}"), &peer)
-        })
-    }
-
-    /// Runs a line of the page. Commands on the local cluster get its addresses.
-    fn run(&self, line: &str) -> Result<Finished> {
-        let place = format!("--address {} --port-base {}", self.host, self.port_base);
-        let script = format!(
-            r#"holdfast() {{
-                if [ "$1" = local ]; then set -- "$@" {place}; fi
-                command holdfast "$@"
-            }}
-            {line}"#
-        );
-        let holdfast = self.cli.command([""; 0]);
-        let mut shell = Command::new("sh");
-        for (name, value) in holdfast.get_envs() {
-            shell.env(name, value.unwrap_or_default());
-        }
-        let programs = Path::new(holdfast.get_program()).parent().context("no folder")?;
-        shell.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
-        shell.env("HOLDFAST_OUTPUT", "json").current_dir(&self.folder);
-        shell.args(["-c", &script]);
-        Running::start(shell, b"")?.finish()
-    }
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        // If this fails, the next run finds its ports in use.
-        let _ = self.run("holdfast local wipe");
-    }
-}
-
 #[test]
 fn every_command_prints_json_as_the_page_shows_it() {
-    // The scenario provides a permit for one cluster, a folder and addresses.
     scenario(Options::nodes(1).left_empty(), async |cluster| {
-        let shell = Shell::beside(cluster)?;
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/json.md");
-        let examples = examples(&shell.fitted(&fs::read_to_string(page)?))?;
+        let checkout = Checkout::beside(cluster, &[])?;
+        let page = checkout.fitted(&read("docs/reference/json.md")?);
+        let page = page.replace("$ holdfast elect ", &format!("$ {INTERRUPTED} holdfast elect "));
+        let examples = examples(&page)?;
         for name in commands()?.iter().filter(|name| !WITHOUT.contains(&name.as_str())) {
             let is_shown = examples.iter().any(|example| example.runs(name));
             ensure!(is_shown, "the page does not show `{name}`");
         }
-        shell.run("holdfast local start")?.expect_code(0)?;
+        checkout.bash(&format!("{PATH}; holdfast local start"))?.expect_code(0)?;
         for example in &examples {
-            let finished = shell.run(&example.command)?;
-            check(example, &finished).with_context(|| format!("{example:?}\n{finished:?}"))?;
+            let run = async || {
+                let line = format!("{PATH} HOLDFAST_OUTPUT=json; {}", example.command);
+                let finished = checkout.bash(&line)?;
+                check(example, &finished).with_context(|| format!("{example:?}\n{finished:?}"))
+            };
+            // These have short time limits, or report a passing state.
+            let may_repeat = ["timeout", "status"].iter().any(|word| example.runs(word));
+            if may_repeat { until(run).await? } else { run().await? }
         }
         Ok(())
     });

@@ -1,18 +1,9 @@
 //! Changes and counts of keyspaces in a new cluster, with users, and while nodes are down.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cluster, Options, PATIENCE, scenario, until};
 use holdfast_wire::v1::AlterKeyspaceRequest;
 use serde_json::Value;
-
-/// Longest wait for a leader or a change on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-fn json(cli: &Cli, line: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&cli.run(&format!("-o json {line}"))?.expect_code(0)?.stdout)?)
-}
 
 /// Requires that node `i` is at its newest version and accepts changes that need it, at once.
 async fn is_final(cluster: &Cluster, i: usize) -> Result<()> {
@@ -32,20 +23,14 @@ async fn is_final(cluster: &Cluster, i: usize) -> Result<()> {
 #[test]
 fn every_node_of_a_new_cluster_is_at_the_final_version_at_once_and_after_a_restart() {
     scenario(Options::nodes(3).left_empty(), async |cluster| {
-        for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-        }
-        for i in 1..=3 {
-            cluster.answers(i).await?;
-        }
-        cluster.found().await?;
+        cluster.start_all().await?;
+        until(async || cluster.found().await).await?;
         for i in (1..=3).rev() {
             is_final(cluster, i).await?;
         }
         cluster.healthy().await?;
         cluster.node_mut(3).stop().await?;
-        cluster.node_mut(3).start()?;
-        cluster.answers(3).await?;
+        cluster.start_node(3).await?;
         is_final(cluster, 3).await
     });
 }
@@ -54,26 +39,26 @@ fn every_node_of_a_new_cluster_is_at_the_final_version_at_once_and_after_a_resta
 fn with_nodes_down_a_factor_of_1_needs_yes_and_a_count_is_complete_or_missing() {
     scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli_at(1);
-        cli.run("keyspace create spread --ranges 8 --replication-factor 1")?.expect_code(0)?;
-        cli.run("--timeout 30s mset a=1 b=2 c=3")?.expect_code(0)?;
+        cli.ok("keyspace create spread --ranges 8 --replication-factor 1")?;
+        cli.ok("mset a=1 b=2 c=3")?;
         cluster.node_mut(3).stop().await?;
         let lower = "keyspace alter default --replication-factor 1";
-        let refused = cli.run(&format!("{lower} --history 1h"))?.expect_code(2)?;
+        let refused = cli.exits(&format!("{lower} --history 1h"), 2)?;
         for part in ["node 3 is down", "loses their data permanently", "--yes"] {
             ensure!(refused.stderr.contains(part), "{refused:?}");
         }
-        let kept = json(&cli, "--timeout 30s keyspace show default")?;
+        let kept = cli.json("keyspace show default")?;
         ensure!(kept["replication_factor"] == 3 && kept["history"] == "10m", "{kept}");
         ensure!(kept["live_keys"] == 3, "two replicas are enough: {kept}");
-        let partial = cli.run("--timeout 1s -o json keyspace show spread")?.expect_code(0)?;
+        let partial = until(async || cli.ok("--timeout 1s -o json keyspace show spread")).await?;
         ensure!(partial.stderr.contains("cannot count the keys"), "{partial:?}");
         let partial: Value = serde_json::from_slice(&partial.stdout)?;
         let figures = ["live_keys", "live_bytes", "data_bytes"];
         ensure!(figures.iter().all(|name| partial[name].is_null()), "{partial}");
-        let confirmed = cli.run(&format!("--timeout 30s {lower} --yes"))?.expect_code(0)?;
+        let confirmed = cli.ok(&format!("--timeout 30s {lower} --yes"))?;
         ensure!(!confirmed.stderr.contains("warning"), "{confirmed:?}");
-        eventually(PATIENCE, async || {
-            let shown = json(&cli, "keyspace show default")?;
+        until(async || {
+            let shown = cli.json("keyspace show default")?;
             ensure!(shown["replication_factor"] == 1, "{shown}");
             Ok(())
         })
@@ -95,11 +80,11 @@ fn any_permission_in_a_keyspace_allows_to_count_it_even_beyond_its_rate() {
             "auth user add root",
             "auth key add root",
         ] {
-            cli.run(line)?.expect_code(0)?;
+            cli.ok(line)?;
         }
-        let key = cli.run("auth key add anna")?.expect_code(0)?.text();
-        cli.run("auth enable")?.expect_code(0)?;
-        let shown = json(&cli.with_token(key.trim()), "keyspace show default")?;
+        let key = cli.ok("auth key add anna")?.text();
+        cli.ok("auth enable")?;
+        let shown = cli.with_token(key.trim()).json("keyspace show default")?;
         ensure!(shown["live_keys"] == 3, "{shown}");
         let request = holdfast_wire::v1::CountKeysRequest { keyspace: "etcd".into() };
         let mut request = tonic::Request::new(request);

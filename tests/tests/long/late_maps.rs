@@ -4,14 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, refusal, scenario};
+use holdfast_tests::{Cli, Cluster, Options, PATIENCE, refusal, scenario, until};
 use holdfast_wire::v1;
 use tonic::Request;
 
 /// The node that is cut off.
 const ALONE: usize = 3;
-/// Deadline of calls.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// A keyspace that is created while the node is cut off.
 const YOUNG: &str = "young";
 
@@ -43,14 +41,14 @@ async fn scan(cluster: &Cluster, keyspace: &str) -> Result<Vec<v1::Entry>, tonic
 
 fn commands_prefer_a_current_map_or_warn(cluster: &Cluster) -> Result<()> {
     let alone_first = Cli::new(&[ALONE, 1, 2].map(|i| cluster.node(i).client.clone()));
-    for line in ["cluster ranges", "cluster map", "keyspace list"] {
-        let old = cluster.cli_at(ALONE).run(line)?.expect_code(0)?;
+    for line in ["cluster ranges", "cluster map", "--timeout 5s keyspace list"] {
+        let old = cluster.cli_at(ALONE).ok(line)?;
         let is_warned = old.stderr.contains("may be out of date");
         ensure!(is_warned && !old.text().contains(YOUNG), "{line}: {old:?}");
         let current = alone_first.run(line)?.expect_code(0)?;
         ensure!(current.text().contains(YOUNG), "{line}: {current:?}");
     }
-    let whole = cluster.cli_at(1).run("cluster map")?.expect_code(0)?;
+    let whole = cluster.cli_at(1).ok("cluster map")?;
     ensure!(whole.stderr.is_empty(), "{}", whole.stderr);
     Ok(())
 }
@@ -59,13 +57,12 @@ fn commands_prefer_a_current_map_or_warn(cluster: &Cluster) -> Result<()> {
 fn a_node_that_is_cut_off_does_not_deny_a_keyspace_that_was_created_meanwhile() {
     scenario(Options::nodes(3).linked(), async |cluster| {
         cluster.cut_off(ALONE, true);
-        let client = holdfast_client::Client::connect([cluster.node(1).client.clone()]).await?;
-        let client = client.with_deadline(PATIENCE)?;
+        let client = cluster.client_at(1).connect().await?;
         client.cluster().create_keyspace(YOUNG, 2, 0, None).await?;
         let map = cluster.rpc(ALONE).await?.cluster().map(v1::MapRequest {}).await?.into_inner();
         let is_late = map.keyspaces.iter().all(|keyspace| keyspace.name != YOUNG);
         ensure!(is_late, "node {ALONE} has heard of it: this shows nothing");
-        commands_prefer_a_current_map_or_warn(cluster)?;
+        until(async || commands_prefer_a_current_map_or_warn(cluster)).await?;
         let (_, info) = refusal(cluster.rpc(ALONE).await?.kv().put(put(YOUNG)).await)?;
         ensure!(info.code() != v1::ErrorCode::UnknownKeyspace, "a put was denied: {info:?}");
         let (_, info) = refusal(scan(cluster, YOUNG).await)?;
@@ -79,7 +76,8 @@ fn a_node_that_is_cut_off_does_not_deny_a_keyspace_that_was_created_meanwhile() 
             let (_, info) = refusal::<()>(Err(status))?;
             ensure!(info.code() == v1::ErrorCode::NotReady, "{info:?}");
         }
-        cluster.rpc(ALONE).await?.kv().put(put(YOUNG)).await.context("the cluster is whole")?;
+        cluster.healthy().await?;
+        until(async || Ok(cluster.rpc(ALONE).await?.kv().put(put(YOUNG)).await?)).await?;
         let entries = scan(cluster, YOUNG).await.context("the cluster is whole")?;
         ensure!(entries.len() == 1, "{entries:?}");
         // A keyspace that was never created is still an error of the caller.

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cli, Cluster, Finished, Options, Running, http_get, scenario};
+use holdfast_tests::{
+    Cli, Cluster, Finished, Options, PATIENCE, Running, http_get, scenario, until,
+};
 
 /// A local cluster; dropping it removes it in any case.
 struct Local {
@@ -42,9 +44,7 @@ impl Local {
     /// Runs a command beside the folder of the cluster.
     fn beside_it(&self, line: &str) -> Result<Finished> {
         let endpoints = format!("{}:{}", self.address, self.port_base + 1);
-        let mut command = Cli::new(&[endpoints]).command(line.split(' '));
-        command.current_dir(self.folder.parent().context("it is in a folder")?);
-        Running::start(command, b"")?.finish()
+        Cli::new(&[endpoints]).within(self.folder.parent().context("it is in a folder")?).run(line)
     }
 
     /// Returns the process ids by node.
@@ -67,7 +67,7 @@ impl Drop for Local {
 
 #[test]
 fn a_local_cluster_is_started_broken_mended_and_wiped() {
-    // The scenario provides a permit for one cluster, a folder and addresses.
+    // The scenario provides a folder and addresses.
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let local = Local::beside(cluster)?;
         let address = &local.address;
@@ -84,17 +84,17 @@ fn a_local_cluster_is_started_broken_mended_and_wiped() {
         ensure!(page.body.contains("<title>Holdfast</title>"), "{page:?}");
         let endpoints = [1, 2, 3].map(|i| format!("{address}:{}", local.port_base + i));
         let cli = Cli::new(&endpoints);
-        cli.run("put k v")?.expect_code(0)?;
+        cli.ok("put k v")?;
         let pids = local.pids()?;
         ensure!(pids.len() == 3, "{pids:?}");
         // A second start has nothing to do, and restarts nothing.
         local.run("start")?.expect_code(0)?;
         ensure!(local.pids()? == pids, "a second start replaced {pids:?}");
-        local.run("status")?.expect_code(0)?;
+        until(async || local.run("status")?.expect_code(0)).await?;
         local.run("kill 2")?.expect_code(0)?;
         local.run("status")?.expect_code(3)?;
         ensure!(local.pids()?.len() == 2, "a killed node has a process");
-        ensure!(cli.run("-o raw get k")?.expect_code(0)?.stdout == b"v", "lost with one node");
+        ensure!(cli.ok("-o raw get k")?.stdout == b"v", "lost with one node");
         local.run("start 2")?.expect_code(0)?;
         for node in 1..=3 {
             // A node can be restarted as soon as `kill` has returned.
@@ -103,7 +103,7 @@ fn a_local_cluster_is_started_broken_mended_and_wiped() {
         }
         local.run("start")?.expect_code(0)?;
         local.run("pause 1")?.expect_code(0)?;
-        cli.run("put k w")?.expect_code(0)?;
+        cli.ok("put k w")?;
         local.run("resume 1")?.expect_code(0)?;
         local.run("restart 3")?.expect_code(0)?;
         local.run("start")?.expect_code(0)?;
@@ -113,7 +113,7 @@ fn a_local_cluster_is_started_broken_mended_and_wiped() {
         ensure!(local.pids()?.is_empty(), "stopped nodes have processes");
         local.run("stop")?.expect_code(0)?;
         local.run("start")?.expect_code(0)?;
-        ensure!(cli.run("-o raw get k")?.expect_code(0)?.stdout == b"w", "lost by a restart");
+        ensure!(cli.ok("-o raw get k")?.stdout == b"w", "lost by a restart");
         local.run("wipe")?.expect_code(0)?;
         ensure!(!local.folder.exists(), "{} is left", local.folder.display());
         Ok(())
@@ -172,7 +172,7 @@ fn a_local_cluster_gets_encryption_keeps_it_and_loses_it() {
         for setting in ["tls.accept_plain=true", "tls.dir="] {
             local.run(&format!("restart --set {setting}"))?.expect_code(0)?;
         }
-        Cli::new(&[endpoint]).run("--timeout 30s get k")?.expect_code(0)?;
+        Cli::new(&[endpoint]).run("get k")?.expect_code(0)?;
         local.run("wipe")?.expect_code(0)?;
         ensure!(!local.folder.exists(), "{} is left", local.folder.display());
         Ok(())
@@ -197,13 +197,13 @@ fn an_encrypted_local_cluster_needs_no_options_beside_its_folder_and_certificate
         let options = files.map(|(name, file)| format!("{name} {}", file.display())).join(" ");
         let got = elsewhere.run(&format!("{options} -o raw get k"))?.expect_code(0)?;
         ensure!(got.stdout == b"v", "{got:?}");
-        let client = Client::builder([format!("https://{endpoint}")]).ca(&ca);
+        let client = Client::builder([format!("https://{endpoint}")]).deadline(PATIENCE).ca(&ca);
         let client = client.certificate(&certificate, &key).connect().await?;
         // The new node gets a certificate of the same authority, and the old one keeps its own.
         local.run("start --nodes 2")?.expect_code(0)?;
         client.put("k", "w").await?;
-        local.run("status")?.expect_code(0)?;
-        let nodes = local.beside_it("cluster status")?.expect_code(0)?.text();
+        until(async || local.run("status")?.expect_code(0)).await?;
+        let nodes = until(async || local.beside_it("cluster status")?.expect_code(0)).await?.text();
         ensure!(nodes.matches("serving").count() == 2, "{nodes}");
         elsewhere.run(&format!("cert check {}", certs.display()))?.expect_code(0)?;
         local.run("wipe")?.expect_code(0)?;

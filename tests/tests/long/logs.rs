@@ -4,10 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_tests::{Options, eventually, http_get, scenario};
+use holdfast_tests::{Options, ensure_eventually, http_get, scenario, until};
 
-/// Longest time until a change is logged.
-const LIMIT: Duration = Duration::from_secs(20);
 /// Number of log lines that exceeds the capacity of a pipe.
 const LINES: usize = 700;
 
@@ -45,18 +43,11 @@ fn a_new_log_level_is_confirmed_and_debug_tells_of_requests() {
             std::fs::write(cluster.node(1).config(), next)?;
             cluster.node(1).hang_up()?;
             let confirmed = format!("level=\"{level}\"");
-            let logged = async |text: &str| {
-                eventually(LIMIT, async || {
-                    ensure!(cluster.node(1).log().contains(text), "{text:?} is not logged");
-                    Ok(())
-                })
-                .await
-            };
-            logged(&confirmed).await?;
+            cluster.node(1).logs(&confirmed).await?;
             let before = cluster.node(1).log().len();
             client.put("logs/level", level).await?;
             if tells {
-                logged("operation=\"put\"").await?;
+                cluster.node(1).logs("operation=\"put\"").await?;
             } else {
                 ensure!(!cluster.node(1).log()[before..].contains("operation"), "still told");
             }
@@ -71,7 +62,7 @@ fn the_audit_log_goes_on_in_a_file_of_its_own_after_it_was_renamed() {
         let (client, path) = (cluster.client().await?, cluster.node(1).data().join("audit.log"));
         let put = async |key: &'static str| {
             client.put(key, "x").await?;
-            eventually(LIMIT, async || {
+            until(async || {
                 let told = std::fs::read_to_string(&path)?;
                 ensure!(told.contains(&format!("\"key\":\"{key}\"")), "{key} is not in {told:?}");
                 Ok(())
@@ -85,7 +76,7 @@ fn the_audit_log_goes_on_in_a_file_of_its_own_after_it_was_renamed() {
         std::fs::rename(&path, &old)?;
         cluster.node(1).hang_up()?;
         // The node opens the new file soon, and writes on in the old one until then.
-        eventually(LIMIT, async || {
+        until(async || {
             client.put("meanwhile", "x").await?;
             ensure!(path.exists(), "no new file");
             Ok(())
@@ -102,17 +93,13 @@ fn the_audit_log_goes_on_in_a_file_of_its_own_after_it_was_renamed() {
 fn replicas_that_wait_for_a_dead_node_do_not_flood_the_log() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.node_mut(3).kill()?;
-        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        let client = cluster.client().await?;
         client.cluster().create_keyspace("late", 1, 0, None).await?;
         let lines = || {
             let logs = cluster.node(1).log() + &cluster.node(2).log();
             logs.matches("cannot create the replicas yet").count()
         };
-        eventually(LIMIT, async || {
-            ensure!(lines() > 0, "the log does not tell it");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(lines() > 0, "the log does not tell it");
         // Time for many more attempts.
         tokio::time::sleep(Duration::from_secs(3)).await;
         ensure!(lines() <= 4, "{} lines", lines());

@@ -1,16 +1,15 @@
 //! Nodes that return without their data do not start an open or a second cluster unnoticed.
 
 use std::fs;
-use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::{
-    Cli, Cluster, Finished, Options, Running, binary, eventually, http_get, scenario,
+    Cluster, Finished, Options, PATIENCE, ensure_eventually, http_get, scenario, until,
 };
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::support::server;
+
 const OTHER_ID: &str = "cluster.id=12345678901234567890123456789012";
 const AUTH: &str = "cluster.initial_auth=true";
 
@@ -21,8 +20,7 @@ fn peers(cluster: &Cluster, count: usize) -> String {
 /// Starts node `i` with all nodes as founders, and with `settings`.
 fn start(cluster: &mut Cluster, i: usize, settings: &[&str]) -> Result<()> {
     let founders = format!("cluster.founders={}", peers(cluster, cluster.size()));
-    let settings = settings.iter().copied().chain([founders.as_str()]);
-    cluster.node_mut(i).set_arguments(settings.map(|set| format!("--set={set}")).collect());
+    cluster.node_mut(i).configure(&[settings, &[&founders]].concat());
     cluster.node_mut(i).start()
 }
 
@@ -39,7 +37,7 @@ fn fails(finished: Finished, code: i32, reason: &str) -> Result<()> {
 
 /// Waits until `cluster status` and `/readyz` of the empty node `i` both report `reason`.
 async fn waits_for(cluster: &Cluster, i: usize, reason: &str) -> Result<()> {
-    eventually(LIMIT, async || {
+    until(async || {
         let status = cluster.cli_at(i).run("cluster status")?;
         assert!(!status.stderr.contains("cluster init"), "{status:?}");
         let page = http_get(&cluster.node(i).http, "/readyz")?;
@@ -79,7 +77,7 @@ fn a_node_with_a_cluster_id_belongs_to_no_other_cluster() {
         let own_id = format!("cluster.id={id}");
         cluster.node_mut(3).kill()?;
         start(cluster, 3, &[OTHER_ID])?;
-        ensure!(cluster.node_mut(3).ended(LIMIT).await?.code() == Some(1));
+        ensure!(cluster.node_mut(3).ended(PATIENCE).await?.code() == Some(1));
         ensure!(cluster.node(3).log().contains("correct cluster.id or node.data_dir"));
         start(cluster, 3, &[&own_id])?;
         ensure!(cluster.answers(3).await?.node_id == 3);
@@ -90,7 +88,7 @@ fn a_node_with_a_cluster_id_belongs_to_no_other_cluster() {
         ensure!(cluster.status(3).await?.state == "empty");
         cluster.node_mut(3).kill()?;
         start(cluster, 3, &[&own_id])?;
-        eventually(LIMIT, async || cluster.cli_at(3).run("put k v")?.expect_code(0)).await?;
+        until(async || cluster.cli_at(3).ok("put k v")).await?;
         ensure!(cluster.status(3).await?.node_id == 4);
 
         (1..=cluster.size()).try_for_each(|i| lose_volume(cluster, i))?;
@@ -130,32 +128,23 @@ fn settings_that_cannot_work_are_refused_at_the_start() {
             ("cluster.id=1f26", 2, "32 hexadecimal digits"),
             (AUTH, 2, "requires TLS with client certificates"),
         ] {
-            let mut command = Command::new(binary("holdfastd"));
-            command.args(["--single", "--set", setting, "--config"]).arg(cluster.node(1).config());
-            fails(Running::start(command, b"")?.finish()?, code, reason)?;
+            let config = cluster.node(1).config().display().to_string();
+            fails(server(&["--single", "--set", setting, "--config", &config])?, code, reason)?;
         }
         Ok(())
     });
-}
-
-/// Starts a command in the directory of the test.
-fn launch(cluster: &Cluster, cli: &Cli, line: &str) -> Result<Running> {
-    fs::create_dir_all(cluster.folder())?;
-    let mut command = cli.command(line.split(' '));
-    command.current_dir(cluster.folder());
-    Running::start(command, b"")
 }
 
 /// Runs a command with the certificate of `user`.
 fn run_as(cluster: &Cluster, user: &str, line: &str) -> Result<Finished> {
     let dir = if user == "root" { "certs".to_owned() } else { format!("certs/{user}") };
     let files = format!("--cert {dir}/client.crt --key {dir}/client.key");
-    launch(cluster, &cluster.cli(), &format!("--ca certs/ca.crt {files} {line}"))?.finish()
+    cluster.cli().run(&format!("--ca certs/ca.crt {files} {line}"))
 }
 
 /// Tries to write as `shop` from before the bootstrap until the cluster denies it.
 async fn shop_is_denied(cluster: &Cluster) -> Result<()> {
-    eventually(LIMIT, async || {
+    until(async || {
         let put = run_as(cluster, "shop", "put early v")?;
         assert_ne!(put.code, 0, "the new cluster was open");
         fails(put, 2, "permission denied")
@@ -169,16 +158,12 @@ fn a_cluster_with_initial_auth_returns_closed_and_a_restore_brings_back_its_user
     scenario(Options::nodes(3).left_empty(), async |cluster| {
         let (host, _) = cluster.node(1).peer.rsplit_once(':').context("an address has a port")?;
         for line in ["ca", &format!("node n {host}"), "client root", "client shop"] {
-            launch(cluster, &cluster.cli(), &format!("cert {line}"))?.finish()?.expect_code(0)?;
+            cluster.cli().ok(&format!("cert {line}"))?;
         }
         let tls = format!("tls.dir={}", cluster.folder().join("certs/n").display());
         start(cluster, 1, &[&tls])?;
         (2..=3).try_for_each(|i| start(cluster, i, &[&tls, AUTH]))?;
-        eventually(LIMIT, async || {
-            ensure!(cluster.node(1).log().contains("set it on all nodes"), "no refusal");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(cluster.node(1).log().contains("set it on all nodes"), "no refusal");
         cluster.node_mut(1).kill()?;
         start(cluster, 1, &[&tls, AUTH])?;
         shop_is_denied(cluster).await?;
@@ -197,7 +182,7 @@ fn a_cluster_with_initial_auth_returns_closed_and_a_restore_brings_back_its_user
         shop_is_denied(cluster).await?;
         run_as(cluster, "root", "restore store --yes")?.expect_code(0)?;
         let read = async || run_as(cluster, "shop", "-o raw get orders/1")?.expect_code(0);
-        ensure!(eventually(LIMIT, read).await?.stdout == b"book");
+        ensure!(until(read).await?.stdout == b"book");
         shop_is_denied(cluster).await
     });
 }
@@ -206,9 +191,9 @@ fn a_cluster_with_initial_auth_returns_closed_and_a_restore_brings_back_its_user
 fn a_schedule_exits_once_all_its_endpoints_belong_to_another_cluster() {
     scenario(Options::nodes(2), async |cluster| {
         // This one starts first, and would be the first to exit.
-        let mut of_both = launch(cluster, &cluster.cli(), "--timeout 1s backup run both")?;
-        let of_first = launch(cluster, &cluster.cli_at(1), "--timeout 2s backup run first")?;
-        eventually(LIMIT, async || {
+        let mut of_both = cluster.cli().start("--timeout 4s backup run both".split(' '))?;
+        let of_first = cluster.cli_at(1).start("--timeout 5s backup run first".split(' '))?;
+        until(async || {
             let status = cluster.cli().run("-o json cluster status")?;
             let status: Value = serde_json::from_slice(&status.stdout)?;
             ensure!(status[0]["backups"][1].is_object(), "{status}");
@@ -216,9 +201,8 @@ fn a_schedule_exits_once_all_its_endpoints_belong_to_another_cluster() {
         })
         .await?;
         (1..=2).try_for_each(|i| lose_volume(cluster, i))?;
-        cluster.node_mut(1).start()?;
-        cluster.answers(1).await?;
-        cluster.cli().run("cluster init")?.expect_code(0)?;
+        cluster.start_node(1).await?;
+        cluster.cli().ok("cluster init")?;
         fails(of_first.finish()?, 3, "all endpoints now belong to another cluster")?;
         ensure!(of_both.is_running(), "node 2 may still return with the data");
         Ok(())

@@ -1,14 +1,15 @@
 //! Tests of real processes for `make test-long`: they are slow, or need the example programs.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-// The same authority as in the tests of the crate that encrypts.
 mod alerts;
+// The same authority as in the tests of the crate that encrypts.
 #[allow(clippy::unwrap_used)]
 #[path = "../../../crates/base/runtime/tests/all/authority.rs"]
 mod authority;
 mod backup_jobs;
 mod balance;
 mod borders;
+mod checkout;
 mod clocks;
 mod clones;
 mod crashes;
@@ -24,6 +25,7 @@ mod etcd_migration;
 mod etcd_switch;
 mod examples;
 mod file_conventions;
+mod fixtures;
 mod founding;
 mod health;
 mod holders;

@@ -10,13 +10,12 @@
 //! * `text`: not checked. Any other language is an error.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_tests::{Cli, Cluster, Finished, Options, Running, binary, example, scenario};
+use holdfast_tests::{Options, scenario};
+
+use crate::checkout::{Checkout, PATH, read, root};
+use crate::support::is_as_shown;
 
 /// The set-up commands that a page may show. A final space or `=` admits further arguments.
 const SET_UP: [(&str, Coverage); 9] = [
@@ -121,14 +120,6 @@ impl Page {
     }
 }
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-fn read(path: &str) -> Result<String> {
-    fs::read_to_string(root().join(path)).with_context(|| path.to_owned())
-}
-
 /// Joins `lines` without their common indentation.
 fn dedent(lines: &[&str]) -> String {
     let filled = lines.iter().filter(|line| !line.trim().is_empty());
@@ -207,77 +198,7 @@ fn check_cargo(command: &str, examples: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Whether `output` is what is `shown`, where `…` matches any text.
-fn is_as_shown(shown: &str, output: &str) -> bool {
-    let (shown, output) = (shown.trim_end(), output.trim_end());
-    let Some((first, others)) = shown.split_once('…') else { return shown == output };
-    let (middle, last) = others.rsplit_once('…').unwrap_or(("", others));
-    let Some(rest) = output.strip_prefix(first) else { return false };
-    let rest = middle.split('…').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
-    rest.is_some_and(|rest| rest.ends_with(last))
-}
-
-/// A directory that looks like a checkout after a build. Dropping it removes its local cluster.
-struct Checkout {
-    directory: PathBuf,
-    host: String,
-    port_base: u16,
-}
-
 impl Checkout {
-    /// Creates a checkout whose cluster gets the addresses of the only node of `cluster`.
-    fn beside(cluster: &Cluster, examples: &[String]) -> Result<Self> {
-        let node = cluster.node(1);
-        let (host, port) = node.client.split_once(':').context("no port")?;
-        let port_base = port.parse::<u16>()? - 1;
-        let directory = node.folder().join("manual");
-        let release = directory.join("target/release");
-        fs::create_dir_all(release.join("examples"))?;
-        symlink(root().join("Makefile"), directory.join("Makefile"))?;
-        symlink(binary("holdfastd"), release.join("holdfastd"))?;
-        for name in examples {
-            symlink(example(name), release.join("examples").join(name))?;
-        }
-        let wrapper = format!(
-            "#!/bin/sh\n\
-             [ \"$1\" != local ] || set -- \"$@\" --address {host} --port-base {port_base}\n\
-             exec '{}' \"$@\"\n",
-            binary("holdfast").display()
-        );
-        fs::write(release.join("holdfast"), wrapper)?;
-        fs::set_permissions(release.join("holdfast"), fs::Permissions::from_mode(0o755))?;
-        // On a terminal, curl shows no progress meter either.
-        fs::write(directory.join(".curlrc"), "silent\nshow-error\n")?;
-        Ok(Self { directory, host: host.to_owned(), port_base })
-    }
-
-    /// Returns the address that stands for port 7400 + `offset` of the documented cluster.
-    fn address(&self, offset: u16) -> String {
-        format!("{}:{}", self.host, self.port_base + offset)
-    }
-
-    /// Returns `text` with the addresses of this cluster.
-    fn fitted(&self, text: &str) -> String {
-        [1, 2, 3, 11, 12, 13, 21, 22, 23].into_iter().fold(text.to_owned(), |text, offset: u16| {
-            text.replace(&format!("127.0.0.1:{}", 7400 + offset), &self.address(offset))
-        })
-    }
-
-    fn bash(&self, script: &str) -> Result<Finished> {
-        let holdfast = Cli::new(&[1, 2, 3].map(|i| self.address(i))).command([""; 0]);
-        let mut bash = Command::new("bash");
-        for (name, value) in holdfast.get_envs() {
-            bash.env(name, value.unwrap_or_default());
-        }
-        // This test may itself be run by make.
-        for name in ["MAKEFLAGS", "MAKELEVEL", "MFLAGS", "NODES"] {
-            bash.env_remove(name);
-        }
-        bash.env("TMPDIR", &self.directory).env("CURL_HOME", &self.directory).env("no_proxy", "*");
-        bash.args(["-c", script]).current_dir(&self.directory).process_group(0);
-        Running::start(bash, b"")?.finish()
-    }
-
     /// Runs a make command without compiling anything.
     fn make(&self, command: &str) -> Result<()> {
         let finished = self.bash(&format!("{command} CARGO=true BIN=target/release"))?;
@@ -294,7 +215,7 @@ impl Checkout {
     fn check_session(&self, page: &Page) -> Result<()> {
         let mut exports: Vec<&str> = page.commands(Coverage::Session).collect();
         if exports.is_empty() {
-            exports.push("export PATH=\"$PWD/target/release:$PATH\"");
+            exports.push(PATH);
         }
         let mut script = format!("{PROLOGUE}{}\n", exports.join("\n"));
         for step in &page.steps {
@@ -318,16 +239,9 @@ impl Checkout {
     }
 }
 
-impl Drop for Checkout {
-    fn drop(&mut self) {
-        // If this fails, the next run finds its ports in use.
-        let _ = self.bash("target/release/holdfast local wipe");
-    }
-}
-
 /// Follows the page at `path` as a reader would.
 fn follow(path: &'static str) {
-    // The scenario provides a permit for one cluster, a folder and addresses.
+    // The scenario provides a folder and addresses.
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let page = Page::parse(&read(path)?)?;
         ensure!(!page.steps.is_empty() && !page.samples.is_empty(), "{path} shows too little");

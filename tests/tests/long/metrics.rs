@@ -7,11 +7,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Operation, ReadLevel, Splits};
-use holdfast_testkit::Random;
-use holdfast_tests::{Cluster, Options, eventually, http_get_as, refusal, scenario, shared};
+use holdfast_tests::{
+    Cluster, Options, PATIENCE, WAIT_MAX, files, http_get_as, refusal, scenario, until,
+};
 use holdfast_wire::v1;
-use tokio::sync::Mutex;
 use tokio::task::JoinSet;
+
+use crate::fixtures::{FULL_DISK, incompressible, invert};
+use crate::support::put_batch;
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 /// Metrics that describe the setup; they must not be 0, and need not change.
@@ -40,8 +43,6 @@ const RARE: [&str; 10] = [
     "holdfast_unfinished",
     "holdfast_unreadable_replicas",
 ];
-/// Longest time for the metrics of one phase to change.
-const PATIENCE: Duration = Duration::from_secs(100);
 /// Number of keys of a lease that ends.
 const LEASED_KEYS: usize = 100;
 /// Number of keys that are constantly overwritten, and the size of their values in bytes.
@@ -103,7 +104,7 @@ fn documented() -> Result<BTreeMap<String, String>> {
 
 #[test]
 fn the_document_lists_every_metric_with_its_type_and_no_other() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let page = Page::of(&cluster.node(1).http)?;
         let documented = documented()?;
         for (name, kind) in &page.types {
@@ -249,7 +250,7 @@ const STORAGE: [&str; 32] = [
 /// Creates a keyspace with all kinds of limits and writes to it until it refuses.
 async fn reach_limits(cluster: &Cluster) -> Result<()> {
     let limits = "--quota 1GiB --quota-keys 1000000 --rate 20 --rate-bytes 1MiB";
-    cluster.cli().run(&format!("keyspace create bounded --ranges 1 {limits}"))?.expect_code(0)?;
+    cluster.cli().ok(&format!("keyspace create bounded --ranges 1 {limits}"))?;
     let mut kv = cluster.rpc(1).await?.kv();
     let put = |key: u32| v1::PutRequest {
         keyspace: "bounded".to_owned(),
@@ -286,11 +287,11 @@ async fn record_old_backup(cluster: &Cluster) -> Result<()> {
     let mut schedules = v1::backup_schedules_client::BackupSchedulesClient::new(channel);
     schedules.claim(claim).await?;
     schedules.update(update).await?;
-    let status = eventually(PATIENCE, async || {
-        let status = cluster.cli().run("cluster status")?.expect_code(0)?;
+    let status = until(async || {
+        let status = cluster.cli().ok("cluster status")?;
         ensure!(status.stderr.contains("warning: backup schedule \"old\" is late"), "{status:?}");
         ensure!(status.stderr.contains("is failing: no space is left"), "{status:?}");
-        cluster.cli().run("-o json cluster status")?.expect_code(0)
+        cluster.cli().ok("-o json cluster status")
     });
     let status: serde_json::Value = serde_json::from_slice(&status.await?.stdout)?;
     let schedule = &status[0]["backups"][0];
@@ -300,7 +301,7 @@ async fn record_old_backup(cluster: &Cluster) -> Result<()> {
 
 /// Runs a node under load, then one that considers its disk full.
 async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
-    let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+    let client = cluster.client().await?;
     let create = cluster.cli().run("keyspace create load --ranges 1 --history latest")?;
     create.expect_code(0)?;
     moved.look(cluster, 1);
@@ -311,7 +312,7 @@ async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     moved.look(cluster, 1);
     let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = load(&client.keyspace("load"), &stop);
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + WAIT_MAX;
     while !moved.has(&STORAGE) && Instant::now() < end {
         moved.look(cluster, 1);
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -324,9 +325,7 @@ async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     ensure!(still.is_empty(), "never moved under load: {still:?}");
     let node = cluster.node_mut(1);
     node.stop().await?;
-    let full = ["--set", "disk.read_only_below_bytes=1000000000000000"];
-    let good = ["--set", "disk.recover_above_bytes=2000000000000000"];
-    node.set_arguments(full.into_iter().chain(good).map(str::to_owned).collect());
+    node.configure(&FULL_DISK);
     node.set_fragile();
     node.start()?;
     cluster.answers(1).await?;
@@ -334,7 +333,7 @@ async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     cluster.node(1).panic_in("request")?;
     let get = v1::GetRequest { key: "k".into(), ..Default::default() };
     refusal(cluster.rpc(1).await?.kv().get(get).await)?;
-    eventually(PATIENCE, async || {
+    until(async || {
         moved.look(cluster, 1);
         let full = ["holdfast_disk_full", "holdfast_ranges_without_room"];
         ensure!(moved.has(&full), "a full disk is not said");
@@ -343,37 +342,16 @@ async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     .await
 }
 
-/// Inverts every byte in the tables of range 8 on node 3.
-fn damage(cluster: &Cluster) -> Result<()> {
-    let mut damaged = 0;
-    for replica in std::fs::read_dir(cluster.node(3).data().join("ranges"))? {
-        let replica = replica?;
-        if !replica.file_name().to_string_lossy().starts_with("8-") {
-            continue;
-        }
-        for file in std::fs::read_dir(replica.path().join("gen-0000000001"))? {
-            let path = file?.path();
-            if path.extension().is_some_and(|kind| kind == "tbl") {
-                let bytes = std::fs::read(&path)?;
-                std::fs::write(&path, bytes.iter().map(|byte| !byte).collect::<Vec<u8>>())?;
-                damaged += 1;
-            }
-        }
-    }
-    ensure!(damaged > 0, "range 8 has no table");
-    Ok(())
-}
-
 /// Takes two of three replicas from the ranges of a keyspace and gives them back, until each metric
 /// about it has moved. Some states last for milliseconds, so one round may pass unseen.
 async fn move_replicas(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     const EXPECTED: [&str; 3] =
         ["holdfast_moves", "holdfast_unrecorded_replicas", "holdfast_underreplicated_ranges"];
-    cluster.cli().run("keyspace create moving --ranges 4")?.expect_code(0)?;
-    let end = Instant::now() + PATIENCE;
+    cluster.cli().ok("keyspace create moving --ranges 4")?;
+    let end = Instant::now() + WAIT_MAX;
     for replicas in [1, 3].into_iter().cycle() {
         let alter = format!("keyspace alter moving --replication-factor {replicas} --yes");
-        cluster.cli().run(&alter)?.expect_code(0)?;
+        cluster.cli().ok(&alter)?;
         let next = Instant::now() + Duration::from_secs(3);
         while Instant::now() < next && !moved.has(&EXPECTED) {
             moved.look(cluster, 3);
@@ -392,19 +370,15 @@ async fn move_replicas(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
 async fn split_ranges(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     const EXPECTED: [&str; 3] =
         ["holdfast_splits", "holdfast_finished_splits", "holdfast_foreign_bytes"];
-    cluster.cli().run("keyspace create splitting --splits manual")?.expect_code(0)?;
-    let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+    cluster.cli().ok("keyspace create splitting --splits manual")?;
+    let client = cluster.client().await?;
     let client = client.keyspace("splitting");
-    let mut random = Random::new(1);
     for ranges in [2, 4, 8, 16, 32] {
-        let batch = (0..1_000).fold(client.batch(), |batch, n| {
-            let value = (0..1_000).flat_map(|_| random.u64().to_le_bytes());
-            batch.put(format!("{ranges}/{n}"), value.collect::<Vec<u8>>())
-        });
-        batch.await?.into_iter().try_for_each(|result| result.map(drop))?;
+        let pair = |n| (format!("{ranges}/{n}"), incompressible(n, 8_000));
+        put_batch(&client, (0..1_000).map(pair)).await?;
         let alter = format!("keyspace alter splitting --ranges {ranges} --wait");
         let mut altering = cluster.cli().start(alter.split(' '))?;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + WAIT_MAX;
         while altering.is_running() && Instant::now() < end {
             moved.look(cluster, 3);
         }
@@ -422,16 +396,21 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     let client = cluster.client().await?;
     moved.look(cluster, 3);
     let watch = client.watch_prefix("metrics/").start().await?;
-    cluster.cli_at(1).run("--direct --keyspace missing get k")?.expect_code(2)?;
+    cluster.cli_at(1).exits("--direct --keyspace missing get k", 2)?;
     moved.look(cluster, 3);
     drop(watch);
     move_replicas(cluster, moved).await?;
     split_ranges(cluster, moved).await?;
     cluster.node_mut(3).stop().await?;
-    damage(cluster)?;
-    cluster.node_mut(3).start()?;
-    cluster.answers(3).await?;
-    eventually(PATIENCE, async || {
+    // Unlike a single changed byte, this is noticed as soon as the replica opens.
+    for path in files(&cluster.node(3).data())? {
+        let name = path.to_string_lossy();
+        if name.contains("/ranges/8-") && name.ends_with(".tbl") {
+            invert(&path)?;
+        }
+    }
+    cluster.start_node(3).await?;
+    until(async || {
         moved.look(cluster, 3);
         ensure!(moved.has(&["holdfast_replica_failed"]), "a damaged replica is not said");
         // Users who may see only its keyspace learn of it by that name.
@@ -441,11 +420,8 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     })
     .await?;
     cluster.node_mut(3).kill()?;
-    let cluster = &*cluster;
-    let moved = Mutex::new(moved);
-    eventually(PATIENCE, async || {
+    until(async || {
         client.put("metrics/k", "v").await?;
-        let mut moved = moved.lock().await;
         moved.look(cluster, 2);
         let lost = ["holdfast_connected_nodes", "holdfast_replication_lag_entries"];
         ensure!(moved.has(&lost), "a lost node is not said");
@@ -457,7 +433,9 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
 #[test]
 fn every_metric_moves() {
     let mut moved = Moved::default();
+    // Queues are seen only if the disk takes some time.
     let small = Options::single()
+        .on_disk()
         .splits(Splits::Never)
         .set("engine.memtable_bytes=1048576")
         .set("engine.memtable_budget_bytes=8388608")
@@ -469,7 +447,7 @@ fn every_metric_moves() {
     scenario(Options::nodes(3), async |cluster| {
         move_cluster(cluster, &mut moved).await?;
         cluster.node_mut(2).kill()?;
-        eventually(PATIENCE, async || {
+        until(async || {
             moved.look(cluster, 1);
             let missing = moved.missing();
             ensure!(missing.is_empty(), "never moved: {missing:?}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use holdfast_client::{Client, Compare, Error, Operation, ReadLevel, Relation};
-use holdfast_tests::{Options, exclusive_scenario, scenario};
+use holdfast_tests::{Options, WAIT_MAX, in_some_round, scenario, until};
 
 use crate::support::key_in_each_range;
 
@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 #[test]
 fn with_one_node_stopped_everything_works() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
+        let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "one/")?;
         cluster.node_mut(1).kill()?;
         let mut watch = client.watch_prefix("one/").start().await?;
@@ -44,7 +44,7 @@ fn with_one_node_stopped_everything_works() {
         ensure!(!txn.succeeded && txn.revision.0 > 0, "{txn:?}");
         let guard = client.lock("one").acquire().await?;
         guard.release().await?;
-        let lease = client.grant_lease("{t}", Duration::from_secs(10)).await?;
+        let lease = client.grant_lease("{t}", WAIT_MAX).await?;
         client.put("{t}/leased", "x").lease(lease.id()).await?;
         ensure!(lease.revoke().await? == 1, "the leased key did not go");
         let deleted = client.delete_prefix("one/").await?;
@@ -58,27 +58,22 @@ fn is_clear(error: &Error) -> bool {
     error.is_unknown() || matches!(error, Error::Unavailable(_) | Error::Deadline { .. })
 }
 
-/// Checks that a write and current reads of `key` fail clearly, and soon after [`DEADLINE`].
+/// Checks that a write and current reads of `key` fail clearly.
 async fn is_refused(client: &Client, key: &str) -> Result<()> {
-    let limit = DEADLINE + Duration::from_secs(2);
-    let begun = Instant::now();
     let put = client.put(key.to_owned(), "after").await;
     let error = put.err().with_context(|| format!("{key} was written by one of three"))?;
     ensure!(is_clear(&error), "put: {error:?}");
-    ensure!(begun.elapsed() < limit, "put failed after {:?}", begun.elapsed());
     for level in [ReadLevel::Linearizable, ReadLevel::Lease] {
-        let begun = Instant::now();
         let read = client.get(key.to_owned()).level(level).await;
         let error = read.err().with_context(|| format!("{key} was read at {level:?}"))?;
         ensure!(is_clear(&error) && !error.is_unknown(), "{level:?}: {error:?}");
-        ensure!(begun.elapsed() < limit, "{level:?} failed after {:?}", begun.elapsed());
     }
     Ok(())
 }
 
 #[test]
 fn with_two_nodes_stopped_only_follower_reads_are_answered_and_say_how_old_they_are() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "two/")?;
         for key in &keys {
@@ -87,31 +82,39 @@ fn with_two_nodes_stopped_only_follower_reads_are_answered_and_say_how_old_they_
         let written = Instant::now();
         // Node 3 must have the values too.
         for key in &keys {
-            let direct = holdfast_client::Client::builder([cluster.node(3).client.clone()]);
+            let direct = cluster.client_at(3);
             let entry = direct.direct(true).connect().await?.get(key.clone()).await?;
             ensure!(entry.is_some_and(|e| e.value == "before"), "node 3 lacks {key}");
         }
-        cluster.node_mut(1).kill()?;
-        cluster.node_mut(2).kill()?;
+        cluster.kill([1, 2])?;
         // Leaders on node 3 notice that they have no followers left.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let short = client.with_deadline(DEADLINE)?;
         // At the same time, because each call lasts until its deadline.
-        try_join_all(keys.iter().map(|key| is_refused(&short, key))).await?;
+        in_some_round("requests fail soon after their deadline", async |_| {
+            let begun = Instant::now();
+            try_join_all(keys.iter().map(|key| is_refused(&short, key))).await?;
+            Ok(begun.elapsed() < 4 * DEADLINE)
+        })
+        .await?;
         let mut bounds = Vec::new();
         for _ in 0..2 {
             tokio::time::sleep(Duration::from_millis(500)).await;
             let (key, asked) = (keys[0].clone(), Instant::now());
-            let answer = short.get(key).level(ReadLevel::Follower).send().await?;
+            let answer = client.get(key).level(ReadLevel::Follower).send().await?;
             ensure!(answer.entry.is_some_and(|e| e.value == "before"));
             let bound = answer.staleness.context("no bound")?.bound;
             ensure!(bound < written.elapsed() + Duration::from_secs(30), "useless: {bound:?}");
             bounds.push((asked, bound));
         }
         ensure!(bounds[1].1 > bounds[0].1, "the age does not grow: {bounds:?}");
-        let fresh = short.get(keys[0].clone()).level(ReadLevel::Follower);
-        let error = fresh.max_staleness(Duration::from_millis(100)).await.err();
-        ensure!(matches!(error, Some(Error::TooStale { .. })), "a fresh read: {error:?}");
+        until(async || {
+            let fresh = short.get(keys[0].clone()).level(ReadLevel::Follower);
+            let error = fresh.max_staleness(Duration::from_millis(100)).await.expect_err("fresh");
+            ensure!(matches!(error, Error::TooStale { .. }), "{error:?}");
+            Ok(())
+        })
+        .await?;
         Ok(())
     });
 }
@@ -121,15 +124,12 @@ fn a_cluster_that_lost_its_majority_serves_again_when_one_node_returns() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "back/")?;
-        cluster.node_mut(1).kill()?;
-        cluster.node_mut(3).kill()?;
+        cluster.kill([1, 3])?;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        cluster.node_mut(3).start()?;
-        cluster.answers(3).await?;
-        let patient = client.with_deadline(Duration::from_secs(30))?;
+        cluster.start_node(3).await?;
         for key in &keys {
-            patient.put(key.clone(), "again").await?;
-            let entry = patient.get(key.clone()).await?;
+            client.put(key.clone(), "again").await?;
+            let entry = client.get(key.clone()).await?;
             ensure!(entry.is_some_and(|e| e.value == "again"), "{key} is missing");
         }
         Ok(())

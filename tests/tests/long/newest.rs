@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cli, Cluster, Options, directory, scenario, until};
 use serde_json::Value;
 
-use crate::support::etcd::PATIENCE;
+use crate::support::put_batch;
 
 /// Enough keys that every range has some.
 const KEYS: usize = 96;
@@ -30,10 +30,7 @@ fn create(cli: &Cli, store: &Path, flag: &str, code: i32) -> Result<(String, Pat
 
 async fn write(cluster: &Cluster, keyspace: &str, value: &'static str) -> Result<()> {
     let client = cluster.client().await?.keyspace(keyspace);
-    for key in 0..KEYS {
-        eventually(PATIENCE, async || Ok(client.put(format!("key-{key}"), value).await?)).await?;
-    }
-    Ok(())
+    put_batch(&client, (0..KEYS).map(|key| (format!("key-{key}"), value))).await
 }
 
 /// Returns the numbers of keys with the values "old" and "new".
@@ -44,17 +41,15 @@ async fn count(cluster: &Cluster, keyspace: &str) -> Result<[usize; 2]> {
 
 #[test]
 fn salvage_adds_to_a_backup_and_never_hides_it() {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let directory = directory.join(format!("salvage-{}", std::process::id()));
+    let directory = directory().join("store");
     let (store, mut backup, mut salvage) = (&*directory, String::new(), String::new());
     scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
-        cli.run("keyspace create shop --ranges 16 --replication-factor 1")?.expect_code(0)?;
+        cli.ok("keyspace create shop --ranges 16 --replication-factor 1")?;
         write(cluster, "shop", "old").await?;
         backup = create(&cli, store, "--timeout 30s", 0)?.0;
         write(cluster, "shop", "new").await?;
-        cluster.node_mut(2).kill()?;
-        cluster.node_mut(3).kill()?;
+        cluster.kill([2, 3])?;
         salvage = create(&cluster.cli_at(1), store, "--salvage", 1)?.0;
         Ok(())
     });
@@ -79,7 +74,7 @@ fn salvage_adds_to_a_backup_and_never_hides_it() {
         create(&cli, store, "--timeout 30s", 0)?;
         restore("--replace", 2, "Z); choose one with --cluster")?;
         says(&cli, store, "backup verify STORE", 0, "the connected cluster")?;
-        Ok(fs::remove_dir_all(store)?)
+        Ok(())
     });
 }
 
@@ -150,10 +145,10 @@ fn newer_backup_of_one_keyspace_is_not_passed_over() {
         create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
         let restore = "restore STORE --replace --dry-run";
         says(&cli, &store, restore, 0, "")?;
-        cli.run("put key new")?.expect_code(0)?;
+        cli.ok("put key new")?;
         create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
         says(&cli, &store, restore, 2, "has a newer backup of its own")?;
-        cli.run("put key newer")?.expect_code(0)?;
+        cli.ok("put key newer")?;
         create(&cli, &store, "--keyspace default --prefix k --timeout 30s", 0)?;
         says(&cli, &store, &format!("{restore} --keyspace default"), 2, "of a prefix")?;
         Ok(())
@@ -175,7 +170,7 @@ fn mistaken_times_and_directories_are_explained() {
         }
         let mut runner = cli.start(["backup", "run", &store.to_string_lossy()])?;
         let now = "restore STORE --dry-run --at 0s";
-        eventually(PATIENCE, async || says(&cli, &store, now, 2, "has not stored")).await?;
+        until(async || says(&cli, &store, now, 2, "has not stored")).await?;
         runner.kill()?;
         let remedy = format!("give the store, {}\n", store.canonicalize()?.display());
         for inside in directory.ancestors().take(2) {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use holdfast_client::Client;
-use holdfast_testkit::Random;
 use holdfast_tests::{Cluster, Options, Running, Seaweed, scenario};
+
+use crate::fixtures::incompressible;
 
 /// Enough values for several objects. At [`SLOW`], reading them outlasts a restart of the store.
 const VALUES: u64 = 480;
@@ -42,10 +43,8 @@ fn a_backup_outlasts_a_restart_of_the_store_and_restores_into_a_new_cluster() ->
     scenario(Options::nodes(3).set(SLOW), async |cluster| {
         store.start().await?;
         let client = cluster.client().await?;
-        let mut random = Random::new(1);
         for number in 0..VALUES {
-            let value = (0..VALUE_BYTES / 8).flat_map(|_| random.u64().to_le_bytes());
-            client.put(format!("key/{number}"), value.collect::<Vec<u8>>()).send().await?;
+            client.put(format!("key/{number}"), incompressible(number, VALUE_BYTES)).await?;
         }
         let mut backup = start(cluster, &store, &key, "backup create")?;
         tokio::time::sleep(Duration::from_secs(2)).await;

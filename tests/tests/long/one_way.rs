@@ -7,13 +7,12 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use holdfast_client::Client;
 use holdfast_model::ETCD_KEYSPACE;
-use holdfast_tests::{Cluster, Options, eventually, http_get, http_status, scenario};
+use holdfast_tests::{Cluster, Options, http_get, http_status, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Longest wait for a response of the etcd API before the request is repeated.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// Enough keys to have some in every range.
@@ -61,23 +60,25 @@ async fn use_all(cluster: &Cluster, client: &Client, others: &[usize]) -> Result
         println!("{api} has served every range after {:.1?}", began.elapsed());
         result.context(api)
     };
-    let etcd = try_join_all(others.iter().map(|&i| async move {
-        served("etcd", eventually(PATIENCE, async || use_etcd(cluster, i).await).await)
-    }));
+    let etcd =
+        try_join_all(others.iter().map(|&i| async move {
+            served("etcd", until(async || use_etcd(cluster, i).await).await)
+        }));
     let rest = try_join_all(others.iter().map(|&i| async move {
         let rest = async || {
             let address = cluster.node(i).http.clone();
             spawn_blocking(move || use_rest(&address)).await?
         };
-        served("REST", eventually(PATIENCE, rest).await)
+        served("REST", until(rest).await)
     }));
-    let sdk = async { served("SDK", eventually(PATIENCE, async || use_sdk(client).await).await) };
+    let sdk = async { served("SDK", until(async || use_sdk(client).await).await) };
     tokio::try_join!(etcd, rest, sdk).map(drop)
 }
 
 #[test]
 fn the_others_serve_all_apis_while_a_leader_is_unreachable_in_either_direction() {
-    scenario(Options::nodes(3).linked(), async |cluster| {
+    // A request that was forwarded to the blocked node waits until its deadline.
+    scenario(Options::nodes(3).linked().set("limits.deadline_default_ms=5000"), async |cluster| {
         let client = cluster.client().await?;
         for is_inbound in [true, false] {
             let (blocked, _) = cluster.leader_of(&client.keyspace(ETCD_KEYSPACE), "k").await?;
@@ -98,7 +99,7 @@ fn the_others_serve_all_apis_while_a_leader_is_unreachable_in_either_direction()
                 ensure!(is_reported || !is_inbound, "it reports {problems:?}");
                 Ok(())
             };
-            eventually(PATIENCE, has_left).await?;
+            until(has_left).await?;
             block(false);
             cluster.healthy().await?;
         }

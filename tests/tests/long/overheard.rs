@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_runtime::net::{Net, RealNet};
-use holdfast_tests::{Cluster, Options, Rpc, Running, eventually, scenario};
+use holdfast_tests::{Cluster, Options, Rpc, Running, scenario, until};
 use holdfast_wire::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -28,8 +28,6 @@ const HANDSHAKE: u8 = 22;
 const PIECE_BYTES: usize = 16 << 10;
 /// Pause after a connection could not be accepted.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Longest time until something has passed every port.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The observations of a proxy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -221,15 +219,10 @@ async fn listen_in(cluster: &mut Cluster, is_encrypted: bool) -> Result<()> {
         let settings = settings.into_iter().chain(is_encrypted.then_some(encryption));
         let arguments = settings.flat_map(|setting| ["--set".to_owned(), setting]).collect();
         cluster.node_mut(i).set_arguments(arguments);
-        cluster.node_mut(i).start()?;
     }
-    for i in 1..=NODES {
-        cluster.answers(i).await?;
-    }
-    cluster.found().await?;
-    cluster.healthy().await?;
+    cluster.bootstrap().await?;
     let client = certificates.folder(0);
-    eventually(LIMIT, async || {
+    until(async || {
         put(cluster, &net, is_encrypted.then_some(client.as_path())).await?;
         for port in &proxies.ports {
             let overheard = port.overheard();

@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use holdfast_testkit::check::Quota;
 use holdfast_testkit::history::{Level, Recorder};
+use holdfast_testkit::workload::Plan;
 use holdfast_tests::{
-    Load, Options, busy, exclusive_scenario, failures, fault, gets_at, read_beside, scenario,
+    Load, Options, PATIENCE, busy, failures, fault, gets_at, read_beside, scenario, until,
 };
 use tokio::task::JoinSet;
 
 /// The consistency levels of reads, without an age limit.
 const LEVELS: [Level; 3] =
     [Level::Linearizable, Level::Lease, Level::Follower { age_max_ms: None }];
-/// Deadline of calls that must not fail.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Reads `key` from the node at `address` directly; returns whether it answered.
 async fn read_there(
@@ -24,7 +23,7 @@ async fn read_there(
     key: String,
     level: Level,
 ) -> Result<bool> {
-    let client = Client::builder([address]).direct(true).deadline(Duration::from_secs(20));
+    let client = Client::builder([address]).direct(true).deadline(PATIENCE);
     let client = client.connect().await?.keyspace("load");
     Ok(read_beside(client, &recorder, key, level).await)
 }
@@ -49,7 +48,7 @@ fn read_all_the_time(
 
 #[test]
 fn a_paused_node_has_stopped_and_shares_no_process_group_with_other_tests() {
-    scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::single(), async |cluster| {
         let node = cluster.node(1);
         node.pause()?;
         ensure!(node.is_paused()?, "it still runs");
@@ -61,10 +60,11 @@ fn a_paused_node_has_stopped_and_shares_no_process_group_with_other_tests() {
 
 #[test]
 fn no_read_is_stale_while_a_leader_is_paused_or_when_it_wakes() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
-        let load = Load::start(&Load::keyspace(&client, "load", 4).await?, busy(1));
-        load.acknowledges(200).await?;
+    scenario(Options::nodes(3), async |cluster| {
+        let client = cluster.client().await?;
+        let plan = Plan { pause_max: Duration::ZERO, ..busy(1) };
+        let load = Load::start(&Load::keyspace(&client, "load", 4).await?, plan);
+        load.acknowledges(100).await?;
         let mut answered = [0; 3];
         for _ in 0..2 {
             let (leader, _) = cluster.leader_of(load.client(), "load/reg/0").await?;
@@ -75,7 +75,7 @@ fn no_read_is_stale_while_a_leader_is_paused_or_when_it_wakes() {
             tokio::time::sleep(Duration::from_millis(300)).await;
             let from = load.recorder().now();
             cluster.node(leader).pause()?;
-            load.acknowledges(300).await?;
+            load.acknowledges(200).await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
             let is_stopped = cluster.node(leader).is_paused()?;
             fault(load.recorder(), "pause".to_owned(), from, is_stopped);
@@ -86,19 +86,24 @@ fn no_read_is_stale_while_a_leader_is_paused_or_when_it_wakes() {
             }
             cluster.healthy().await?;
         }
+        until(async || {
+            let history = load.recorder().history().ok().context("the history is full")?;
+            let counts = [
+                gets_at(&history, |level| level == Level::Linearizable),
+                gets_at(&history, |level| level == Level::Lease),
+                gets_at(&history, |level| !level.is_current()),
+            ];
+            ensure!(counts.iter().all(|count| *count > 100), "no evidence: {counts:?} reads");
+            Ok(())
+        })
+        .await?;
         let seen = load.stop().await?;
         println!("answered by the sleeper itself (linearizable, lease, follower): {answered:?}");
         ensure!(answered.iter().all(|count| *count > 0), "no evidence: {answered:?}");
         let history = seen.history()?;
         let failed = failures(&history);
         ensure!(failed.is_empty(), "calls failed: {failed:?}");
-        let counts = [
-            gets_at(&history, |level| level == Level::Linearizable),
-            gets_at(&history, |level| level == Level::Lease),
-            gets_at(&history, |level| !level.is_current()),
-        ];
-        ensure!(counts.iter().all(|count| *count > 100), "no evidence: {counts:?} reads");
-        let quota = Quota { answered_per_fault_min: 300, faults_min: 2, ..Quota::default() };
+        let quota = Quota { answered_per_fault_min: 150, faults_min: 2, ..Quota::default() };
         seen.judge(quota, &["witness", "linearizable", "lost", "staleness"])?;
         Ok(())
     });

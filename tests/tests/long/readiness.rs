@@ -1,16 +1,13 @@
 //! Automation that sees only `/readyz` works on one node after another.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use holdfast_tests::{Cluster, Options, eventually, http_get, scenario};
+use holdfast_tests::{Cluster, Options, ensure_eventually, http_get, scenario, until};
 use holdfast_wire::v1::{MapRequest, Range};
+
+use crate::fixtures::incompressible;
 
 /// Number of values of 1 MiB, and so the seconds that a copy takes.
 const VALUES: u64 = 8;
-/// Longest wait for readiness.
-const LIMIT: Duration = Duration::from_secs(180);
 /// The verdict of a ready node.
 const READY: &str = "readyz check passed";
 
@@ -22,23 +19,17 @@ fn slow_copies() -> Options {
         .set("engine.memtable_bytes=1048576")
 }
 
-/// Returns a value that does not compress.
-fn value(number: u64) -> Bytes {
-    let word = |at: u64| xxhash_rust::xxh3::xxh3_64_with_seed(&at.to_le_bytes(), number);
-    (0..1 << 17).flat_map(|at| word(at).to_le_bytes()).collect()
-}
-
 async fn fill(cluster: &Cluster) -> Result<()> {
-    let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
+    let client = cluster.client().await?;
     for number in 0..VALUES {
-        client.put(format!("{{big}}/{number}"), value(number)).await?;
+        client.put(format!("{{big}}/{number}"), incompressible(number, 1 << 20)).await?;
     }
     Ok(())
 }
 
 /// Waits until the verbose `/readyz` of node `i` contains `text`, and returns all of it.
 async fn shows(cluster: &Cluster, i: usize, text: &str) -> Result<String> {
-    eventually(LIMIT, async || {
+    until(async || {
         let body = http_get(&cluster.node(i).http, "/readyz?verbose")?.body;
         ensure!(body.contains(text), "node {i}: {body}");
         Ok(body)
@@ -74,7 +65,7 @@ fn replacing_all_volumes_in_turn_whenever_all_nodes_are_ready_loses_nothing() {
         let client = cluster.client().await?;
         for number in 0..VALUES {
             let read = client.get(format!("{{big}}/{number}")).send().await?;
-            ensure!(read.entry.context("a key is lost")?.value == value(number));
+            ensure!(read.entry.context("a key is lost")?.value == incompressible(number, 1 << 20));
         }
         Ok(())
     });
@@ -103,8 +94,8 @@ fn a_replacement_at_another_address_still_waits_for_its_data_after_a_restart() {
         fill(cluster).await?;
         cluster.node_mut(3).stop().await?;
         let new = cluster.add_node().await?;
-        eventually(LIMIT, async || {
-            cluster.cli_at(1).run("cluster drain 3")?.expect_code(0)?;
+        until(async || {
+            cluster.cli_at(1).ok("cluster drain 3")?;
             ensure!(votes(cluster, new, 4).await?, "node 4 has no voter yet");
             Ok(())
         })
@@ -123,20 +114,13 @@ fn a_replacement_at_another_address_still_waits_for_its_data_after_a_restart() {
 fn a_node_whose_volume_was_not_mounted_waits_for_the_replicas_that_it_has_lost_meanwhile() {
     scenario(slow_copies(), async |cluster| {
         // Node 3 is never removed while it has the only replica of a range.
-        cluster
-            .cli()
-            .run("keyspace create lone --ranges 8 --replication-factor 1")?
-            .expect_code(0)?;
+        cluster.cli().ok("keyspace create lone --ranges 8 --replication-factor 1")?;
         cluster.healthy().await?;
         let (data, volume) = (cluster.node(3).data(), cluster.node(3).folder().join("volume"));
         cluster.node_mut(3).stop().await?;
         std::fs::rename(&data, &volume)?;
         cluster.node_mut(3).start()?;
-        eventually(LIMIT, async || {
-            ensure!(votes(cluster, 1, 4).await?, "node 4 has no voter yet");
-            Ok(())
-        })
-        .await?;
+        ensure_eventually!(votes(cluster, 1, 4).await?, "node 4 has no voter yet");
         cluster.node_mut(3).stop().await?;
         std::fs::remove_dir_all(&data)?;
         std::fs::rename(&volume, &data)?;
@@ -146,7 +130,7 @@ fn a_node_whose_volume_was_not_mounted_waits_for_the_replicas_that_it_has_lost_m
             checks.contains("its replica on node 4") || !votes(cluster, 3, 4).await?,
             "{checks}"
         );
-        eventually(LIMIT, async || cluster.cli().run("cluster drain 4")?.expect_code(0)).await?;
+        until(async || cluster.cli().ok("cluster drain 4")).await?;
         all_ready(cluster).await
     });
 }
@@ -169,7 +153,7 @@ fn a_failed_node_does_not_keep_a_node_without_replicas_unready() {
     scenario(slow_copies(), async |cluster| {
         let new = cluster.add_node().await?;
         all_ready(cluster).await?;
-        cluster.cli().run("cluster drain 4 --wait")?.expect_code(0)?;
+        cluster.cli().ok("cluster drain 4 --wait")?;
         cluster.node_mut(new).stop().await?;
         cluster.node_mut(3).stop().await?;
         cluster.node_mut(new).start()?;

@@ -1,11 +1,10 @@
 //! Large values among many small keys free their disk space when they are deleted or replaced.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use holdfast_tests::{Options, eventually, scenario};
+use holdfast_tests::{Options, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,16 +15,13 @@ use holdfast_wire::etcd::etcdserverpb::{
 };
 use tonic::Code;
 use tonic::transport::Channel;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use crate::fixtures::incompressible;
 use crate::support::etcd::{channel, kv, one, put};
 
 type Kv = KvClient<Channel>;
 
 const MIB: u64 = 1 << 20;
-const LIMIT: Duration = Duration::from_secs(60);
-/// A busy machine can take longer than the default deadline for a large request.
-const PATIENT: &str = "limits.deadline_default_ms=60000";
 
 async fn put_small_keys(client: &mut Kv) -> Result<()> {
     for batch in 0..200 {
@@ -38,9 +34,7 @@ async fn put_small_keys(client: &mut Kv) -> Result<()> {
 
 /// Returns a put of 1 MiB that cannot be compressed.
 fn large(n: u64) -> PutRequest {
-    let words = (0..MIB / 16).map(|i| xxh3_128_with_seed(&i.to_le_bytes(), n).to_le_bytes());
-    let value = Bytes::from(words.collect::<Vec<_>>().into_flattened());
-    PutRequest { value, ..put(&format!("large/{n}"), "") }
+    PutRequest { value: incompressible(n, MIB as usize), ..put(&format!("large/{n}"), "") }
 }
 
 async fn delete_large(client: &mut Kv) -> Result<()> {
@@ -70,7 +64,7 @@ fn bytes_under(path: &Path) -> u64 {
 
 #[test]
 fn space_is_free_on_each_member_when_its_defragmentation_returns() {
-    scenario(Options::nodes(3).set(PATIENT), async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let mut client = kv(&cluster.node(1).client).await?;
         put_small_keys(&mut client).await?;
         for n in 0..40 {
@@ -92,14 +86,14 @@ fn space_is_free_on_each_member_when_its_defragmentation_returns() {
 
 #[test]
 fn expired_values_free_their_space_after_a_restart_without_a_request() {
-    scenario(Options::single().set(PATIENT), async |cluster| {
+    scenario(Options::single(), async |cluster| {
         let address = cluster.node(1).client.clone();
         let mut client = kv(&address).await?;
         let mut leases = LeaseClient::new(channel(&address).await?);
         put_small_keys(&mut client).await?;
         for n in 0..30 {
             let grant = || LeaseGrantRequest { ttl: 2, id: 0 };
-            eventually(LIMIT, async || {
+            until(async || {
                 let lease = leases.lease_grant(grant()).await?.into_inner().id;
                 Ok(client.put(PutRequest { lease, ..large(n) }).await?)
             })
@@ -110,7 +104,7 @@ fn expired_values_free_their_space_after_a_restart_without_a_request() {
         ensure!(bytes_under(&ranges) > 16 * MIB, "the values are in files");
         cluster.node_mut(1).start()?;
         let mut compacted = 0;
-        eventually(LIMIT, async || {
+        until(async || {
             // Only if more keys have expired: a range that is written to takes longer.
             let mut client = kv(&address).await?;
             if revision(&mut client).await? > compacted {
@@ -129,25 +123,24 @@ fn expired_values_free_their_space_after_a_restart_without_a_request() {
 #[allow(clippy::print_stdout)] // It is the body of two tests.
 fn recovers_by_deleting(is_taken: bool) {
     let options = Options::single()
-        .set(PATIENT)
         .small_disk(1, 1_536 * MIB)
         .set(format!("disk.read_only_below_bytes={}", 64 * MIB))
         .set(format!("disk.recover_above_bytes={}", 96 * MIB))
         .set("disk.check_interval_ms=50");
     scenario(options, async |cluster| {
         let Some(disk) = cluster.node(1).small_disk() else {
-            println!("skipped: no disk can be mounted here");
+            println!("SKIPPED: no disk can be mounted here");
             return Ok(());
         };
         let mut client = kv(&cluster.node(1).client).await?;
         put_small_keys(&mut client).await?;
         for n in 0..200 {
-            eventually(LIMIT, async || Ok(client.put(large(n)).await?)).await?;
+            until(async || Ok(client.put(large(n)).await?)).await?;
         }
         let mut next = 200;
         // The node allocates space at the same time, so an attempt can fail.
-        eventually(LIMIT, async || disk.fill(70 * MIB)).await?;
-        eventually(LIMIT, async || {
+        until(async || disk.fill(70 * MIB)).await?;
+        until(async || {
             next += 1;
             let refused = client.put(large(next)).await.err().context("the disk is not full")?;
             ensure!(refused.code() == Code::ResourceExhausted, "{refused}");
@@ -156,12 +149,12 @@ fn recovers_by_deleting(is_taken: bool) {
         })
         .await?;
         if is_taken {
-            eventually(LIMIT, async || disk.fill(0)).await?;
+            until(async || disk.fill(0)).await?;
         }
         let (free, begun) = (disk.free()?, Instant::now());
         delete_large(&mut client).await?;
         compact(&mut client).await?;
-        eventually(LIMIT, async || {
+        until(async || {
             client.put(put("again", "x")).await?;
             let left = bytes_under(&cluster.node(1).data().join("ranges"));
             ensure!(left < 2 * MIB, "{left} bytes are left");
@@ -186,16 +179,16 @@ fn disk_without_a_free_byte_accepts_writes_again_after_deletes() {
 
 #[test]
 fn journal_returns_its_space_on_a_full_disk() {
-    scenario(Options::single().set(PATIENT).small_disk(1, 2_048 * MIB), async |cluster| {
+    scenario(Options::single().small_disk(1, 2_048 * MIB), async |cluster| {
         let Some(disk) = cluster.node(1).small_disk() else {
-            println!("skipped: no disk can be mounted here");
+            println!("SKIPPED: no disk can be mounted here");
             return Ok(());
         };
         let mut client = kv(&cluster.node(1).client).await?;
         for n in 0..120 {
             client.put(large(n)).await?;
         }
-        eventually(LIMIT, async || {
+        until(async || {
             disk.fill(400 * MIB)?;
             let problems = cluster.status(1).await?.problems.concat();
             ensure!(problems.contains("until 806 MB are free"), "{problems}");

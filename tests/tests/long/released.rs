@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::torture::back_up_as_documented;
-use holdfast_tests::{Cluster, Options, scenario};
+use holdfast_tests::{Cluster, Options, PATIENCE, scenario};
 use holdfast_wire::etcd::DESCRIPTORS;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -15,7 +14,6 @@ use holdfast_wire::etcd::etcdserverpb::{
 };
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-5b9a5c7.tar.gz");
 /// The native keyspaces in the archive.
@@ -39,7 +37,7 @@ fn dumps_are_equal(cluster: &Cluster, more: Option<&str>) -> Result<()> {
         let old = expected(cluster, &format!("{keyspace}.tsv"))?;
         let old: BTreeSet<&str> = old.lines().chain(more).collect();
         let dump = format!("--keyspace {keyspace} dump --format tsv");
-        let dumped = cluster.cli().run(&dump)?.expect_code(0)?.text();
+        let dumped = cluster.cli().ok(&dump)?.text();
         let dumped: BTreeSet<&str> = dumped.lines().collect();
         let differs: Vec<&&str> = old.symmetric_difference(&dumped).take(5).collect();
         ensure!(differs.is_empty(), "{keyspace} is another one: {differs:?}");
@@ -70,7 +68,7 @@ pub fn counts_at(revision: i64) -> [RangeRequest; 2] {
 /// Checks that the keyspace `etcd` has advanced by `writes` revisions, returns the recorded answers
 /// at the old revisions, and still has its lease.
 async fn etcd_is_equal(cluster: &Cluster, writes: i64) -> Result<()> {
-    let channel = channel(cluster, 2).await?;
+    let channel = cluster.rpc(2).await?.channel();
     let mut kv = KvClient::new(channel.clone());
     let present = range_of(&expected(cluster, "etcd.json")?)?;
     let then = present.header.context("no header")?;
@@ -100,10 +98,6 @@ async fn etcd_is_equal(cluster: &Cluster, writes: i64) -> Result<()> {
     Ok(())
 }
 
-pub async fn channel(cluster: &Cluster, i: usize) -> Result<Channel> {
-    Ok(Endpoint::from_shared(format!("http://{}", cluster.node(i).client))?.connect().await?)
-}
-
 #[test]
 fn data_of_the_released_version_is_served_and_written_on() {
     scenario(Options::kept(3, ARCHIVE), async |cluster| {
@@ -115,12 +109,12 @@ fn data_of_the_released_version_is_served_and_written_on() {
             client.keyspace(keyspace).put(KEY, "yes").await?;
         }
         let put = PutRequest { key: KEY.into(), value: "yes".into(), ..Default::default() };
-        KvClient::new(channel(cluster, 1).await?).put(put).await?;
+        KvClient::new(cluster.rpc(1).await?.channel()).put(put).await?;
         for i in 1..=3 {
             cluster.node(i).terminate()?;
         }
         for i in 1..=3 {
-            let status = cluster.node_mut(i).ended(Duration::from_secs(20)).await?;
+            let status = cluster.node_mut(i).ended(PATIENCE).await?;
             ensure!(status.success(), "node {i} ended with {status}");
             cluster.node_mut(i).start()?;
         }

@@ -3,12 +3,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Options, Running, WrongClock, eventually, scenario};
+use holdfast_tests::{Cluster, Options, WrongClock, scenario, until};
 use serde_json::Value;
 
+use crate::fixtures::documents;
 use crate::released::expected;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/recovered-7ea52f5a.tar.gz");
@@ -19,23 +20,10 @@ const HERE: &str = "/proc/self/cwd";
 const STATES: [&str; 5] = ["first", "lost", "salvaged", "recovered", "last"];
 /// The time that the upgrade appears to take.
 const DOWNTIME_MS: i64 = 60_000;
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Starts a command in the directory of the stores.
-fn start(cluster: &Cluster, line: &str) -> Result<Running> {
-    let mut command = cluster.cli().command(line.split(' '));
-    command.args(["-o", "json"]).env("HOLDFAST_TIMEOUT", "30s").current_dir(cluster.folder());
-    Running::start(command, b"")
-}
 
 /// Returns the documents that a successful command prints.
 fn run(cluster: &Cluster, line: &str) -> Result<Vec<Value>> {
-    documents(&start(cluster, line)?.finish()?.expect_code(0).context(line.to_owned())?.text())
-}
-
-fn documents(text: &str) -> Result<Vec<Value>> {
-    text.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+    documents(&cluster.cli().ok(&format!("-o json {line}"))?.text())
 }
 
 /// Returns the backups of a store in the order in which they were created.
@@ -90,8 +78,7 @@ fn schedules_of_7ea52f5a_continue_with_increments_before_and_after_finalizing() 
         let node = cluster.node_mut(1);
         node.set_wrong_clock(Some(WrongClock { rate_permille: 1_000, wall_ahead_ms }));
         node.start()?;
-        eventually(PATIENCE, async || run(cluster, "--keyspace shop put orders/1 upgraded"))
-            .await?;
+        until(async || run(cluster, "--keyspace shop put orders/1 upgraded")).await?;
         both_continue(cluster).await.context("before finalizing")?;
         run(cluster, "cluster upgrade --finalize")?;
         run(cluster, "--keyspace shop del orders/2")?;
@@ -103,8 +90,9 @@ fn schedules_of_7ea52f5a_continue_with_increments_before_and_after_finalizing() 
 async fn both_continue(cluster: &Cluster) -> Result<()> {
     let before = [("cron", backups(cluster, "cron")?), ("service", backups(cluster, "service")?)];
     run(cluster, &format!("backup create {HERE}/cron"))?;
-    let service = start(cluster, &format!("backup run {HERE}/service --every 1s"))?;
-    let waited = eventually(PATIENCE, async || {
+    let service =
+        cluster.cli().start(["backup", "run", &format!("{HERE}/service"), "--every=1s"])?;
+    let waited = until(async || {
         ensure!(backups(cluster, "service")?.len() > before[1].1.len(), "there is no new backup");
         Ok(())
     });

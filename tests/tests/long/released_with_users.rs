@@ -3,18 +3,18 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::torture::back_up_as_documented;
-use holdfast_tests::{Cli, Cluster, Options, Running, eventually, scenario};
+use holdfast_tests::{Cli, Cluster, Options, files, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
 use holdfast_wire::etcd::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest};
-use serde_json::{Value, json};
+use serde_json::json;
 use tonic::Request;
 
-use crate::released::{OLD_REVISION, all_at, channel, counts_at, expected, range_of};
+use crate::fixtures::documents;
+use crate::released::{OLD_REVISION, all_at, counts_at, expected, range_of};
 
 const V0_1: Release = Release {
     archive: concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-fcd813d4.tar.gz"),
@@ -32,8 +32,6 @@ const ETCD_STATES: [(i64, &str); 2] = [(0, "etcd.json"), (OLD_REVISION, "etcd-re
 const PASSWORD: &str = "fixture";
 /// The format in which tables are rewritten after the upgrade.
 const FORMAT_WITH_SUMS: u64 = 3;
-/// Longest time until nodes that were started serve.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The data that a release has written.
 #[derive(Clone, Copy)]
@@ -58,8 +56,8 @@ struct Callers {
 impl Callers {
     async fn login(cluster: &Cluster, release: Release) -> Result<Self> {
         let cli = cluster.cli();
-        let root_token = eventually(LIMIT, async || cli.login("root", PASSWORD)).await?;
-        let reader_token = eventually(LIMIT, async || cli.login("reader", PASSWORD)).await?;
+        let root_token = until(async || cli.login("root", PASSWORD)).await?;
+        let reader_token = until(async || cli.login("reader", PASSWORD)).await?;
         let fencing_token = fs::read_to_string(cluster.folder().join("fencing-token"))?;
         let fencing_token = fencing_token.trim().parse()?;
         Ok(Self {
@@ -71,12 +69,6 @@ impl Callers {
         })
     }
 
-    /// Returns the JSON document that a command of `root` prints.
-    fn json(&self, line: &str) -> Result<Value> {
-        let finished = self.root.run(&format!("-o json {line}"))?.expect_code(0)?;
-        Ok(serde_json::from_slice(&finished.stdout)?)
-    }
-
     /// Returns a request of `root` to the etcd API.
     fn request<T>(&self, message: T) -> Result<Request<T>> {
         let mut request = Request::new(message);
@@ -86,18 +78,18 @@ impl Callers {
 
     /// Checks everything that the archive describes.
     async fn find_everything(&mut self, cluster: &Cluster) -> Result<()> {
-        eventually(LIMIT, async || self.root.run("cluster wait --healthy")?.expect_code(0)).await?;
+        until(async || self.root.ok("cluster wait --healthy")).await?;
         self.keys_are_equal(cluster)?;
         self.etcd_is_equal(cluster, &ETCD_STATES).await?;
         self.users_are_equal(cluster)?;
         self.settings_are_equal().await?;
-        let removed = &self.json("cluster moves")?["nodes"][3];
+        let removed = &self.root.json("cluster moves")?["nodes"][3];
         ensure!(removed["node"] == 4 && removed["state"] == "removed", "{removed}");
         self.fencing_token_rises()
     }
 
     fn fencing_token_rises(&mut self) -> Result<()> {
-        let locked = self.root.run("--timeout 30s lock held -- printenv HOLDFAST_FENCING_TOKEN")?;
+        let locked = self.root.run("lock held -- printenv HOLDFAST_FENCING_TOKEN")?;
         let next: u64 = locked.expect_code(0)?.text().trim().parse()?;
         ensure!(next > self.fencing_token, "fencing token {next} after {}", self.fencing_token);
         self.fencing_token = next;
@@ -105,14 +97,10 @@ impl Callers {
     }
 
     fn keys_are_equal(&self, cluster: &Cluster) -> Result<()> {
-        let parse = |text: &str| -> Result<Vec<Value>> {
-            text.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
-        };
         for keyspace in self.release.keyspaces {
-            let old = parse(&expected(cluster, &format!("{keyspace}.jsonl"))?)?;
-            let scanned =
-                self.root.run(&format!("--timeout 30s -o json --keyspace {keyspace} scan"))?;
-            let found = parse(&scanned.expect_code(0)?.text())?;
+            let old = documents(&expected(cluster, &format!("{keyspace}.jsonl"))?)?;
+            let scanned = self.root.run(&format!("-o json --keyspace {keyspace} scan"))?;
+            let found = documents(&scanned.expect_code(0)?.text())?;
             ensure!(found.len() == old.len(), "{keyspace} has {} keys", found.len());
             for (mut found, old) in found.into_iter().zip(old) {
                 // The archive leaves out the time at which a key expires.
@@ -125,7 +113,7 @@ impl Callers {
     }
 
     async fn etcd_is_equal(&self, cluster: &Cluster, states: &[(i64, &str)]) -> Result<()> {
-        let channel = channel(cluster, cluster.size().min(2)).await?;
+        let channel = cluster.rpc(cluster.size().min(2)).await?.channel();
         let id = i64::from_str_radix(expected(cluster, "leases.txt")?.trim(), 16)?;
         for &(revision, name) in states {
             let mut old = range_of(&expected(cluster, name)?)?;
@@ -150,12 +138,10 @@ impl Callers {
 
     /// Checks that all tables with keys below `directory` have the format that stores sums.
     fn tables_have_sums(&self, directory: &Path) -> Result<()> {
-        for entry in fs::read_dir(directory)? {
-            let path = entry?.path();
-            if path.is_dir() {
-                self.tables_have_sums(&path)?;
-            } else if path.extension().is_some_and(|extension| extension == "tbl") {
-                let inspected = self.json(&format!("inspect table --live {}", path.display()))?;
+        for path in files(directory)? {
+            if path.extension().is_some_and(|extension| extension == "tbl") {
+                let inspected =
+                    self.root.json(&format!("inspect table --live {}", path.display()))?;
                 let parts = inspected["parts"].as_array();
                 let table = parts.and_then(|parts| parts.last()).context("no part")?;
                 let families = table["families"].as_array().context("no families")?;
@@ -182,7 +168,7 @@ impl Callers {
             );
             ensure!(rights == expected(cluster, "rights.txt")?, "node {i}: {rights}");
         }
-        let listed = self.json("auth list")?;
+        let listed = self.root.json("auth list")?;
         let user =
             |name, role| json!({"name": name, "roles": [role], "password": true, "keys": []});
         ensure!(listed["users"] == json!([user("reader", "readers"), user("root", "root")]));
@@ -195,15 +181,14 @@ impl Callers {
     async fn settings_are_equal(&self) -> Result<()> {
         let limits = ["quota_bytes", "quota_keys", "operations_per_second", "live_keys"];
         // Nodes count the keys in the background.
-        eventually(LIMIT, async || {
-            let shown = self.json("keyspace show limited")?;
+        until(async || {
+            let shown = self.root.json("keyspace show limited")?;
             let found = limits.map(|name| shown[name].as_u64());
             ensure!(found == [64 << 20, 100_000, 50_000, 6_000].map(Some), "{shown}");
             Ok(())
         })
         .await?;
-        let refused = self.root.run("--keyspace dropped get key")?.expect_code(2)?;
-        ensure!(refused.stderr.contains("unknown keyspace"), "{refused:?}");
+        self.root.reports("--keyspace dropped get key", 2, "unknown keyspace")?;
         Ok(())
     }
 }
@@ -228,12 +213,10 @@ fn backups_of_7ea52f5a_are_restored_into_a_new_cluster() {
         cluster.unpack(Path::new(V0_2.archive))?;
         fs::write(cluster.folder().join("key"), "0".repeat(64))?;
         for line in ["backup verify backups", "restore backups --yes"] {
-            let mut command = cluster.cli().command(line.split(' '));
-            command.args(["--backup-key", "key"]).current_dir(cluster.folder());
-            Running::start(command, b"")?.finish()?.expect_code(0)?;
+            cluster.cli().ok(&format!("{line} --backup-key key"))?;
         }
         // The users existed at the time of the backups, but authentication was enabled later.
-        cluster.cli().run("auth enable")?.expect_code(0)?;
+        cluster.cli().ok("auth enable")?;
         let mut callers = Callers::login(cluster, V0_2).await?;
         callers.keys_are_equal(cluster)?;
         callers.etcd_is_equal(cluster, &ETCD_STATES[..1]).await?;
@@ -249,10 +232,10 @@ fn is_served(release: Release) {
         start_all(cluster)?;
         let mut callers = Callers::login(cluster, release).await?;
         callers.find_everything(cluster).await.context("before finalizing")?;
-        ensure!(callers.json("cluster upgrade")?["cluster_version"] == release.version);
+        ensure!(callers.root.json("cluster upgrade")?["cluster_version"] == release.version);
         back_up_as_documented(&callers.root, release.version, &cluster.folder())?;
 
-        let finalized = callers.json("cluster upgrade --finalize")?;
+        let finalized = callers.root.json("cluster upgrade --finalize")?;
         ensure!(
             finalized["cluster_version"].as_u64() > Some(release.version.into()),
             "{finalized}"
@@ -260,21 +243,21 @@ fn is_served(release: Release) {
         if release.version == V0_1.version {
             cluster.users_migrated().await?;
         }
-        eventually(LIMIT, async || {
-            callers.tables_have_sums(&cluster.node(2).data().join("ranges"))
-        })
-        .await?;
+        until(async || callers.tables_have_sums(&cluster.node(2).data().join("ranges"))).await?;
         callers.find_everything(cluster).await.context("after finalizing")?;
 
         (1..=cluster.size()).try_for_each(|i| cluster.node_mut(i).kill())?;
         start_all(cluster)?;
         callers.find_everything(cluster).await.context("after a restart")?;
 
-        callers.json("keyspace create dropped --ranges 1")?;
-        callers.json("--keyspace dropped put new yes")?;
-        ensure!(callers.json("--keyspace dropped scan")?["key"] == "new", "it has no other key");
-        callers.json("auth user delete reader")?;
+        callers.root.json("keyspace create dropped --ranges 1")?;
+        callers.root.json("--keyspace dropped put new yes")?;
+        ensure!(
+            callers.root.json("--keyspace dropped scan")?["key"] == "new",
+            "it has no other key"
+        );
+        callers.root.json("auth user delete reader")?;
         let reader = cluster.cli().with_token(&callers.reader_token);
-        eventually(LIMIT, async || reader.run("get user/001")?.expect_code(2)).await.map(drop)
+        until(async || reader.run("get user/001")?.expect_code(2)).await.map(drop)
     });
 }

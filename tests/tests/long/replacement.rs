@@ -1,20 +1,16 @@
 //! A disk is replaced as `docs/how-to/manage-nodes.md` says, and no advice on the way loses data.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_tests::{Cli, Options, eventually, scenario};
-
-/// Time to replace a node; far less than `cluster.dead_after_ms`.
-const REPLACEMENT_MAX: Duration = Duration::from_secs(60);
+use holdfast_tests::{Cli, Options, PATIENCE, scenario, until};
 
 #[test]
 fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
     scenario(Options::nodes(3), async |cluster| {
         let old = cluster.status(3).await?.node_id;
         let cli = Cli::new(&cluster.endpoints()[..2]);
-        cli.run("put kept value")?.expect_code(0)?;
+        cli.ok("put kept value")?;
         cluster.node_mut(3).stop().await?;
         let data = cluster.node(3).data();
         fs::remove_dir_all(&data)?;
@@ -22,18 +18,18 @@ fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
         cluster.node_mut(3).start()?;
         // The node responds seconds before it asks to join.
         cluster.answers(3).await?;
-        let drained = cli.run(&format!("cluster drain {old} --wait"))?.expect_code(0)?;
+        let drained = cli.ok(&format!("cluster drain {old} --wait"))?;
         let new = cluster.status(3).await?.node_id;
         ensure!(new > old && drained.text().contains("is drained"), "{drained:?}");
 
         // The cluster may have removed the node already.
-        let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
+        let said = cli.ok(&format!("cluster remove {old}"))?.text();
         let names_successor = said.contains(&format!("Node {new} now uses its address"));
         ensure!(names_successor || said.contains("had already been removed"), "{said}");
         ensure!(!said.contains("delete") && !said.contains("disable"), "{said}");
-        let healthy = cli.run("cluster wait")?.expect_code(0)?.text();
+        let healthy = cli.ok("cluster wait")?.text();
         ensure!(healthy.contains("3 nodes"), "{healthy}");
-        ensure!(cli.run("get kept")?.expect_code(0)?.text().trim() == "value");
+        ensure!(cli.ok("get kept")?.text().trim() == "value");
         Ok(())
     });
 }
@@ -43,29 +39,29 @@ fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
     scenario(Options::nodes(3), async |cluster| {
         let old = cluster.status(3).await?.node_id;
         let cli = Cli::new(&cluster.endpoints()[..2]);
-        cli.run("put kept value")?.expect_code(0)?;
+        cli.ok("put kept value")?;
         cluster.node_mut(3).kill()?;
         let unmounted = cluster.node(3).folder().join("unmounted");
         fs::rename(cluster.node(3).data(), &unmounted)?;
         cluster.node_mut(3).start()?;
-        eventually(REPLACEMENT_MAX, async || {
+        until(async || {
             ensure!(cluster.status(3).await?.node_id > old, "the node has not joined");
-            let healthy = cli.run("--timeout 1s cluster wait")?.expect_code(0)?.text();
+            let healthy = cli.ok("--timeout 1s cluster wait")?.text();
             ensure!(healthy.contains("3 nodes"), "{healthy}");
             Ok(())
         })
         .await?;
-        ensure!(cluster.cli_at(3).run("get kept")?.expect_code(0)?.text().trim() == "value");
+        ensure!(cluster.cli_at(3).ok("get kept")?.text().trim() == "value");
         // Scripts that do it by hand still succeed.
-        cli.run(&format!("cluster drain {old} --wait"))?.expect_code(0)?;
-        let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
+        cli.ok(&format!("cluster drain {old} --wait"))?;
+        let said = cli.ok(&format!("cluster remove {old}"))?.text();
         ensure!(said.contains("had already been removed"), "{said}");
         // If the disk turns up again, its node explains how to continue.
         let node = cluster.node_mut(3);
         node.kill()?;
         node.set_arguments(vec!["--data-dir".into(), unmounted.display().to_string()]);
         node.start()?;
-        node.ended(REPLACEMENT_MAX).await?;
+        node.ended(PATIENCE).await?;
         ensure!(node.log().contains("if a volume is not mounted"), "it gives no cause");
         node.set_arguments(Vec::new());
         node.start()?;

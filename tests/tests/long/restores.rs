@@ -11,55 +11,17 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use holdfast_client::{Client, Entry, LeaseId};
-use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
-use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
-use holdfast_wire::etcd::etcdserverpb::{
-    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    AuthenticateRequest,
+use holdfast_tests::{
+    Cli, Cluster, Options, PATIENCE, WAIT_MAX, directory, files, scenario, until,
 };
+use holdfast_wire::etcd::etcdserverpb::AuthenticateRequest;
+use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::v1;
 use serde_json::Value;
 
-use crate::support::etcd::{self, PATIENCE};
+use crate::support::etcd;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-
-/// The directory of a test's backups, which outlives its clusters.
-struct Store(PathBuf);
-
-impl Store {
-    fn new(name: &str) -> Self {
-        let name = format!("restores-{name}-{}", std::process::id());
-        Self(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name))
-    }
-
-    /// Returns the words of `line`, with this store in place of `STORE`.
-    fn words(&self, line: &str) -> Vec<String> {
-        let word = |word: &str| word.replace("STORE", &self.0.to_string_lossy());
-        // The machine may be busy.
-        line.split(' ').chain(["--timeout", "30s"]).map(word).collect()
-    }
-
-    /// Runs a command that must succeed, and returns its JSON. Other futures continue meanwhile.
-    async fn run(&self, cli: &Cli, line: &str) -> Result<Value> {
-        let running = cli.start(self.words(&format!("-o json {line}")))?;
-        let finished = tokio::task::spawn_blocking(move || running.finish()).await??;
-        Ok(serde_json::from_slice(&finished.expect_code(0).context(line.to_owned())?.stdout)?)
-    }
-
-    /// Runs a command that must fail with `code` and print `reason`.
-    fn refuses(&self, cli: &Cli, line: &str, code: i32, reason: &str) -> Result<()> {
-        let finished = cli.start(self.words(line))?.finish()?.expect_code(code)?;
-        ensure!(finished.stderr.contains(reason), "{line}: {finished:?}");
-        Ok(())
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// Returns the entries by key, with only the fact that they expire: clocks of ranges differ.
 async fn entries(client: &Client, prefix: &'static str) -> Result<BTreeMap<Bytes, Entry>> {
@@ -100,7 +62,7 @@ async fn under_load<T>(client: &Client, work: impl Future<Output = Result<T>>) -
     let work = async {
         let has_begun =
             async || Some(count.load(Ordering::Relaxed)).filter(|n| *n > 0).context("0");
-        let before = eventually(PATIENCE, has_begun).await?;
+        let before = until(has_begun).await?;
         let result = work.await?;
         is_done.store(true, Ordering::Relaxed);
         Ok((result, before))
@@ -124,33 +86,23 @@ struct Lost {
 
 async fn client_with(cluster: &Cluster, token: &str) -> Result<Client> {
     let builder = Client::builder(cluster.endpoints()).keyspace("shop").token(token);
-    Ok(builder.deadline(Duration::from_secs(30)).connect().await?)
+    Ok(builder.deadline(PATIENCE).connect().await?)
 }
 
-async fn secure_etcd(address: &str) -> Result<()> {
-    let mut auth = AuthClient::new(etcd::channel(address).await?);
-    let (name, password) = ("root".to_owned(), "etcd secret".to_owned());
-    auth.user_add(AuthUserAddRequest { name: name.clone(), password, ..<_>::default() }).await?;
-    auth.role_add(AuthRoleAddRequest { name: name.clone() }).await?;
-    auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
-    auth.auth_enable(AuthEnableRequest {}).await?;
-    Ok(())
-}
-
-async fn fill_and_back_up(cluster: &Cluster, store: &Store) -> Result<Lost> {
-    let cli = cluster.cli();
+async fn fill_and_back_up(cluster: &Cluster, store: &Path) -> Result<Lost> {
+    let cli = cluster.cli().within(store);
     let settings = "--ranges 4 --quota 64MiB --quota-keys 9000 --history 1h --compaction tiered";
-    cli.run(&format!("keyspace create shop {settings}"))?.expect_code(0)?;
+    cli.ok(&format!("keyspace create shop {settings}"))?;
     let written = etcd::kv(&cluster.node(1).client).await?.put(etcd::put("pod", "1")).await?;
     let etcd_revision = written.into_inner().header.context("no header")?.revision;
-    secure_etcd(&cluster.node(1).client).await?;
+    crate::borders::with_users(&cluster.rpc(1).await?, "etcd").await?;
     cli.run_with("auth user add ann --role root --password", b"ann's secret")?.expect_code(0)?;
-    let api_key = cli.run("auth key add ann")?.expect_code(0)?.text().trim().to_owned();
-    cli.run("auth enable")?.expect_code(0)?;
+    let api_key = cli.ok("auth key add ann")?.text().trim().to_owned();
+    cli.ok("auth enable")?;
     let (cli, shop) = (cli.with_token(&api_key), client_with(cluster, &api_key).await?);
     put_all(&shop, "item/", 300, "first".into()).await?;
     shop.put("item/large", vec![7; 1 << 20]).await?;
-    let (full, _) = under_load(&shop, store.run(&cli, "backup create STORE")).await?;
+    let (full, _) = under_load(&shop, cli.json_async("backup create store")).await?;
     put_all(&shop, "item/", 100, "second".into()).await?;
     shop.delete("item/0200").await?;
     let ttl_end = Some(SystemTime::now() + HOUR);
@@ -158,7 +110,7 @@ async fn fill_and_back_up(cluster: &Cluster, store: &Store) -> Result<Lost> {
     let lease = shop.grant_lease("item/{worker}", HOUR).await?.id();
     shop.put("item/{worker}", "alive").lease(lease).await?;
     let entries = entries(&shop, "item/").await?;
-    let (increment, count) = under_load(&shop, store.run(&cli, "backup create STORE")).await?;
+    let (increment, count) = under_load(&shop, cli.json_async("backup create store")).await?;
     ensure!(full["kind"] == "full" && increment["kind"] == "incremental", "{full} {increment}");
     // The backups know nothing of these.
     put_all(&shop, "item/", 50, "lost".into()).await?;
@@ -188,18 +140,18 @@ async fn check_restored(cluster: &Cluster, lost: &mut Lost) -> Result<()> {
     ensure!(token.min(revision) > lost.highest, "{token} and {revision} after {}", lost.highest);
     lost.highest = token.max(revision);
     let left = shop.lease(lost.lease).state(false).await?.context("no lease")?.remaining;
-    ensure!(left <= HOUR && left > HOUR - PATIENCE, "the lease has a TTL of {left:?}");
+    ensure!(left <= HOUR && left > HOUR - 2 * WAIT_MAX, "the lease has a TTL of {left:?}");
     ensure!(shop.lease(lost.lease).revoke().await? == 1, "the lease has lost its key");
     Ok(())
 }
 
 async fn check_users(cluster: &Cluster, lost: &Lost) -> Result<()> {
-    cluster.cli().run("--keyspace shop get item/0001")?.expect_code(2)?;
+    cluster.cli().exits("--keyspace shop get item/0001", 2)?;
     cluster.cli().login("ann", "ann's secret")?;
     let address = &cluster.node(1).client;
     let mut kv = etcd::kv(address).await?;
     ensure!(kv.range(etcd::one("pod")).await.is_err(), "the etcd keyspace is open");
-    let login = AuthenticateRequest { name: "root".into(), password: "etcd secret".into() };
+    let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let token = AuthClient::new(etcd::channel(address).await?).authenticate(login).await?;
     let mut request = tonic::Request::new(etcd::one("pod"));
     request.metadata_mut().insert("token", token.into_inner().token.parse()?);
@@ -210,23 +162,23 @@ async fn check_users(cluster: &Cluster, lost: &Lost) -> Result<()> {
 
 #[test]
 fn cluster_that_lost_all_nodes_is_restored_into_one_of_another_size() {
-    let store = Store::new("cluster");
+    let store = directory();
     let mut lost = Lost::default();
     scenario(Options::nodes(3), async |cluster| {
         lost = fill_and_back_up(cluster, &store).await?;
         Ok(())
     });
     scenario(Options::nodes(1), async |cluster| {
-        let mut command = cluster.cli().command(store.words("restore STORE --yes"));
+        let mut command = cluster.cli().within(&store).command("restore store --yes".split(' '));
         // The variable does not narrow a restore.
         command.env("HOLDFAST_KEYSPACE", "default");
         holdfast_tests::Running::start(command, b"")?.finish()?.expect_code(0)?;
         check_restored(cluster, &mut lost).await?;
         check_users(cluster, &lost).await?;
-        let cli = cluster.cli().with_token(&lost.api_key);
-        store.refuses(&cli, "restore STORE --yes", 2, "add --replace")?;
+        let cli = cluster.cli().within(&store).with_token(&lost.api_key);
+        cli.reports("restore store --yes", 2, "add --replace")?;
         for _ in 0..2 {
-            let again = store.run(&cli, "restore STORE --keyspace shop --replace --yes").await?;
+            let again = cli.json("restore store --keyspace shop --replace --yes")?;
             ensure!(again["continued"] == false, "{again}");
             check_restored(cluster, &mut lost).await?;
         }
@@ -236,35 +188,35 @@ fn cluster_that_lost_all_nodes_is_restored_into_one_of_another_size() {
 
 #[test]
 fn keyspace_is_restored_next_to_and_over_the_live_one() {
-    let store = Store::new("keyspace");
+    let store = directory();
     scenario(Options::nodes(3), async |cluster| {
-        let cli = cluster.cli();
-        cli.run("keyspace create shop --ranges 2")?.expect_code(0)?;
+        let cli = cluster.cli().within(&store);
+        cli.ok("keyspace create shop --ranges 2")?;
         let shop = client_with(cluster, "").await?;
         put_all(&shop, "item/", 100, "first".into()).await?;
         put_all(&shop, "other/", 10, "first".into()).await?;
         let first = entries(&shop, "item/").await?;
-        let backup = store.run(&cli, "backup create STORE").await?;
+        let backup = cli.json("backup create store")?;
         put_all(&shop, "item/", 120, "second".into()).await?;
         let second = entries(&shop, "item/").await?;
-        store.run(&cli, "backup create STORE").await?;
+        cli.json("backup create store")?;
         put_all(&shop, "item/", 130, "third".into()).await?;
         let third = entries(&shop, "item/").await?;
 
         let before = keyspaces(&shop).await?;
-        let restore = "restore STORE --keyspace shop";
-        store.refuses(&cli, &format!("{restore} --as copy"), 2, "--yes")?;
-        store.refuses(&cli, &format!("{restore} --yes"), 2, "is not empty")?;
-        store.refuses(&cli, &format!("{restore} --at 2026-05-04T12:30"), 2, "no time zone")?;
-        store.refuses(&cli, &format!("{restore} --revision 5"), 2, "has 2 ranges")?;
-        store.refuses(&cli, &format!("{restore} --prefix a --replace"), 2, "ALL OTHER KEYS")?;
-        store.refuses(&cli, "restore STORE --as copy", 2, "requires --keyspace")?;
-        store.run(&cli, &format!("{restore} --as copy --dry-run")).await?;
+        let restore = "restore store --keyspace shop";
+        cli.reports(&format!("{restore} --as copy"), 2, "--yes")?;
+        cli.reports(&format!("{restore} --yes"), 2, "is not empty")?;
+        cli.reports(&format!("{restore} --at 2026-05-04T12:30"), 2, "no time zone")?;
+        cli.reports(&format!("{restore} --revision 5"), 2, "has 2 ranges")?;
+        cli.reports(&format!("{restore} --prefix a --replace"), 2, "ALL OTHER KEYS")?;
+        cli.reports("restore store --as copy", 2, "requires --keyspace")?;
+        cli.json(&format!("{restore} --as copy --dry-run"))?;
         ensure!(keyspaces(&shop).await? == before, "a refusal or a plan has changed something");
 
         let at = backup["cut_time"].as_str().context("no time")?;
         let line = format!("{restore} --prefix item/ --at {at} --as old --ranges 4 --yes");
-        ensure!(store.run(&cli, &line).await?["keyspaces"][0]["keys"] == 100, "another count");
+        ensure!(cli.json(&line)?["keyspaces"][0]["keys"] == 100, "another count");
         ensure!(entries(&shop.keyspace("old"), "").await? == first, "the copy differs");
         ensure!(keyspaces(&shop).await?["old"].ranges == 4, "the copy has other ranges");
         ensure!(entries(&shop, "item/").await? == third, "the live keyspace has changed");
@@ -282,33 +234,21 @@ fn keyspace_is_restored_next_to_and_over_the_live_one() {
             }
             Ok(())
         };
-        let (replaced, ()) = try_join(store.run(&cli, &line), writer).await?;
+        let (replaced, ()) = try_join(cli.json_async(&line), writer).await?;
         ensure!(entries(&shop, "item/").await? == second, "the keyspace was not replaced");
         ensure!(shop.get("tick").await?.is_some(), "a write after the replacement is lost");
         let previous = replaced["keyspaces"][0]["replaced"].as_str().context("no name")?;
-        store.run(&cli, &format!("keyspace replace shop --with {previous} --yes")).await?;
+        cli.json(&format!("keyspace replace shop --with {previous} --yes"))?;
         ensure!(entries(&shop, "item/").await? == third, "the previous data was not kept");
         Ok(())
     });
 }
 
-/// Returns the largest data object below `directory`.
-fn largest_object(directory: &Path) -> Result<(u64, PathBuf)> {
-    let mut largest = (0, PathBuf::new());
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        let found =
-            if path.is_dir() { largest_object(&path)? } else { (path.metadata()?.len(), path) };
-        largest = largest.max(found);
-    }
-    Ok(largest)
-}
-
 /// Starts a restore, and kills it once it has imported something into the keyspace that is to be
 /// named `name`. Returns the ID of that keyspace.
-async fn kill_restore(cluster: &Cluster, words: Vec<String>, name: &str) -> Result<u64> {
+async fn kill_restore(cluster: &Cluster, cli: &Cli, line: &str, name: &str) -> Result<u64> {
     let backups = cluster.client().await?.backups();
-    let mut running = cluster.cli().start(words)?;
+    let mut running = cli.start(line.split(' '))?;
     let look = async || {
         let map = backups.current_map().await?;
         let id = map
@@ -326,7 +266,7 @@ async fn kill_restore(cluster: &Cluster, words: Vec<String>, name: &str) -> Resu
         ensure!(!backups.read(request).await?.versions.is_empty(), "nothing is imported");
         Ok(id)
     };
-    let id = eventually(PATIENCE, look).await?;
+    let id = until(look).await?;
     running.kill()?;
     running.finish()?;
     Ok(id)
@@ -334,22 +274,23 @@ async fn kill_restore(cluster: &Cluster, words: Vec<String>, name: &str) -> Resu
 
 #[test]
 fn killed_restore_continues_and_damaged_one_leaves_nothing() {
-    let store = Store::new("failures");
-    scenario(Options::nodes(1), async |cluster| {
-        let cli = cluster.cli();
-        cli.run("keyspace create shop --ranges 2")?.expect_code(0)?;
+    let store = directory();
+    // In memory, the restore would often finish before it is killed.
+    scenario(Options::nodes(1).on_disk(), async |cluster| {
+        let cli = cluster.cli().within(&store);
+        cli.ok("keyspace create shop --ranges 2")?;
         let shop = client_with(cluster, "").await?;
         put_all(&shop, "item/", 200, vec![7; 100_000].into()).await?;
         let saved = entries(&shop, "").await?;
-        let backup = store.run(&cli, "backup create STORE").await?;
+        let backup = cli.json("backup create store")?;
 
-        let line = "restore STORE --keyspace shop --as copy --ranges 1 --yes";
-        let id = kill_restore(cluster, store.words(line), "copy").await?;
+        let line = "restore store --keyspace shop --as copy --ranges 1 --yes";
+        let id = kill_restore(cluster, &cli, line, "copy").await?;
         if !keyspaces(&shop).await?.contains_key("copy") {
             shop.put("item/later", "x").await?;
-            store.run(&cli, "backup create STORE").await?;
+            cli.json("backup create store")?;
             // Either of two processes may find that the other has completed the restore.
-            let mut results = [cli.start(store.words(line))?, cli.start(store.words(line))?]
+            let mut results = [cli.start(line.split(' '))?, cli.start(line.split(' '))?]
                 .map(|running| running.finish().map(|finished| (finished.code, finished.stderr)));
             results.sort_by_key(|result| result.as_ref().map_or(-1, |(code, _)| *code));
             let [first, second] = results;
@@ -361,16 +302,17 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
         ensure!(entries(&shop.keyspace("copy"), "").await? == saved, "the copy differs");
 
         let before = keyspaces(&shop).await?;
-        let (bytes, object) = largest_object(&store.0)?;
+        let size = |path: &PathBuf| path.metadata().map_or(0, |file| file.len());
+        let object = files(&store)?.into_iter().max_by_key(size).context("no objects")?;
         let mut content = fs::read(&object)?;
-        content[bytes as usize * 3 / 4] ^= 1;
+        content[size(&object) as usize * 3 / 4] ^= 1;
         fs::write(&object, content)?;
         let at = backup["id"].as_str().context("no ID")?;
-        let line = format!("restore STORE --keyspace shop --at {at} --replace --yes");
-        store.refuses(&cli, &line, 3, "000001.data is corrupt")?;
+        let line = format!("restore store --keyspace shop --at {at} --replace --yes");
+        cli.reports(&line, 3, "000001.data is corrupt")?;
         ensure!(keyspaces(&shop).await? == before, "a damaged backup has left a keyspace");
         fs::remove_file(&object)?;
-        store.refuses(&cli, &line, 3, "000001.data is missing")?;
+        cli.reports(&line, 3, "000001.data is missing")?;
         shop.put("item/0000", "still in service").await?;
         Ok(())
     });
@@ -378,46 +320,47 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
 
 #[test]
 fn restore_that_continues_leaves_keyspaces_in_service_alone() {
-    let store = Store::new("partial");
+    let store = directory();
     let (mut saved, mut earlier, mut manifest) = (BTreeMap::new(), Value::Null, PathBuf::new());
     scenario(Options::nodes(1), async |cluster| {
-        let cli = cluster.cli();
+        let cli = cluster.cli().within(&store);
         for line in ["keyspace create shop --ranges 1", "auth user add ann", "put key old"] {
-            cli.run(line)?.expect_code(0)?;
+            cli.ok(line)?;
         }
-        earlier = store.run(&cli, "backup create STORE").await?;
+        earlier = cli.json("backup create store")?;
         let shop = client_with(cluster, "").await?;
         put_all(&shop, "item/", 200, vec![7; 100_000].into()).await?;
         saved = entries(&shop, "").await?;
-        store.run(&cli, "backup create STORE").await?;
+        cli.json("backup create store")?;
         // This backup appears only after the restore.
-        let later = store.run(&cli, "backup create STORE").await?;
-        let cluster_directory = fs::read_dir(&store.0)?.next().context("no backups")??.path();
+        let later = cli.json("backup create store")?;
+        let cluster_directory =
+            fs::read_dir(store.join("store"))?.next().context("no backups")??.path();
         manifest = cluster_directory.join(later["id"].as_str().context("no ID")?).join("MANIFEST");
         Ok(fs::rename(&manifest, manifest.with_extension("later"))?)
     });
-    scenario(Options::nodes(1), async |cluster| {
-        let (cli, client) = (cluster.cli(), cluster.client().await?);
-        let line = "restore STORE --yes";
-        kill_restore(cluster, store.words(line), "shop").await?;
+    scenario(Options::nodes(1).on_disk(), async |cluster| {
+        let (cli, client) = (cluster.cli().within(&store), cluster.client().await?);
+        let line = "restore store --yes";
+        kill_restore(cluster, &cli, line, "shop").await?;
         // Keyspaces are filled by name, so this one is verified. The restore would do this next.
         let mut names = keyspaces(&client).await?.into_keys();
         if let Some(temporary) = names.find(|name| name.starts_with("default.")) {
-            store.run(&cli, &format!("keyspace replace default --with {temporary} --yes")).await?;
+            cli.json(&format!("keyspace replace default --with {temporary} --yes"))?;
             ensure!(client.get("key").await?.is_some(), "the key was not restored");
             client.put("key", "new").await?;
-            let result = store.run(&cli, line).await?;
+            let result = cli.json(line)?;
             ensure!(result["keyspaces"][0]["existing"] == "restored", "{result}");
             ensure!(result["users"] == "imported", "{result}");
             ensure!(client.get("key").await?.is_some_and(|key| key.value == "new"), "a lost write");
             ensure!(entries(&client.keyspace("shop"), "").await? == saved, "the keys differ");
-            store.refuses(&cli, line, 2, "an earlier restore has completed there")?;
+            cli.reports(line, 2, "an earlier restore has completed there")?;
             // This is the state of a restore that was killed before it imported the users.
-            cli.run("auth user delete ann")?.expect_code(0)?;
+            cli.ok("auth user delete ann")?;
             let other = format!("{line} --at {}", earlier["id"].as_str().context("no ID")?);
-            store.refuses(&cli, &other, 2, "not empty")?;
+            cli.reports(&other, 2, "not empty")?;
             fs::rename(manifest.with_extension("later"), &manifest)?;
-            let result = store.run(&cli, line).await?;
+            let result = cli.json(line)?;
             ensure!(result["continued"] == true && result["users"] == "imported", "{result}");
         }
         Ok(())

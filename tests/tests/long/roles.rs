@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use holdfast_client::Error;
+use holdfast_client::{Client, Error};
 use holdfast_tests::borders::Surroundings;
 use holdfast_tests::{
-    Cli, Options, RawCodec, Rpc, Running, eventually, http_get_showing, http_status, scenario,
+    Cli, Options, PATIENCE, RawCodec, Rpc, http_get_showing, http_status, scenario, until,
 };
 use holdfast_wire::etcd::v3electionpb::LeaderKey;
 use holdfast_wire::{etcd, v1};
@@ -22,8 +22,6 @@ use crate::borders::surroundings;
 
 /// Time after which a call that waits counts as allowed.
 const WAIT: Duration = Duration::from_secs(4);
-/// Longest time until a call is in the audit log.
-const LOG_LIMIT: Duration = Duration::from_secs(20);
 /// The beginnings of all keys and names in the requests.
 const PREFIXES: [&str; 3] = ["k", "new-name", "held"];
 
@@ -103,6 +101,7 @@ async fn is_refused(
     message: &DynamicMessage,
     keyspace: &str,
     key: Option<&str>,
+    wait: Duration,
 ) -> Result<bool> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path)?;
@@ -124,7 +123,7 @@ async fn is_refused(
         Ok::<_, Status>(answers.message().await?.unwrap_or_default())
     };
     // Some answers carry the refusal, others are one.
-    let text = match tokio::time::timeout(WAIT, first).await {
+    let text = match tokio::time::timeout(wait, first).await {
         Ok(Ok(answer)) => String::from_utf8_lossy(&answer).into_owned(),
         Ok(Err(status)) => status.message().to_owned(),
         Err(_) => String::new(),
@@ -135,13 +134,13 @@ async fn is_refused(
 
 /// Adds a user with a role for these prefixes of keys; returns its API key.
 fn add_user(cli: &Cli, name: &str, prefixes: &[&str]) -> Result<String> {
-    cli.run(&format!("auth role add {name}"))?.expect_code(0)?;
+    cli.ok(&format!("auth role add {name}"))?;
     for prefix in prefixes {
         let grant = format!("auth role grant {name} all team-* --prefix {prefix}");
-        cli.run(&grant)?.expect_code(0)?;
+        cli.ok(&grant)?;
     }
-    cli.run(&format!("auth user add {name} --role {name}"))?.expect_code(0)?;
-    let key = cli.run(&format!("auth key add {name} --note test"))?.expect_code(0)?;
+    cli.ok(&format!("auth user add {name} --role {name}"))?;
+    let key = cli.ok(&format!("auth key add {name} --note test"))?;
     Ok(key.text().trim().to_owned())
 }
 
@@ -162,9 +161,9 @@ fn a_role_for_some_keys_allows_every_method_for_these_and_for_no_others() {
         }
         let (outside, inside) =
             (add_user(&cli, "outside", &["zz/"])?, add_user(&cli, "inside", &PREFIXES)?);
-        cli.run("auth user add root")?.expect_code(0)?;
-        cli.run("auth key add root")?.expect_code(0)?;
-        cli.run("auth enable")?.expect_code(0)?;
+        cli.ok("auth user add root")?;
+        cli.ok("auth key add root")?;
+        cli.ok("auth enable")?;
         // The caller that may do it comes last, since it changes what the others would find.
         let callers = [("nobody", None), ("outside", Some(outside)), ("inside", Some(inside))];
         let (mut wrong, mut count) = (Vec::new(), 0);
@@ -175,13 +174,14 @@ fn a_role_for_some_keys_allows_every_method_for_these_and_for_no_others() {
                     let users = users_of(method.full_name());
                     let message = request(&method, around, number);
                     let (keyspace, key) = (&around.keyspace, key.as_deref());
-                    let refused = is_refused(&rpc, &method, &message, keyspace, key).await?;
                     let expected = match (users, caller) {
                         (For::Anybody, _) => continue,
                         (_, "nobody") | (For::Administrators, _) => true,
                         (For::UsersOfKeys, caller) => caller == "outside",
                         (For::Users | For::UsersOfKeyspace, _) => false,
                     };
+                    let wait = if expected { PATIENCE } else { WAIT };
+                    let refused = is_refused(&rpc, &method, &message, keyspace, key, wait).await?;
                     count += 1;
                     if refused != expected {
                         let what = if refused { "was refused" } else { "was not refused" };
@@ -200,13 +200,13 @@ fn a_role_for_some_keys_allows_every_method_for_these_and_for_no_others() {
 fn the_audit_log_tells_who_tried_to_drop_a_keyspace_without_credentials() {
     scenario(Options::single().set("audit.level=admin"), async |cluster| {
         let cli = cluster.cli();
-        cli.run("keyspace create team")?.expect_code(0)?;
-        cli.run("auth user add root")?.expect_code(0)?;
-        cli.run("auth key add root")?.expect_code(0)?;
-        cli.run("auth enable")?.expect_code(0)?;
-        cli.run("keyspace drop team --yes")?.expect_code(2)?;
+        cli.ok("keyspace create team")?;
+        cli.ok("auth user add root")?;
+        cli.ok("auth key add root")?;
+        cli.ok("auth enable")?;
+        cli.exits("keyspace drop team --yes", 2)?;
         let path = cluster.node(1).data().join("audit.log");
-        eventually(LOG_LIMIT, async || {
+        until(async || {
             let log = std::fs::read_to_string(&path)?;
             let tried = log.lines().find(|line| line.contains("\"drop_keyspace\""));
             let tried: Json = serde_json::from_str(tried.context("no record")?)?;
@@ -225,34 +225,27 @@ fn the_command_line_and_the_rest_api_take_api_keys_and_tokens() {
         let cli = cluster.cli();
         cli.run_with("auth user add root --password", b"secret\n")?.expect_code(0)?;
         let anna = add_user(&cli, "anna", &["a/"])?;
-        cli.run("auth role grant anna read,write default --prefix a/")?.expect_code(0)?;
+        cli.ok("auth role grant anna read,write default --prefix a/")?;
         let early = cluster.client().await?;
         early.put("a/0", "x").await?;
-        cli.run("auth enable")?.expect_code(0)?;
+        cli.ok("auth enable")?;
         early.set_token(&anna)?;
         early.put("a/0", "y").await.context("it goes on as anna")?;
-        let refused = cli.run("get a/1")?.expect_code(2)?;
+        let refused = cli.exits("get a/1", 2)?;
         ensure!(refused.stderr.contains("the cluster has users"), "{refused:?}");
-        let showing = |key: &str, line: &str| {
-            let mut command = cli.command(line.split(' '));
-            command.env("HOLDFAST_TOKEN", key);
-            Running::start(command, b"")?.finish()
-        };
-        showing(&anna, "put a/1 x")?.expect_code(0)?;
-        showing(&anna, "put b x")?.expect_code(2)?;
-        let told = showing(&anna, "-o json auth status")?.expect_code(0)?;
+        cli.with_token(&anna).ok("put a/1 x")?;
+        cli.with_token(&anna).exits("put b x", 2)?;
+        let told = cli.with_token(&anna).ok("-o json auth status")?;
         let told: Json = serde_json::from_slice(&told.stdout)?;
         ensure!(told["user"] == "anna" && told["proof"] == "key", "{told}");
-        showing(&anna, "auth disable --yes")?.expect_code(2)?;
+        cli.with_token(&anna).exits("auth disable --yes", 2)?;
         cli.run_with("auth login root", b"wrong")?.expect_code(2)?;
-        let root = cli.run_with("auth login root", b"secret\n")?.expect_code(0)?;
-        let root = root.text().trim().to_owned();
-        showing(&root, "auth list")?.expect_code(0)?;
-        showing(&root, "auth renew")?.expect_code(0)?;
-        showing(&root, "auth renew --now")?.expect_code(0)?;
-        showing(&root, "auth list")?.expect_code(2)?;
-        let root = cli.run_with("auth login root", b"secret\n")?.expect_code(0)?;
-        let root = root.text().trim().to_owned();
+        let root = cli.login("root", "secret\n")?;
+        cli.with_token(&root).ok("auth list")?;
+        cli.with_token(&root).ok("auth renew")?;
+        cli.with_token(&root).ok("auth renew --now")?;
+        cli.with_token(&root).exits("auth list", 2)?;
+        let root = cli.login("root", "secret\n")?;
         for i in 1..=3 {
             let http = &cluster.node(i).http;
             let ours = http_get_showing(http, "/v1/keys/a%2F1", &anna)?;
@@ -267,14 +260,13 @@ fn the_command_line_and_the_rest_api_take_api_keys_and_tokens() {
         }
         let client = cluster.client().await;
         ensure!(client.is_err(), "a client without a key is refused");
-        let endpoints = (1..=3).map(|i| cluster.node(i).client.clone());
-        let client = holdfast_client::Client::builder(endpoints).build()?;
+        let client = Client::builder(cluster.endpoints()).deadline(PATIENCE).build()?;
         let wrong = client.login("root", "wrong").await;
         ensure!(matches!(wrong, Err(Error::Unauthenticated(_))), "{wrong:?}");
         client.login("root", "secret").await?;
         ensure!(client.get("a/1").await?.is_some());
-        showing(&root, "auth disable --yes")?.expect_code(0)?;
-        cli.run("get a/1")?.expect_code(0)?;
+        cli.with_token(&root).ok("auth disable --yes")?;
+        cli.ok("get a/1")?;
         Ok(())
     });
 }

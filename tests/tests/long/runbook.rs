@@ -3,15 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Revision};
-use holdfast_tests::{Cli, Cluster, Finished, Options, eventually, scenario};
+use holdfast_tests::{Cli, Cluster, Finished, Options, PATIENCE, directory, scenario, until};
 use serde_json::Value;
 
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// The shortest time after which nodes can be declared lost.
 const QUICK: &str = "cluster.dead_after_ms=10000";
 /// The number of keys in each keyspace.
@@ -59,7 +56,7 @@ impl Operator {
     fn run(&self, line: &str, code: i32) -> Result<Finished> {
         let line = line.replace("/mnt/backups", &self.store.to_string_lossy());
         let line = line.replace("2026-05-04T12:30:00Z", &self.good_time);
-        self.cli.run(&line)?.expect_code(code).with_context(|| format!("holdfast {line}"))
+        self.cli.exits(&line, code)
     }
 
     /// Runs the first commands of a section and confirms them. They must exit with `codes`.
@@ -82,7 +79,7 @@ impl Operator {
 
     /// Returns the plan, as soon as the lost nodes have been unreachable for long enough.
     async fn plan(&self) -> Result<Value> {
-        eventually(PATIENCE, async || {
+        until(async || {
             let plan = self.run("-o json cluster recover --lost 2,3 --dry-run", 0)?;
             Ok(serde_json::from_slice(&plan.stdout)?)
         })
@@ -111,7 +108,7 @@ async fn lose_two(cluster: &mut Cluster) -> Result<()> {
     for node in [2, 3] {
         newest.extend(cluster.status(node).await?.replicas);
     }
-    eventually(PATIENCE, async || {
+    until(async || {
         for own in cluster.status(1).await?.replicas {
             let mut others = newest.iter().filter(|other| other.range_id == own.range_id);
             ensure!(others.all(|other| other.revision <= own.revision), "node 1 lags");
@@ -119,7 +116,7 @@ async fn lose_two(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })
     .await?;
-    [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())
+    cluster.kill([2, 3])
 }
 
 #[test]
@@ -132,12 +129,11 @@ fn every_section_with_commands_is_tested() -> Result<()> {
 
 #[test]
 fn runbook_brings_the_data_back_after_one_disaster_after_another() {
-    let name = format!("runbook-{}", std::process::id());
-    let store = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let store = directory().join("store");
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
         let mut operator = Operator::new(cluster.cli(), &store);
         operator.run("keyspace create shop --ranges 4", 0)?;
-        let shop = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+        let shop = cluster.client().await?.keyspace("shop");
         fill(&shop, "good").await?;
 
         operator.run("--keyspace shop del --prefix orders/", 0)?;
@@ -174,20 +170,19 @@ fn runbook_brings_the_data_back_after_one_disaster_after_another() {
     });
     scenario(Options::single(), async |cluster| {
         Operator::new(cluster.cli(), &store).follow(EVERYTHING, &[0, 0, 0])?;
-        let shop = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+        let shop = cluster.client().await?.keyspace("shop");
         ensure!(count(&shop, "latest").await? == KEYS);
-        Ok(fs::remove_dir_all(&store)?)
+        Ok(())
     });
 }
 
 #[test]
 fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
-    let name = format!("runbook-users-{}", std::process::id());
-    let store = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let store = directory().join("store");
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
         let anybody = Operator::new(cluster.cli_at(1), &store);
         anybody.run("keyspace create shop --ranges 8 --replication-factor 1", 0)?;
-        let shop = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("shop");
+        let shop = cluster.client().await?.keyspace("shop");
         fill(&shop, "saved").await?;
         anybody.run("backup create /mnt/backups", 0)?;
         fill(&shop, "latest").await?;
@@ -222,7 +217,7 @@ fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
         let key = fs::read_to_string(store.join("key"))?;
         Operator::new(cluster.cli(), &store).follow(NO_SYSTEM, &[0])?;
         has_both_sources(&Operator::new(cluster.cli().with_token(key.trim()), &store))?;
-        Ok(fs::remove_dir_all(&store)?)
+        Ok(())
     });
 }
 

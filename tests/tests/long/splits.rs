@@ -1,7 +1,5 @@
 //! Ranges that split under every workload, and under the requests of earlier SDKs.
 
-use std::time::Duration;
-
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_client::{Client, ClusterMap, Splits};
@@ -9,18 +7,20 @@ use holdfast_model::position;
 use holdfast_testkit::Random;
 use holdfast_tests::torture::Growth;
 use holdfast_tests::trials::{Newcomer, Presplit};
-use holdfast_tests::{Options, Rpc, eventually, exclusive_scenario, scenario, split_into};
+use holdfast_tests::{Options, PATIENCE, Rpc, scenario, split_into, until};
 use holdfast_wire::v1;
 
+use crate::fixtures::incompressible;
+use crate::support::put_batch;
+
 const CLIENT_ID: Bytes = Bytes::from_static(&[7; 16]);
-const SPLITS_LIMIT: Duration = Duration::from_secs(60);
 const KEYS: u64 = 32;
 
 /// The short version of `make trials ONLY=splits`.
 #[test]
 fn one_range_becomes_sixteen_without_a_failed_request_although_a_node_is_killed() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
-        let deadline = Duration::from_secs(30);
+    scenario(Options::nodes(3), async |cluster| {
+        let deadline = PATIENCE;
         let grown = Growth { seed: 1, ranges: 16, deadline, has_kill: true }.run(cluster).await?;
         ensure!(grown.failed.is_empty(), "requests failed: {:#?}", grown.failed);
         Ok(())
@@ -33,7 +33,7 @@ fn one_range_becomes_sixteen_without_a_failed_request_although_a_node_is_killed(
 fn splits_of_a_range_with_data_read_and_store_little_although_a_node_joins() {
     // At the default rate, so little data is rewritten before the next split could begin.
     let options = Presplit::options().set("engine.rewrite_bytes_per_second=8388608");
-    exclusive_scenario(options, async |cluster| {
+    scenario(options.slow_elections(), async |cluster| {
         let presplit = Presplit {
             bytes: 12_288_000,
             ranges: 32,
@@ -48,12 +48,8 @@ fn splits_of_a_range_with_data_read_and_store_little_although_a_node_joins() {
 async fn fill(client: &Client, prefixes: &[&str], mebibytes: usize) -> Result<()> {
     let mut random = Random::new(1);
     for (prefix, part) in prefixes.iter().flat_map(|one| (0..mebibytes).map(move |n| (one, n))) {
-        let batch = (0..256).fold(client.batch(), |batch, number| {
-            let mut value = vec![0; 4 << 10];
-            random.fill(&mut value);
-            batch.put(format!("{prefix}/{part}/{number}"), value)
-        });
-        batch.await?.into_iter().try_for_each(|result| result.map(drop))?;
+        let pair = |n| (format!("{prefix}/{part}/{n}"), incompressible(random.u64(), 4 << 10));
+        put_batch(client, (0..256).map(pair)).await?;
     }
     Ok(())
 }
@@ -64,10 +60,10 @@ async fn fill(client: &Client, prefixes: &[&str], mebibytes: usize) -> Result<()
 fn lost_node_is_replaced_long_before_a_slow_rewrite_has_finished() {
     let options = Presplit::options().set("engine.rewrite_bytes_per_second=1048576");
     scenario(options.set("cluster.dead_after_ms=10000"), async |cluster| {
-        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        let client = cluster.client().await?.keyspace("default");
         fill(&client, &["key"], 60).await?;
         for ranges in [2, 4, 8] {
-            split_into(&client, ranges, SPLITS_LIMIT).await?;
+            split_into(&client, ranges, PATIENCE).await?;
             let last = cluster.size();
             let lost = cluster.status(last).await?.node_id;
             cluster.node_mut(last).kill()?;
@@ -88,29 +84,29 @@ fn range_splits_by_size_if_only_its_second_split_separates_its_tags() {
     scenario(Options::single(), async |cluster| {
         let tags = ["{t0}", "{t5}", "{t8}", "{t9}"];
         ensure!(tags.iter().all(|tag| position(tag.as_bytes()) >> 63 == 0));
-        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        let client = cluster.client().await?.keyspace("default");
         fill(&client, &tags, 2).await?;
-        cluster.cli().run("keyspace alter default --range-size 4MiB")?.expect_code(0)?;
+        cluster.cli().ok("keyspace alter default --range-size 4MiB")?;
         let has_split = async || {
             ensure!(range_ids(&client).await?.len() > 1, "{:?}", cluster.status(1).await?.waits);
             Ok(())
         };
-        eventually(SPLITS_LIMIT, has_split).await
+        until(has_split).await
     });
 }
 
 #[test]
 fn single_node_shows_why_one_large_tag_does_not_split_besides_its_lack_of_nodes() {
     scenario(Options::single(), async |cluster| {
-        let client = cluster.client().await?.with_deadline(SPLITS_LIMIT)?.keyspace("default");
+        let client = cluster.client().await?.keyspace("default");
         fill(&client, &["{tag}"], 6).await?;
-        cluster.cli().run("keyspace alter default --range-size 4MiB")?.expect_code(0)?;
+        cluster.cli().ok("keyspace alter default --range-size 4MiB")?;
         let shows_both = async || {
             let moves = cluster.cli().run("-o json cluster moves")?.text();
             ensure!(moves.contains("add a node; cannot split yet: one half would"), "{moves}");
             Ok(())
         };
-        eventually(SPLITS_LIMIT, shows_both).await
+        until(shows_both).await
     });
 }
 
@@ -118,7 +114,7 @@ fn single_node_shows_why_one_large_tag_does_not_split_besides_its_lack_of_nodes(
 fn commands_that_wait_for_splits_accept_a_limit_above_a_minute() {
     scenario(Options::single(), async |cluster| {
         for line in ["cluster split 1", "keyspace alter default --ranges 3"] {
-            cluster.cli().run(&format!("{line} --wait --timeout 90s"))?.expect_code(0)?;
+            cluster.cli().ok(&format!("{line} --wait --timeout 90s"))?;
         }
         Ok(())
     });
@@ -154,7 +150,7 @@ fn prefix_deletion_succeeds_with_a_map_that_is_two_splits_behind() {
     scenario(Options::nodes(3).splits(Splits::Manual), async |cluster| {
         let client = cluster.client().await?.keyspace("default");
         let known = range_ids(&client).await?;
-        split_into(&client, 4, SPLITS_LIMIT).await?;
+        split_into(&client, 4, PATIENCE).await?;
         delete_prefix(&client, &cluster.rpc(1).await?, &known, 1).await
     });
 }
@@ -164,7 +160,7 @@ fn prefix_deletion_succeeds_as_the_first_write_to_children_that_inherited_its_se
     scenario(Options::nodes(3).splits(Splits::Manual), async |cluster| {
         let (client, rpc) = (cluster.client().await?.keyspace("default"), cluster.rpc(1).await?);
         delete_prefix(&client, &rpc, &range_ids(&client).await?, 1).await?;
-        split_into(&client, 4, SPLITS_LIMIT).await?;
+        split_into(&client, 4, PATIENCE).await?;
         delete_prefix(&client, &rpc, &range_ids(&client).await?, 2).await
     });
 }

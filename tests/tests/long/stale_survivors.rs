@@ -2,30 +2,24 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::path::Path;
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, NodeId, Unrecoverable};
-use holdfast_tests::{Cli, Cluster, Finished, Options, eventually, http_get, scenario, split_into};
+use holdfast_tests::{
+    Cli, Cluster, Finished, Options, PATIENCE, copy_directory, files, http_get, scenario,
+    split_into, until,
+};
 use holdfast_wire::v1::{CreateKeyspaceRequest, ImportRequest};
-use serde_json::{Value, json};
+use serde_json::json;
 
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::fixtures::invert;
+
 /// The shortest time after which nodes can be declared lost.
 const QUICK: &str = "cluster.dead_after_ms=10000";
 const KEYS: usize = 24;
 const RECOVER: &str = "cluster recover --lost 2,3";
-
-fn run(cli: &Cli, line: &str, code: i32) -> Result<Finished> {
-    cli.run(line)?.expect_code(code).with_context(|| format!("holdfast {line}"))
-}
-
-fn document(cli: &Cli, line: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&run(cli, &format!("-o json {line}"), 0)?.stdout)?)
-}
 
 async fn fill(client: &Client, keyspace: &str, value: &'static str) -> Result<()> {
     for key in 0..KEYS {
@@ -44,11 +38,7 @@ async fn expect(client: &Client, keyspace: &str, value: &str) -> Result<()> {
 
 /// Returns the plan without a store, once the lost nodes have been unreachable for long enough.
 async fn first_plan(cli: &Cli) -> Result<Finished> {
-    eventually(PATIENCE, async || {
-        holdfast_runtime::sleep(Duration::from_millis(500)).await;
-        run(cli, &format!("{RECOVER} --dry-run"), 0)
-    })
-    .await
+    until(async || cli.ok(&format!("{RECOVER} --dry-run"))).await
 }
 
 /// Splits the keyspace of `client`, and leaves node 1 stopped with its data from before that. A
@@ -57,9 +47,7 @@ async fn miss_a_split(cluster: &mut Cluster, client: &Client) -> Result<()> {
     let data = cluster.node(1).data();
     let copy = cluster.node(1).folder().join("copy");
     cluster.node_mut(1).stop().await?;
-    ensure!(
-        Command::new("cp").args(["-a", "--sparse=always"]).args([&data, &copy]).status()?.success()
-    );
+    copy_directory(&data, &copy)?;
     cluster.node_mut(1).start()?;
     split_into(client, 2, PATIENCE).await?;
     cluster.node_mut(1).stop().await?;
@@ -69,12 +57,9 @@ async fn miss_a_split(cluster: &mut Cluster, client: &Client) -> Result<()> {
 
 /// Inverts the data of all backups below `directory`. A second call repairs them.
 fn invert_objects(directory: &Path) -> Result<()> {
-    let paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
-    for path in paths.collect::<Result<Vec<PathBuf>>>()? {
-        if path.is_dir() {
-            invert_objects(&path)?;
-        } else if directory.join("MANIFEST").exists() && !path.ends_with("MANIFEST") {
-            fs::write(&path, fs::read(&path)?.iter().map(|byte| !byte).collect::<Vec<u8>>())?;
+    for path in files(directory)? {
+        if path.with_file_name("MANIFEST").exists() && !path.ends_with("MANIFEST") {
+            invert(&path)?;
         }
     }
     Ok(())
@@ -101,36 +86,35 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         let store = cluster.folder().join("store");
         let recover = format!("{RECOVER} --from {}", store.display());
         let others = cluster.cli_at(2);
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        let client = cluster.client().await?;
         for name in ["shop", "quiet", "reborn"] {
-            run(&others, &format!("keyspace create {name} --ranges 1 --splits manual"), 0)?;
+            others.ok(&format!("keyspace create {name} --ranges 1 --splits manual"))?;
             fill(&client, name, "old").await?;
         }
-        eventually(PATIENCE, async || run(&others, "check", 0)).await?;
+        until(async || others.ok("check")).await?;
         miss_a_split(cluster, &client.keyspace("shop")).await?;
-        run(&others, "keyspace drop reborn --yes", 0)?;
-        run(&others, "keyspace create reborn --ranges 1", 0)?;
-        run(&others, "keyspace create young --ranges 2 --history 3h", 0)?;
+        others.ok("keyspace drop reborn --yes")?;
+        others.ok("keyspace create reborn --ranges 1")?;
+        others.ok("keyspace create young --ranges 2 --history 3h")?;
         for name in ["shop", "reborn", "young"] {
             fill(&client, name, "new").await?;
         }
-        run(&others, &format!("backup create {}", store.display()), 0)?;
-        run(&others, "keyspace create unsaved --ranges 1", 0)?;
+        others.ok(&format!("backup create {}", store.display()))?;
+        others.ok("keyspace create unsaved --ranges 1")?;
         let guard = client.keyspace("unsaved").lock("deploy").acquire().await?;
         let token = guard.fencing_token();
         guard.release().await?;
-        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        cluster.kill([2, 3])?;
         cluster.node_mut(1).start()?;
 
         let cli = cluster.cli_at(1);
         let blind = first_plan(&cli).await?.text();
         invert_objects(&store)?;
-        let refused = run(&cli, &format!("{recover} --yes"), 2)?;
-        ensure!(refused.stderr.contains("--allow-partial"), "{refused:?}");
-        let partial = document(&cli, &format!("{recover} --allow-partial --dry-run"))?;
+        cli.reports(&format!("{recover} --yes"), 2, "--allow-partial")?;
+        let partial = cli.json(&format!("{recover} --allow-partial --dry-run"))?;
         invert_objects(&store)?;
         let line = format!("{recover} --allow-partial --keep-survivors --dry-run");
-        for plan in [partial, document(&cli, &line)?] {
+        for plan in [partial, cli.json(&line)?] {
             let missing = plan["missing"].to_string();
             ensure!(missing.contains("shop") && missing.contains("young"), "{plan}");
             ensure!(!missing.contains("quiet"), "its backup is not newer: {plan}");
@@ -138,22 +122,21 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         }
         ensure!(blind.contains("is unknown") && blind.contains("--from"), "{blind}");
 
-        run(&cli, &format!("backup create {} --salvage", store.display()), 0)?;
-        let plan = document(&cli, &format!("{recover} --dry-run"))?;
+        cli.ok(&format!("backup create {} --salvage", store.display()))?;
+        let plan = cli.json(&format!("{recover} --dry-run"))?;
         ensure!(plan["restored_keyspaces"] == json!(["reborn", "young"]), "{plan}");
         lose_store_after_plan(&cli, &format!("{recover} --allow-partial --empty --yes"), &store)?;
-        let done = document(&cli, &format!("{recover} --yes"))?;
+        let done = cli.json(&format!("{recover} --yes"))?;
         ensure!(done["missing"] == json!([]), "{done}");
-        let client = Client::connect([cluster.node(1).client.clone()]).await?;
-        let client = client.with_deadline(PATIENCE)?;
+        let client = cluster.client_at(1).connect().await?;
         for name in ["shop", "reborn", "young"] {
             expect(&client, name, "new").await?;
         }
         expect(&client, "quiet", "old").await?;
-        ensure!(document(&cli, "keyspace show young")?["history"] == "3h");
-        ensure!(run(&cli, &recover, 0)?.text().contains("nothing to do"));
+        ensure!(cli.json("keyspace show young")?["history"] == "3h");
+        ensure!(cli.ok(&recover)?.text().contains("nothing to do"));
         ensure!(client.backups().current_map().await?.recoveries == 1);
-        run(&cli, "keyspace create unsaved --ranges 1", 0)?;
+        cli.ok("keyspace create unsaved --ranges 1")?;
         let guard = client.keyspace("unsaved").lock("deploy").acquire().await?;
         ensure!(guard.fencing_token() > token, "the fencing token {token} repeats");
         Ok(())
@@ -165,12 +148,11 @@ fn interrupted_recovery_is_unhealthy_until_it_is_repeated() {
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
         let store = cluster.folder().join("store").display().to_string();
         let cli = cluster.cli_at(1);
-        let client = Client::connect([cluster.node(1).client.clone()]).await?;
-        let client = client.with_deadline(PATIENCE)?;
-        run(&cli, "keyspace create shop --ranges 8 --replication-factor 1", 0)?;
+        let client = cluster.client_at(1).connect().await?;
+        cli.ok("keyspace create shop --ranges 8 --replication-factor 1")?;
         fill(&client, "shop", "saved").await?;
-        run(&cli, &format!("backup create {store}"), 0)?;
-        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        cli.ok(&format!("backup create {store}"))?;
+        cluster.kill([2, 3])?;
         first_plan(&cli).await?;
         // The command does this before it fills any range.
         let plan = client.recovery().plan(&[NodeId(2), NodeId(3)]).await?;
@@ -179,24 +161,24 @@ fn interrupted_recovery_is_unhealthy_until_it_is_repeated() {
         for (line, code) in
             [("cluster wait --timeout 1s", 3), ("cluster status", 3), ("keyspace list", 0)]
         {
-            eventually(PATIENCE, async || {
-                let told = run(&cli, line, code)?.stderr;
+            until(async || {
+                let told = cli.exits(line, code)?.stderr;
                 ensure!(told.contains(&format!("{RECOVER} --from STORE")), "{line}: {told}");
                 Ok(())
             })
             .await?;
         }
-        ensure!(run(&cli, "keyspace list", 0)?.text().contains("unavailable"));
+        ensure!(cli.ok("keyspace list")?.text().contains("unavailable"));
         let metrics = http_get(&cluster.node(1).http, "/metrics")?.body;
         ensure!(metrics.contains("holdfast_unfinished{operation=\"recovery\"} 1"));
         ensure!(!metrics.contains("holdfast_suspended_ranges 0"));
 
         // An operator may start over with the runbook. Its salvage must not hide the backup.
         cli.run(&format!("backup create {store} --salvage"))?;
-        run(&cli, &format!("{RECOVER} --yes"), 2)?;
-        run(&cli, &format!("{RECOVER} --from {store} --yes"), 0)?;
+        cli.exits(&format!("{RECOVER} --yes"), 2)?;
+        cli.ok(&format!("{RECOVER} --from {store} --yes"))?;
         expect(&client, "shop", "saved").await?;
-        ensure!(!run(&cli, "cluster wait", 0)?.stderr.contains("recover"));
+        ensure!(!cli.ok("cluster wait")?.stderr.contains("recover"));
         ensure!(client.backups().current_map().await?.recoveries == 1);
         Ok(())
     });
@@ -207,11 +189,11 @@ fn unfinished_restore_is_reported_and_a_finished_one_raises_new_keyspaces() {
     scenario(Options::single(), async |cluster| {
         let store = cluster.folder().join("store").display().to_string();
         let cli = cluster.cli();
-        let client = cluster.client().await?.with_deadline(PATIENCE)?;
+        let client = cluster.client().await?;
         let before = client.put("k", "v").await?.revision;
-        run(&cli, &format!("backup create {store}"), 0)?;
-        run(&cli, &format!("restore {store} --keyspace default --as copy --yes"), 0)?;
-        run(&cli, "keyspace create later --ranges 1", 0)?;
+        cli.ok(&format!("backup create {store}"))?;
+        cli.ok(&format!("restore {store} --keyspace default --as copy --yes"))?;
+        cli.ok("keyspace create later --ranges 1")?;
         let after = client.keyspace("later").put("k", "v").await?.revision;
         ensure!(after > before, "revision {after} repeats");
 
@@ -221,7 +203,7 @@ fn unfinished_restore_is_reported_and_a_finished_one_raises_new_keyspaces() {
         let request = CreateKeyspaceRequest { name, ranges: 1, suspended: true, ..<_>::default() };
         client.backups().create_keyspace(request).await?;
         for line in ["cluster wait", "cluster status", "keyspace list"] {
-            let told = run(&cli, line, 0)?.stderr;
+            let told = cli.ok(line)?.stderr;
             ensure!(told.contains("restore of keyspace \"copy\" is not finished"), "{told}");
         }
         let metrics = http_get(&cluster.node(1).http, "/metrics")?.body;
@@ -236,17 +218,16 @@ fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
         let path = cluster.folder().join("store");
         let (store, cli) = (path.display(), cluster.cli_at(1));
         let recover = format!("{RECOVER} --from {store} --yes");
-        let client = Client::connect([cluster.node(1).client.clone()]).await?;
-        let client = client.with_deadline(PATIENCE)?;
-        run(&cli, "keyspace create shop --ranges 8 --replication-factor 1", 0)?;
+        let client = cluster.client_at(1).connect().await?;
+        cli.ok("keyspace create shop --ranges 8 --replication-factor 1")?;
         fill(&client, "shop", "old").await?;
-        run(&cli, &format!("backup create {store}"), 0)?;
+        cli.ok(&format!("backup create {store}"))?;
         fill(&client, "shop", "new").await?;
-        run(&cli, &format!("backup create {store} --keyspace shop --prefix k"), 0)?;
-        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        cli.ok(&format!("backup create {store} --keyspace shop --prefix k"))?;
+        cluster.kill([2, 3])?;
         first_plan(&cli).await?;
         let refuses = |flags: &str, reason: &str| {
-            let refused = run(&cli, &format!("{recover}{flags}"), 2)?;
+            let refused = cli.exits(&format!("{recover}{flags}"), 2)?;
             ensure!(refused.stderr.contains(reason), "{refused:?}");
             Ok(())
         };
@@ -265,8 +246,8 @@ fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
         let cursor = vec![1; 61].into();
         client.backups().import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
         refuses(" --allow-partial", "with --empty in place of --from")?;
-        run(&cli, &format!("{RECOVER} --empty --yes"), 0)?;
-        run(&cli, &format!("restore {store} --keyspace shop --prefix k --replace --yes"), 0)?;
+        cli.ok(&format!("{RECOVER} --empty --yes"))?;
+        cli.ok(&format!("restore {store} --keyspace shop --prefix k --replace --yes"))?;
         expect(&client, "shop", "new").await
     });
 }
@@ -276,22 +257,21 @@ fn backup_of_an_interim_name_does_not_keep_a_keyspace_from_its_own() {
     scenario(Options::nodes(3).set(QUICK), async |cluster| {
         let (store, cli) =
             (cluster.folder().join("store").display().to_string(), cluster.cli_at(1));
-        let client = Client::connect([cluster.node(1).client.clone()]).await?;
-        let client = client.with_deadline(PATIENCE)?;
-        run(&cli, "keyspace create older --ranges 1", 0)?;
-        run(&cli, "keyspace create shop --ranges 1", 0)?;
+        let client = cluster.client_at(1).connect().await?;
+        cli.ok("keyspace create older --ranges 1")?;
+        cli.ok("keyspace create shop --ranges 1")?;
         fill(&client, "shop", "new").await?;
-        run(&cli, &format!("backup create {store}"), 0)?;
+        cli.ok(&format!("backup create {store}"))?;
         // A recovery leaves these names if it stops before its last step.
-        let id = document(&cli, "keyspace show shop")?["id"].clone();
-        run(&cli, &format!("keyspace replace shop-{id} --with shop --yes"), 0)?;
-        run(&cli, "keyspace replace shop --with older --yes", 0)?;
-        eventually(PATIENCE, async || run(&cli, "check", 0)).await?;
-        [2, 3].into_iter().try_for_each(|node| cluster.node_mut(node).kill())?;
+        let id = cli.json("keyspace show shop")?["id"].clone();
+        cli.ok(&format!("keyspace replace shop-{id} --with shop --yes"))?;
+        cli.ok("keyspace replace shop --with older --yes")?;
+        until(async || cli.ok("check")).await?;
+        cluster.kill([2, 3])?;
         first_plan(&cli).await?;
-        run(&cli, &format!("{RECOVER} --yes"), 0)?;
-        run(&cli, &format!("backup create {store}"), 0)?;
-        run(&cli, &format!("{RECOVER} --from {store} --yes"), 0)?;
+        cli.ok(&format!("{RECOVER} --yes"))?;
+        cli.ok(&format!("backup create {store}"))?;
+        cli.ok(&format!("{RECOVER} --from {store} --yes"))?;
         expect(&client, "shop", "new").await
     });
 }

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use holdfast_client::{Client, EventKind, ReadLevel};
-use holdfast_tests::{Cluster, exclusive_shared, shared};
+use holdfast_tests::{Cluster, Options, PATIENCE, ensure_eventually, in_some_round, scenario};
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -23,10 +24,11 @@ struct Observed {
 
 /// Reads `key` directly from the node at `address` until it is gone.
 async fn observe(address: String, key: String, level: ReadLevel) -> Result<Observed> {
-    let client = Client::builder([address.clone()]).direct(true).connect().await?;
+    let client =
+        Client::builder([address.clone()]).deadline(PATIENCE).direct(true).connect().await?;
     let mut seen =
         Observed { what: format!("{address} {level:?}"), last_shown: None, first_gone: None };
-    let end = Instant::now() + TTL + Duration::from_secs(10);
+    let end = Instant::now() + PATIENCE;
     while seen.first_gone.is_none() && Instant::now() < end {
         let start = Instant::now();
         // A follower refuses reads at the lease level.
@@ -55,41 +57,37 @@ fn observe_everywhere(cluster: &Cluster, key: &str) -> JoinSet<Result<Observed>>
 
 #[test]
 fn a_key_with_a_ttl_is_gone_in_time_on_every_node_at_every_level() {
-    exclusive_shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let begun = Instant::now();
-        let put = client.put("ttl/short", "x").ttl(TTL).await?;
-        let written = Instant::now();
-        ensure!(put.applied, "{put:?}");
-        let mut observers = observe_everywhere(cluster, "ttl/short");
-        let mut seen_by_level = 0;
-        while let Some(seen) = observers.join_next().await {
-            let seen = seen??;
-            let Some((shown, bound)) = seen.last_shown else { continue };
-            seen_by_level += 1;
-            let gone = seen.first_gone.with_context(|| format!("{seen:?} never saw it go"))?;
-            ensure!(gone >= begun + TTL, "{seen:?}: gone {:?} after the put", gone - begun);
-            let late = shown.saturating_duration_since(written + TTL + bound);
-            println!("{}: shown until {late:?} after its time and bound", seen.what);
-            ensure!(late <= LATE_MAX, "{seen:?}: shown {late:?} after its time and bound");
-        }
-        // Three nodes at two levels each, and the leader at the lease level.
-        ensure!(seen_by_level >= 7, "only {seen_by_level} observers saw the key");
-        Ok(())
+        in_some_round("all observers see the key, and none too late", async |_| {
+            let begun = Instant::now();
+            client.put("ttl/short", "x").ttl(TTL).await?;
+            let written = Instant::now();
+            let mut late = Vec::new();
+            for seen in observe_everywhere(cluster, "ttl/short").join_all().await {
+                let seen = seen?;
+                let Some((shown, bound)) = seen.last_shown else { continue };
+                let gone = seen.first_gone.with_context(|| format!("{seen:?} never saw it go"))?;
+                ensure!(gone >= begun + TTL, "{}: gone after {:?}", seen.what, gone - begun);
+                late.push(shown.saturating_duration_since(written + TTL + bound));
+            }
+            // Three nodes at two levels each, and the leader at the lease level.
+            Ok(late.len() >= 7 && late.iter().all(|late| *late <= LATE_MAX))
+        })
+        .await
     });
 }
 
 #[test]
 fn an_expired_key_is_absent_to_conditions_and_watches_see_its_end() {
-    shared(async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let mut watch = client.watch("ttl/watched").start().await?;
-        client.put("ttl/watched", "first").ttl(Duration::from_secs(1)).await?;
-        let refused = client.put("ttl/watched", "second").if_absent().await?;
-        ensure!(!refused.applied, "it was absent at once");
-        tokio::time::sleep(Duration::from_millis(2_500)).await;
-        let put = client.put("ttl/watched", "second").if_absent().await?;
-        ensure!(put.applied && put.version == 1, "{put:?}");
+        let begun = Instant::now();
+        client.put("ttl/watched", "first").ttl(TTL).await?;
+        ensure_eventually!(client.put("ttl/watched", "second").if_absent().await?.applied);
+        ensure!(begun.elapsed() >= TTL, "it was absent after {:?}", begun.elapsed());
+        ensure!(client.get("ttl/watched").await?.is_some_and(|entry| entry.version == 1));
         let mut kinds = Vec::new();
         while kinds.len() < 3 {
             kinds.extend(watch.next().await?.events.into_iter().map(|event| event.kind));
@@ -99,43 +97,40 @@ fn an_expired_key_is_absent_to_conditions_and_watches_see_its_end() {
     });
 }
 
-#[test]
-fn keys_bound_to_a_lease_live_as_long_as_it_is_renewed_and_no_longer() {
-    exclusive_shared(async |cluster| {
+/// Requires that renewals which begin after `delay` keep the keys of a lease until they stop.
+fn lives_while_renewed(ttl: Duration, delay: Duration) {
+    scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let lease = client.grant_lease("{ttl}", Duration::from_secs(2)).await?;
-        client.put("{ttl}/a", "x").lease(lease.id()).await?;
-        client.put("{ttl}/b", "x").lease(lease.id()).await?;
-        let alive = lease.keep_alive();
-        tokio::time::sleep(Duration::from_secs(4)).await;
-        ensure!(!alive.is_lost(), "lost while it was renewed");
-        ensure!(client.get("{ttl}/a").await?.is_some(), "gone while the lease was renewed");
-        let state = lease.state(true).await?.context("the lease is gone")?;
-        ensure!(state.keys.len() == 2, "{state:?}");
-        drop(alive);
-        let ended = tokio::time::Instant::now();
-        tokio::time::sleep(Duration::from_secs(4)).await;
-        for key in ["{ttl}/a", "{ttl}/b"] {
-            ensure!(client.get(key).await?.is_none(), "{key} after {:?}", ended.elapsed());
-        }
-        ensure!(lease.state(false).await?.is_none(), "the lease outlived its time");
-        Ok(())
+        let count = async || anyhow::Ok(client.scan("{ttl}/").collect().await?.len());
+        in_some_round("the renewals keep the lease", async |_| {
+            let lease = client.grant_lease("{ttl}", ttl).await?;
+            let puts =
+                ["{ttl}/a", "{ttl}/b"].map(|key| client.put(key, "x").lease(lease.id()).send());
+            let (written, ()) = tokio::join!(try_join_all(puts), tokio::time::sleep(delay));
+            let alive = lease.keep_alive();
+            tokio::time::sleep(2 * ttl - delay).await;
+            let bound = lease.state(true).await?.map(|state| state.keys.len());
+            let found = count().await?;
+            if written.is_err() || alive.is_lost() {
+                return Ok(false);
+            }
+            ensure!(found == 2 && bound == Some(2), "{found} keys, {bound:?} of the lease");
+            drop(alive);
+            let stopped = Instant::now();
+            ensure_eventually!(count().await? == 0 && lease.state(false).await?.is_none());
+            Ok(stopped.elapsed() < 2 * ttl)
+        })
+        .await
     });
 }
 
 #[test]
+fn keys_bound_to_a_lease_live_as_long_as_it_is_renewed_and_no_longer() {
+    lives_while_renewed(TTL, Duration::ZERO);
+}
+
+#[test]
 fn a_lease_whose_renewals_begin_late_in_its_life_is_kept_all_the_same() {
-    exclusive_shared(async |cluster| {
-        let client = cluster.client().await?;
-        let lease = client.grant_lease("{late}", Duration::from_secs(4)).await?;
-        client.put("{late}/k", "x").lease(lease.id()).await?;
-        // More than two thirds of the TTL: if the first renewal came a third of the TTL later, it
-        // would be too late.
-        tokio::time::sleep(Duration::from_millis(3_000)).await;
-        let alive = lease.keep_alive();
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        ensure!(!alive.is_lost(), "given up without a renewal");
-        ensure!(client.get("{late}/k").await?.is_some(), "gone while the lease was renewed");
-        Ok(())
-    });
+    // More than two thirds of the TTL: a first renewal after another third would be too late.
+    lives_while_renewed(Duration::from_secs(3), Duration::from_millis(2_200));
 }

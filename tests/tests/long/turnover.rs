@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit::workload::{Kind, Plan};
 use holdfast_tests::{
-    Cluster, Load, Options, busy, eventually, exclusive_scenario, refusal, scenario,
+    Cluster, Load, Options, PATIENCE, busy, ensure_eventually, refusal, scenario, until,
 };
 use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, MapRequest, NodeStanding, Range};
 use tokio::time::sleep;
 
 use crate::restarts::delay_the_end;
 
-/// Longest time until a removed node that was started again has ended, or a node knows of a change.
-const LIMIT: Duration = Duration::from_secs(30);
 /// The shortest `cluster.dead_after_ms` that a node accepts.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Pause between two looks at a cluster that must stay as it is.
@@ -22,22 +20,22 @@ const LOOK: Duration = Duration::from_millis(500);
 /// Drains and removes node `i`, which ends by itself and is refused when it is started again.
 async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
     let node_id = cluster.status(i).await?.node_id;
-    cluster.cli().run(&format!("cluster drain {node_id} --wait"))?.expect_code(0)?;
+    cluster.cli().ok(&format!("cluster drain {node_id} --wait"))?;
     // There is no second attempt: the node can be removed as soon as the wait has ended.
-    let said = cluster.cli().run(&format!("cluster remove {node_id}"))?.expect_code(0)?.text();
+    let said = cluster.cli().ok(&format!("cluster remove {node_id}"))?.text();
     ensure!(said.contains("disable its service"), "{said}");
     cluster.ends_removed(i).await?;
     let mut node = cluster.take_out(i);
     node.start()?;
-    let status = node.ended(LIMIT).await?;
+    let status = node.ended(PATIENCE).await?;
     ensure!(status.code() == Some(1), "started again, it ended with {status}");
     Ok(())
 }
 
 /// Starts clients of every workload, which work slowly enough to go on until the end of a test.
 async fn work(cluster: &Cluster) -> Result<Load> {
-    let client = cluster.client().await?.with_deadline(Duration::from_secs(10))?;
-    let pause_max = Duration::from_millis(100);
+    let client = cluster.client().await?;
+    let pause_max = Duration::from_millis(600);
     let plan = Plan { kinds: Kind::ALL.into(), pause_max, ..busy(1) };
     Ok(Load::start(&Load::keyspace(&client, "load", 4).await?, plan))
 }
@@ -45,7 +43,7 @@ async fn work(cluster: &Cluster) -> Result<Load> {
 /// Changes the number of replicas of the load's ranges, and waits until they have them.
 async fn alter(cluster: &Cluster, load: &Load, replicas: u32) -> Result<()> {
     let alter = format!("keyspace alter load --replication-factor {replicas} --yes");
-    cluster.cli().run(&alter)?.expect_code(0)?;
+    cluster.cli().ok(&alter)?;
     cluster.settled(0).await?;
     load.acknowledges(50).await
 }
@@ -74,7 +72,7 @@ fn is_on(range: &Range, node_id: u64) -> bool {
 /// Creates a keyspace as soon as node `i` has joined, and requires that it begins with replicas
 /// there.
 async fn a_new_keyspace_uses(cluster: &Cluster, i: usize) -> Result<()> {
-    let joined = eventually(LIMIT, async || {
+    let joined = until(async || {
         let node_id = cluster.status(i).await?.node_id;
         let nodes = cluster.moves().await?.nodes;
         let has_joined = nodes.iter().any(|node| node.node_id == node_id && node.state == "active");
@@ -87,9 +85,9 @@ async fn a_new_keyspace_uses(cluster: &Cluster, i: usize) -> Result<()> {
         Ok(node_id)
     });
     let node_id = joined.await?;
-    let admin = cluster.client().await?.with_deadline(LIMIT)?.cluster();
+    let admin = cluster.client().await?.cluster();
     admin.create_keyspace("fresh", 4, 0, None).await?;
-    let ranges = eventually(LIMIT, async || ranges_of(cluster, "fresh").await).await?;
+    let ranges = until(async || ranges_of(cluster, "fresh").await).await?;
     // A keyspace begins with consecutive ids of replicas, and a move takes an id after all of them.
     // So it leaves a gap in the ids of any range but the last.
     let has_not_moved = |range: &Range| {
@@ -112,13 +110,8 @@ async fn move_by_hand(cluster: &Cluster) -> Result<()> {
     let to = nodes.find(|node| !is_on(&range, *node)).context("no node is free")?;
     let line = format!("cluster move {} --from {from} --to {to} --wait", range.id);
     // It is refused while that node still has to destroy an earlier replica of the range.
-    let ordered = eventually(LIMIT, async || {
-        sleep(LOOK).await;
-        cluster.cli().run(&line)?.expect_code(0)?;
-        Ok(())
-    });
-    ordered.await?;
-    let moved = eventually(LIMIT, async || {
+    until(async || cluster.cli().ok(&line)).await?;
+    let moved = until(async || {
         let hosts = cluster.hosts(range.id).await?;
         ensure!(hosts.contains(&to) && !hosts.contains(&from), "after `{line}`: on {hosts:?}");
         Ok(())
@@ -130,11 +123,11 @@ async fn move_by_hand(cluster: &Cluster) -> Result<()> {
 /// Stops node 1 of three, and requires that the others lead its ranges while it still completes a
 /// request. Its replicas run until then, so the others have no reason for an election.
 async fn the_first_hands_over(cluster: &mut Cluster) -> Result<()> {
+    ensure_eventually!(!cluster.led_by(1).await?.is_empty(), "node 1 leads nothing");
     let waiting = delay_the_end(cluster).await?;
     let led = cluster.led_by(1).await?;
-    ensure!(!led.is_empty(), "node 1 leads nothing");
     cluster.node(1).terminate()?;
-    let handed_over = eventually(LIMIT, async || {
+    let handed_over = until(async || {
         let others = [cluster.led_by(2).await?, cluster.led_by(3).await?].concat();
         ensure!(led.iter().all(|range| others.contains(range)), "of {led:?}, only {others:?}");
         Ok(())
@@ -142,7 +135,7 @@ async fn the_first_hands_over(cluster: &mut Cluster) -> Result<()> {
     handed_over.await?;
     ensure!(!waiting.is_finished(), "node 1 ended its requests before the others led");
     waiting.abort();
-    let status = cluster.node_mut(1).ended(LIMIT).await?;
+    let status = cluster.node_mut(1).ended(PATIENCE).await?;
     ensure!(status.success(), "node 1 ended with {status}");
     Ok(())
 }
@@ -167,7 +160,7 @@ fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
 
 #[test]
 fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
-    exclusive_scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3), async |cluster| {
         let load = work(cluster).await?;
         for _ in 0..2 {
             let i = cluster.add_node().await?;
@@ -190,8 +183,8 @@ fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
         }
         load.stop().await?.is_flawless()?;
         let node_id = cluster.status(1).await?.node_id;
-        cluster.cli().run(&format!("cluster maintain {node_id} 1h"))?.expect_code(0)?;
-        eventually(LIMIT, async || {
+        cluster.cli().ok(&format!("cluster maintain {node_id} 1h"))?;
+        until(async || {
             let nodes = cluster.moves().await?.nodes;
             let is_maintained = |node: &NodeStanding| node.maintained_until_ms > 0;
             ensure!(nodes.iter().any(is_maintained), "none is under maintenance: {nodes:?}");
@@ -214,14 +207,13 @@ fn a_silent_node_is_replaced_only_when_its_maintenance_has_ended() {
     scenario(Options::nodes(4).set(dead_after), async |cluster| {
         cluster.settled(0).await?;
         let node_id = cluster.status(4).await?.node_id;
-        cluster.cli().run(&format!("cluster maintain {node_id} 1h"))?.expect_code(0)?;
+        cluster.cli().ok(&format!("cluster maintain {node_id} 1h"))?;
         let held = ranges_on(cluster, node_id).await?;
         ensure!(!held.is_empty(), "node {node_id} has no replicas");
         cluster.node_mut(4).kill()?;
         // The cluster gives this reason only for a node that would count as lost otherwise.
         let reason = format!("node {node_id} is under maintenance");
-        let spared = eventually(DEAD_AFTER + LIMIT, async || {
-            sleep(LOOK).await;
+        let spared = until(async || {
             let told = cluster.cli().run("cluster status")?.stderr;
             ensure!(told.lines().any(|l| l.contains("wait") && l.contains(&reason)), "{told}");
             Ok(())
@@ -235,7 +227,7 @@ fn a_silent_node_is_replaced_only_when_its_maintenance_has_ended() {
         }
         let kept = ranges_on(cluster, node_id).await?;
         ensure!(kept == held, "of {held:?}, node {node_id} has kept {kept:?}");
-        cluster.cli().run(&format!("cluster maintain {node_id} 0"))?.expect_code(0)?;
+        cluster.cli().ok(&format!("cluster maintain {node_id} 0"))?;
         cluster.whole_without(node_id, 0).await
     });
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error};
-use holdfast_tests::{Cli, Cluster, Finished, Options, eventually, scenario};
+use holdfast_tests::{Cli, Cluster, Finished, Options, scenario, until};
 use holdfast_wire::v1::{BackupReadRequest, ForgetScheduleRequest};
 use serde_json::Value;
 use tokio::time::sleep;
 
-/// Longest wait on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::put_batch;
+
 /// More than the precision of the time of a deletion.
 const PRECISION: Duration = Duration::from_millis(600);
 
@@ -19,26 +19,23 @@ const PRECISION: Duration = Duration::from_millis(600);
 struct Keyspace {
     cli: Cli,
     client: Client,
-    store: String,
 }
 
 impl Keyspace {
     async fn open(cluster: &Cluster, name: &str) -> Result<Self> {
-        let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace(name);
-        let store = cluster.folder().join("store").display().to_string();
-        Ok(Self { cli: cluster.cli(), client, store })
+        let client = cluster.client().await?.keyspace(name);
+        Ok(Self { cli: cluster.cli(), client })
     }
 
     /// Creates the keyspace `shop` with one range and a history of two revisions.
     async fn brief(cluster: &Cluster) -> Result<Self> {
-        let line = "--timeout 60s keyspace create shop --ranges 1 --splits manual --history 2";
-        cluster.cli().run(line)?.expect_code(0)?;
+        let line = "keyspace create shop --ranges 1 --splits manual --history 2";
+        cluster.cli().ok(line)?;
         Self::open(cluster, "shop").await
     }
 
     fn run(&self, line: &str, code: i32) -> Result<Finished> {
-        let line = format!("--timeout 60s -o json {}", line.replace("STORE", &self.store));
-        self.cli.run(&line)?.expect_code(code).context(line)
+        self.cli.exits(&format!("-o json {line}"), code)
     }
 
     fn undelete(&self, options: &str, code: i32) -> Result<Value> {
@@ -51,7 +48,7 @@ impl Keyspace {
     /// Undoes the deletions since `start`. A slow start of the process shortens the period, so
     /// this is repeated until `count` keys exist.
     async fn undelete_since(&self, start: Instant, options: &str, count: usize) -> Result<()> {
-        eventually(PATIENCE, async || {
+        until(async || {
             self.undelete(format!("{} {options}", since(start)).trim_end(), 0)?;
             let found = self.client.scan("k/").collect().await?.len();
             ensure!(found >= count, "{found} of {count} keys");
@@ -61,9 +58,7 @@ impl Keyspace {
     }
 
     async fn put(&self, numbers: std::ops::Range<u32>, value: &'static str) -> Result<()> {
-        let batch =
-            numbers.fold(self.client.batch(), |batch, at| batch.put(format!("k/{at}"), value));
-        Ok(batch.await?.into_iter().try_for_each(|result| result.map(drop))?)
+        put_batch(&self.client, numbers.map(|at| (format!("k/{at}"), value))).await
     }
 
     async fn put_and_delete(
@@ -99,7 +94,7 @@ impl Keyspace {
     /// Writes other keys until only the marks of backups can retain the history so far.
     async fn compact(&self) -> Result<()> {
         let mut written = BTreeMap::new();
-        eventually(PATIENCE, async || {
+        until(async || {
             for key in (0..16).map(|number| format!("busy/{number}")) {
                 let revision = self.client.put(key.clone(), "x").await?.revision;
                 written.entry(key).or_insert(revision);
@@ -133,17 +128,17 @@ fn longer_history_setting_does_not_hide_compacted_deletions() {
         shop.put_and_delete(0..90, "lost").await?;
         shop.compact().await?;
         // Its mark retains the next deletion, whenever the range learns of the setting.
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         shop.run("keyspace alter shop --history 24h", 0)?;
         let start = pause().await;
         shop.put_and_delete(90..100, "kept").await?;
         let refusal = shop.undelete("--since 1h", 2)?.to_string();
         ensure!(refusal.contains("--allow-partial"), "{refusal}");
-        shop.undelete("--since 1h --from STORE", 2)?;
+        shop.undelete("--since 1h --from store", 2)?;
         // This is the request of the command of version 0.2.0.
         let aged =
             BackupReadRequest { since_age_ms: 3_600_000, ..shop.ranges().await?.remove(0).1 };
-        eventually(PATIENCE, async || {
+        until(async || {
             let page = shop.client.backups().read(aged.clone()).await;
             ensure!(matches!(page, Err(Error::Compacted { .. })), "{page:?}");
             Ok(())
@@ -176,7 +171,7 @@ fn deletion_before_the_period_stays_and_an_uncertain_one_needs_a_choice() {
         let start = Instant::now() + Duration::from_millis(20);
         sleep(PRECISION).await;
         etcd.put(21..22, "mistake").await?;
-        let refusal = eventually(PATIENCE, async || etcd.undelete(&since(start), 2)).await?;
+        let refusal = until(async || etcd.undelete(&since(start), 2)).await?;
         ensure!(refusal.to_string().contains("k/20"), "{refusal}");
         etcd.undelete(&format!("{} --allow-partial", since(start)), 1)?;
         etcd.undelete_since(start, "--include-uncertain", 20).await?;
@@ -191,32 +186,32 @@ fn increments_and_history_give_the_last_values_across_a_split() {
         shop.put(0..10, "outdated").await?;
         shop.put(200..205, "base").await?;
         shop.put(300..301, "revoked").await?;
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         shop.client.delete("k/300").await?;
         let start = pause().await;
         shop.put_and_delete(0..100, "first").await?;
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         shop.run(&format!("cluster split {} --wait", shop.ranges().await?[0].0), 0)?;
         shop.put_and_delete(50..100, "second").await?;
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         shop.put_and_delete(90..110, "history").await?;
         shop.put(7..8, "newer").await?;
         shop.compact().await?;
         shop.undelete("--since 1h", 2)?;
-        shop.undelete_since(start, "--from STORE", 115).await?;
+        shop.undelete_since(start, "--from store", 115).await?;
         let values = [("base", 5), ("first", 49), ("second", 40), ("history", 20), ("newer", 1)];
         shop.expect(&values).await?;
-        ensure!(shop.undelete("--since 1h --from STORE --dry-run", 0)?["keys"] == 116);
+        ensure!(shop.undelete("--since 1h --from store --dry-run", 0)?["keys"] == 116);
 
         // The restored keyspace has none of these deletions, but the store has.
-        shop.run("restore STORE --keyspace shop --replace --yes", 0)?;
+        shop.run("restore store --keyspace shop --replace --yes", 0)?;
         let start = pause().await;
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         shop.put_and_delete(0..3, "restored").await?;
-        shop.undelete("--since 1h --from STORE", 2)?;
+        shop.undelete("--since 1h --from store", 2)?;
         shop.undelete_since(start, "", 3).await?;
         shop.expect(&[("restored", 3)]).await?;
-        shop.undelete("--since 1h --from STORE --allow-partial", 0)?;
+        shop.undelete("--since 1h --from store --allow-partial", 0)?;
         shop.expect(&[("base", 5), ("first", 47), ("second", 50), ("restored", 3), ("revoked", 1)])
             .await
     });
@@ -227,7 +222,7 @@ fn values_from_before_a_gap_are_used_only_on_request() {
     scenario(Options::single(), async |cluster| {
         let shop = Keyspace::brief(cluster).await?;
         shop.put(0..10, "outdated").await?;
-        shop.run("backup create STORE", 0)?;
+        shop.run("backup create store", 0)?;
         let start = pause().await;
         for schedule in shop.client.backups().list_schedules().await?.schedules {
             let request = ForgetScheduleRequest { name: schedule.name };
@@ -235,10 +230,9 @@ fn values_from_before_a_gap_are_used_only_on_request() {
         }
         shop.put_and_delete(0..100, "lost").await?;
         shop.compact().await?;
-        eventually(PATIENCE, async || shop.undelete(&format!("{} --from STORE", since(start)), 2))
-            .await?;
+        until(async || shop.undelete(&format!("{} --from store", since(start)), 2)).await?;
         shop.expect(&[]).await?;
-        let partial = shop.undelete("--since 1h --from STORE --allow-partial", 0)?;
+        let partial = shop.undelete("--since 1h --from store --allow-partial", 0)?;
         ensure!(partial["complete"] == false, "{partial}");
         shop.expect(&[("outdated", 10)]).await
     });

@@ -1,20 +1,15 @@
 //! Connections and requests of the etcd API.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result};
+use holdfast_tests::PATIENCE;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{PutRequest, RangeRequest, WatchRequest, WatchResponse};
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-/// Longest wait for an answer of a watch.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
 pub async fn channel(address: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-    Ok(endpoint.connect_timeout(Duration::from_secs(2)).connect().await?)
+    Ok(Endpoint::from_shared(format!("http://{address}"))?.connect().await?)
 }
 
 pub async fn kv(address: &str) -> Result<KvClient<Channel>> {
