@@ -143,7 +143,7 @@ type result struct {
 
 func (r *report) add(name string, result result, took time.Duration) {
 	if result.skipped != "" {
-		fmt.Printf("  SKIP %-28s %s\n", name, result.skipped)
+		fmt.Printf("  SKIPPED %-25s %s\n", name, result.skipped)
 		r.skipped = append(r.skipped, name)
 		return
 	}

@@ -76,9 +76,7 @@ func asked(
 
 // scripts come in the order of their names: the first one needs a store without any writes.
 func scripts(o *options, etcd, holdfast *cluster.Cluster) []suite {
-	connect := func() (*differ.Differ, error) {
-		return differ.New(etcd.Endpoints[0], holdfast.Endpoints[0])
-	}
+	connect := func() (*differ.Differ, error) { return differ.New(etcd, holdfast) }
 	files, err := differ.Scripts(o.scripts)
 	all := []suite{}
 	if err != nil {
@@ -101,11 +99,7 @@ func scripts(o *options, etcd, holdfast *cluster.Cluster) []suite {
 
 // gateway asks in JSON: what the scripts for gRPC call, and the scripts of a folder of its own.
 func gateway(o *options, etcd, holdfast *cluster.Cluster) []suite {
-	connect := func() (*differ.Differ, error) {
-		return differ.NewGateway(
-			[2]string{etcd.Endpoints[0], etcd.Pages[0]},
-			[2]string{holdfast.Endpoints[0], holdfast.Pages[0]})
-	}
+	connect := func() (*differ.Differ, error) { return differ.NewGateway(etcd, holdfast) }
 	calls, err := differ.Scripts(o.scripts)
 	own, ownErr := differ.Scripts(filepath.Join(o.scripts, "gateway"))
 	if err = errors.Join(err, ownErr); err != nil {
@@ -257,18 +251,21 @@ func programs(o *options) []program {
 	rust := program{name: "Rust calls", binary: o.rust}
 	if o.rust == "" {
 		rust.missing = "the Rust client could not be built"
-	} else if o.isEncrypted {
-		rust.missing = "the Rust client is built without encryption"
 	}
 	of := func(p program, name, file string, more ...string) program {
 		p.name, p.arguments = name, append([]string{filepath.Join(o.clients, file)}, more...)
 		return p
 	}
-	return []program{
+	all := []program{
 		of(python, "Python README", "python_readme.py"), of(python, "Python calls", "python_calls.py"),
 		of(node, "Node README", "node_readme.js", o.node), of(node, "Node calls", "node_calls.js", o.node),
-		java, rust,
+		java,
 	}
+	// The Rust client is built without TLS.
+	if !o.isEncrypted {
+		all = append(all, rust)
+	}
+	return all
 }
 
 func (p program) start() output {

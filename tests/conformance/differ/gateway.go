@@ -18,16 +18,20 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"holdfast/conformance/access"
+	"holdfast/conformance/cluster"
 )
 
-// NewGateway connects to both and asks them in JSON. An address is HOST:PORT of a client port and
-// of the port that serves JSON, which may be the same.
-func NewGateway(left, right [2]string) (*Differ, error) {
-	d, err := New(left[0], right[0])
+// NewGateway connects to both and asks them in JSON.
+func NewGateway(left, right *cluster.Cluster) (*Differ, error) {
+	d, err := New(left, right)
 	if err != nil {
 		return nil, err
 	}
-	d.sides[0].pages, d.sides[1].pages = access.URL(left[1]), access.URL(right[1])
+	for i, servers := range []*cluster.Cluster{left, right} {
+		for j, address := range servers.Pages {
+			d.sides[i].members[j].pages = access.URL(address)
+		}
+	}
 	return d, nil
 }
 

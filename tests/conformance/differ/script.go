@@ -4,6 +4,7 @@
 //
 //	{"script": "what it shows", "absolute": true}             the first line; absolute: below
 //	{"call": "KV/Put", "request": {…}, "save": {"id": "ID"}}  a call, its chunks merged
+//	{"call": "Maintenance/MoveLeader", "at_leader": true}     a call that only the leader accepts
 //	{"open": "w", "call": "Watch/Watch"}                      opens a stream under a name
 //	{"send": "w", "request": {…}}                             sends on it
 //	{"receive": "w", "count": 2}                              so many messages, one by one
@@ -32,6 +33,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"holdfast/conformance/cluster"
 )
 
 // scriptLineBytesMax bounds one line of a script.
@@ -42,6 +45,7 @@ type Step struct {
 	Script       string            `json:"script,omitempty"`
 	Absolute     bool              `json:"absolute,omitempty"`
 	Call         string            `json:"call,omitempty"`
+	AtLeader     bool              `json:"at_leader,omitempty"`
 	Open         string            `json:"open,omitempty"`
 	Send         string            `json:"send,omitempty"`
 	Receive      string            `json:"receive,omitempty"`
@@ -69,22 +73,28 @@ type Differ struct {
 	sides [2]*side
 }
 
-// New connects to both.
-func New(left, right string) (*Differ, error) {
+// New connects to both clusters. Steps go to the first member of each, unless they need the leader.
+func New(left, right *cluster.Cluster) (*Differ, error) {
 	d := &Differ{}
-	for i, address := range []string{left, right} {
-		var err error
-		if d.sides[i], err = dial(address); err != nil {
-			return nil, err
+	for i, servers := range []*cluster.Cluster{left, right} {
+		members := make([]member, len(servers.Endpoints))
+		for j, address := range servers.Endpoints {
+			var err error
+			if members[j].connection, err = dial(address); err != nil {
+				return nil, err
+			}
 		}
+		d.sides[i] = &side{member: &members[0], members: members}
 	}
 	return d, nil
 }
 
-// Close ends both connections.
+// Close ends all connections.
 func (d *Differ) Close() {
 	for _, side := range d.sides {
-		_ = side.connection.Close()
+		for _, member := range side.members {
+			_ = member.connection.Close()
+		}
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	// Scripts name the messages of these services.
 	_ "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
@@ -28,17 +29,26 @@ import (
 const (
 	// callTime is how long one step may take.
 	callTime = 15 * time.Second
+	// retryPause is the time between two attempts to reach the leader.
+	retryPause = 20 * time.Millisecond
 	// messageBytesMax is the largest message a side may send.
 	messageBytesMax = 64 << 20
 	// unreadMax is how many messages of a stream may wait to be looked at.
 	unreadMax = 10_000
 )
 
-// side is one of the two servers, as far as a script has got with it.
-type side struct {
+// member is one server of a side.
+type member struct {
 	connection *grpc.ClientConn
 	// pages is where it is asked in JSON; empty: it is asked over gRPC.
-	pages   string
+	pages string
+}
+
+// side is one of the two clusters, as far as a script has got with it.
+type side struct {
+	// member is the one of members that receives the requests.
+	*member
+	members []member
 	vars    map[string]int64
 	texts   map[string]string
 	streams map[string]*openStream
@@ -75,13 +85,12 @@ func failed(err error) answer {
 	return answer{code: known.Code(), text: known.Message()}
 }
 
-func dial(address string) (*side, error) {
-	connection, err := grpc.NewClient(address,
+func dial(address string) (*grpc.ClientConn, error) {
+	return grpc.NewClient(address,
 		grpc.WithTransportCredentials(access.Credentials()),
 		grpc.WithDefaultCallOptions(
 			grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
 	)
-	return &side{connection: connection}, err
 }
 
 // begin forgets the last script, with the keys it has left, and notes the revision at which the next
@@ -115,6 +124,8 @@ func (s *side) run(step *Step) (answer, error) {
 	switch {
 	case step.Open != "":
 		return answer{}, s.open(step)
+	case step.AtLeader:
+		return s.callLeader(step)
 	case step.Call != "":
 		return s.call(step)
 	}
@@ -157,6 +168,20 @@ func (s *side) value(text string) string {
 		return s.texts[saved]
 	}
 	return text
+}
+
+// callLeader tries the members in turn until one does not reject the call as a follower. The only
+// member of etcd always leads, whereas any node of Holdfast may.
+func (s *side) callLeader(step *Step) (answer, error) {
+	deadline, at := time.Now().Add(callTime), *s
+	for i := 0; ; i++ {
+		at.member = &s.members[i%len(s.members)]
+		got, err := at.call(step)
+		if err != nil || got.text != rpctypes.ErrNotLeader.Error() || time.Now().After(deadline) {
+			return got, err
+		}
+		time.Sleep(retryPause)
+	}
 }
 
 func (s *side) call(step *Step) (answer, error) {
