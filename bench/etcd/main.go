@@ -67,7 +67,7 @@ func parsed() (*options, error) {
 	flag.StringVar(&o.built, "built", "of an unknown build", "its origin, for the report")
 	flag.StringVar(&o.load, "load", "", "the client, etcd_load")
 	flag.StringVar(&o.folder, "folder", "", "where servers keep their data")
-	flag.StringVar(&o.report, "report", "", "folder for table and plot; empty: none")
+	flag.StringVar(&o.report, "report", "", "directory for report.md; empty: none")
 	flag.StringVar(&o.json, "json", "", "file for the medians as JSON; empty: none")
 	flag.Float64Var(&seconds, "seconds", 10, "how long a cell is measured")
 	flag.IntVar(&o.rounds, "rounds", 3, "how often every cell is measured; the median counts")

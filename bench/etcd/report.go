@@ -74,7 +74,6 @@ func writeReport(
 	fmt.Fprintf(&text, "Command: `%s`. The tuned etcd has `GOGC=400` and `--snapshot-count "+
 		"100000`. The lists read from %d keys of 1 KiB with ten versions each.\n\n",
 		command(o), o.listKeys)
-	text.WriteString("![CPU per operation](plot.svg)\n\n")
 	text.WriteString(tableOf(cells) + outageTable(r.outages))
 	fmt.Fprintf(&text, "\n## Targets\n\n%s.\n\n```text\n", summary)
 	for _, one := range verdicts {
@@ -84,11 +83,7 @@ func writeReport(
 		fmt.Fprintf(&text, "FAILED  %s\n", one)
 	}
 	text.WriteString("```\n")
-	report := filepath.Join(o.report, "report.md")
-	if err := os.WriteFile(report, []byte(text.String()), 0o644); err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(o.report, "plot.svg"), []byte(plot(cells)), 0o644)
+	return os.WriteFile(filepath.Join(o.report, "report.md"), []byte(text.String()), 0o644)
 }
 
 // writeJSON writes the medians of etcd and Holdfast for crates/dev/benchpage.
@@ -151,57 +146,4 @@ func command(o *options) string {
 		text += fmt.Sprintf(" ONLY=%q", o.only)
 	}
 	return text
-}
-
-// Measures of the plot, in pixels.
-const (
-	plotWidth, barHeight   = 640, 12
-	labelWidth, panelWidth = 300, 300
-	top, gap               = 50, 14
-)
-
-var colours = [systems]string{"#9aa5b1", "#d3a55b", "#1f6feb"}
-
-// plot draws the CPU per operation of all systems as bars, each cell to a scale of its own: they
-// differ too much for a common one.
-func plot(cells []cell) string {
-	// What is written beside the longest bar.
-	const textWidth = 90
-	var bars strings.Builder
-	y := top
-	for _, one := range cells {
-		fmt.Fprintf(&bars, `<text x="10" y="%d">%s, %d clients, sent to %s</text>`+"\n",
-			y+barHeight-1, one.workload, one.clients, one.asked())
-		most := 1e-9
-		for system := range names {
-			if s, ok := one.medians(system); ok {
-				most = max(most, s.micros())
-			}
-		}
-		for system := range names {
-			s, ok := one.medians(system)
-			if !ok {
-				continue
-			}
-			width := float64(panelWidth-textWidth) * s.micros() / most
-			fmt.Fprintf(&bars, `<rect x="%d" y="%d" width="%.1f" height="%d" fill="%s"/>`+"\n",
-				labelWidth, y, width, barHeight, colours[system])
-			fmt.Fprintf(&bars, `<text x="%.1f" y="%d">%.0f µs</text>`+"\n",
-				labelWidth+width+4, y+barHeight-1, s.micros())
-			y += barHeight + 2
-		}
-		y += gap
-	}
-	var svg strings.Builder
-	fmt.Fprintf(&svg, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" `+
-		`font-family="sans-serif" font-size="12">`+"\n", plotWidth, y)
-	fmt.Fprintf(&svg, `<rect width="%d" height="%d" fill="white"/>`+"\n", plotWidth, y)
-	svg.WriteString(`<text x="10" y="20">`)
-	for system, name := range names {
-		fmt.Fprintf(&svg, `<tspan fill="%s">■ %s</tspan> `, colours[system], name)
-	}
-	fmt.Fprintf(&svg, `</text>`+"\n"+
-		`<text x="%d" y="20" font-weight="bold">CPU per operation, µs</text>`+"\n", labelWidth)
-	svg.WriteString(bars.String() + "</svg>\n")
-	return svg.String()
 }

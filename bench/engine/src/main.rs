@@ -13,7 +13,7 @@
 //! --keys N             number of keys
 //! --log-bytes N        size of the logs that are recovered
 //! --engines NAME,…     holdfast, rocksdb, fjall, journal; default: all
-//! --report FOLDER      writes the page engine.md and a plot
+//! --report FOLDER      writes the page engine.md
 //! --rocksdb NAME=FILE  a version of RocksDB and its library; may be repeated
 //! --jemalloc FILE      the allocator that RocksDB recommends
 //! --holdfast FILE      the executable with which restart and expiry are measured
@@ -408,7 +408,6 @@ fn report(arguments: &Arguments, measured: &Measured) -> Result<ExitCode> {
     if let Some(dir) = &arguments.report {
         let page = Page { command: arguments.command(), keys, systems: arguments.systems() };
         fs::create_dir_all(dir)?;
-        fs::write(dir.join("engine.svg"), report::plot(sections))?;
         fs::write(dir.join("engine.md"), page.text(&tables, &judgement))?;
     }
     let met = verdicts.iter().filter(|verdict| verdict.is_met).count();

@@ -1,4 +1,4 @@
-//! The page with all figures, and a plot.
+//! The page with all figures.
 
 use std::fmt::Write;
 
@@ -41,14 +41,14 @@ impl Page {
         format!(
             "# Engine benchmark report\n\n\
              This report compares Holdfast's storage engine and journal with other libraries.\n\
-             The [README](../README.md) describes the method.\n\n\
+             `bench/engine/README.md` describes the method.\n\n\
              * Data: {keys} keys of 20 bytes, with half-compressible values of 200 bytes\n\
              * Machine: {}\n\
              * Command: `{command}`\n\n\
              Each figure is the median over all turns. The parentheses show its ratio to the \
              first column in the same turn:\nthe median, then the quartiles.\n\n\
              | system | specific options |\n|---|---|\n{systems}\n\
-             {tables}## Targets\n\n{verdicts}\n![CPU time](engine.svg)\n",
+             {tables}## Targets\n\n{verdicts}",
             machine(),
         )
     }
@@ -96,42 +96,6 @@ pub fn nodes(findings: &[Finding]) -> String {
     out
 }
 
-/// Returns a bar chart of processor times, as multiples of those of the first engine.
-pub fn plot(sections: &[Section]) -> String {
-    const ROW: usize = 16;
-    const COLORS: [&str; 4] = ["#2f6f9f", "#c58a2b", "#e0b45c", "#8a8a8a"];
-    let (mut bars, mut y) = (String::new(), 36);
-    for section in sections {
-        let is_shown = |row: &&Row| row.unit == Unit::Nanos && !row.name.contains("wall time");
-        for row in section.rows.iter().filter(is_shown) {
-            let _ = writeln!(bars, "<text x=\"10\" y=\"{}\">{}</text>", y + 12, row.name);
-            for (at, engine) in section.engines.iter().enumerate() {
-                if let Some(Spread { median, .. }) = row.ratio(at) {
-                    let (width, color) = ((median * 60.0).min(300.0), COLORS[at % COLORS.len()]);
-                    let _ = writeln!(
-                        bars,
-                        "<rect x=\"340\" y=\"{y}\" width=\"{width:.0}\" height=\"{}\" \
-                         fill=\"{color}\"/><text x=\"{:.0}\" y=\"{}\">{engine} {median:.2}</text>",
-                        ROW - 3,
-                        width + 346.0,
-                        y + 11,
-                    );
-                }
-                y += ROW;
-            }
-            y += 10;
-        }
-    }
-    format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"780\" height=\"{}\" \
-         font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
-         <text x=\"10\" y=\"20\">CPU time, relative to the first system</text>\n\
-         {bars}</svg>\n",
-        y + 10
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,8 +111,6 @@ mod tests {
         let table = section(&found);
         assert!(table.contains("| get | 100 ns | 200 ns (2.10; 2.05–2.15) |"), "{table}");
         assert!(table.contains("| filter | 2.50 B | – |"), "{table}");
-        let plot = plot(&[found]);
-        assert!(plot.contains("fjall 2.10") && plot.ends_with("</svg>\n"), "{plot}");
     }
 
     #[test]
