@@ -1,10 +1,10 @@
-# Sourced by what needs an etcd: builds server, etcdctl and etcdutl from their published modules
-# into $work/bin, unless they are there. Expects $work; leaves Go's caches set below it.
-
-modules=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export GOMODCACHE=$work/go/mod GOCACHE=$work/go/build GOTOOLCHAIN=local
-# A module cache that may be deleted like any other folder, and no search for a repository's state.
-export GOFLAGS="${GOFLAGS:-} -modcacherw -buildvcs=false"
+# shellcheck shell=bash
+# Sourced instead of lib.sh by the scripts that need etcd. Builds the server, etcdctl and etcdutl
+# from their published modules into $work/bin, unless they are there.
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+need_go
+modules=$root/tests/conformance
+work=$target/conformance
 
 # The newest published state of etcd 3.4, whose module never had a version of that name.
 old_etcdctl=go.etcd.io/etcd/etcdctl@v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
@@ -12,8 +12,7 @@ old_etcdctl=go.etcd.io/etcd/etcdctl@v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 if [ ! -x "$work/bin/etcd" ] || [ ! -x "$work/bin/etcdctl" ] || [ ! -x "$work/bin/etcdutl" ] ||
   [ "$modules/go.sum" -nt "$work/bin/etcd" ]; then
   mkdir -p "$work/bin"
-  (cd "$modules" &&
-    go build -trimpath -o "$work/bin/" ./etcd ./etcdctl go.etcd.io/etcd/etcdutl/v3)
+  go -C "$modules" build -o "$work/bin/" ./etcd ./etcdctl go.etcd.io/etcd/etcdutl/v3
   touch "$work/bin/etcd"
 fi
 # Not head: it leaves, and etcd ends by a broken pipe.
@@ -26,7 +25,7 @@ build_old_etcdctl() {
 }
 
 # Prints the path of an etcd of the given minor version, with its tools beside it: one in $OLD_ETCD,
-# which is a list like $PATH, the one on the PATH, or one that is installed into $work.
+# which is a list like $PATH, the one on the PATH, or one that is installed below $target.
 find_old_etcd() {
   local version=$1 prefix=$work/etcd-$1 tool=etcdutl given etcd
   [ "$version" != 3.4 ] || tool=etcdctl
@@ -40,7 +39,7 @@ find_old_etcd() {
   done
   # conda-forge has no later version than 3.4.
   case $version in
-  3.4) command -v micromamba && micromamba create --yes --quiet -p "$prefix" -c conda-forge etcd=3.4 ;;
+  3.4) prefix=$(conda_install etcd=3.4) && prefix=${prefix%/bin} ;;
   3.5) build_old_etcd "$prefix" v3.5.33 ;;
   3.6) build_old_etcd "$prefix" v3.6.5 ;;
   esac >&2 && echo "$prefix/bin/etcd"

@@ -1,14 +1,12 @@
 # shellcheck shell=bash
 # Shared by the parts `tarball`, `debian` and `image`.
-set -euo pipefail
 export LC_ALL=C
 umask 022
 PATH=$PATH:/usr/sbin:/sbin
 
 self=$(realpath "$0")
 part=${self##*/}
-if [[ ${HOLDFAST_BINARY:-} ]]; then HOLDFAST_BINARY=$(realpath "$HOLDFAST_BINARY"); fi
-cd "${self%/*}/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # The caller's settings would send the tests' requests to the caller's own cluster.
 for name in "${!HOLDFAST_@}"; do
   [[ $name == HOLDFAST_BINARY ]] || unset "$name"
@@ -26,11 +24,6 @@ fail() {
   exit 1
 }
 
-skip() {
-  echo "$part: SKIPPED: $*"
-  exit 77
-}
-
 # need COMMAND:PACKAGE...: skips the part unless it runs as root and has all these commands.
 need() {
   local tool missing=()
@@ -44,7 +37,7 @@ need() {
 
 # Sets `cache`, which outlives the test, and `work`, which is empty and is deleted at the end.
 prepare() {
-  cache=$(tests/target-dir)/test-deploy
+  cache=$target/test-deploy
   mkdir -p "$cache"
   work=$(mktemp -d "$cache/$part.XXXXXX")
   chmod 755 "$work"

@@ -14,18 +14,7 @@ launch() {
   fi
   need python3:python3 ip:iproute2 nsenter:util-linux openssl:openssl
   python3 -c 'import tomllib' 2>/dev/null || skip "it needs Python 3.11 or later"
-  local tool prefix missing=() packages=()
-  prefix=$(tests/target-dir)/test-deploy/$part-tools
-  PATH=$prefix/bin:$PATH
-  for tool in "${@:2}"; do
-    packages+=("${tool#*:}")
-    command -v "${tool%%:*}" >/dev/null || missing+=("${tool%%:*}")
-  done
-  if ((${#missing[@]} > 0)); then
-    command -v micromamba >/dev/null || skip "it needs ${missing[*]}, or micromamba to install them"
-    micromamba create --yes --quiet -p "$prefix" -c conda-forge "${packages[@]}" ||
-      skip "micromamba could not install ${packages[*]}"
-  fi
+  for tool in "${@:2}"; do need_tool "${tool%%:*}" "${tool#*:}"; done
   prepare
   export logs=$cache/$part-logs
   rm -rf "$logs"
