@@ -5,7 +5,7 @@
 //!
 //! Owns: walking the sources, telling code from comments and text, `cargo metadata`, the list of
 //! paraphrases.
-//! Must never know: everything else; no crate depends on it and it depends on none.
+//! Must never know: everything else; no crate depends on it and it uses none.
 //! Invariants:
 //! * Reads only the repository and the output of cargo; needs no network.
 //! * An exception is listed in `allow/` with its reason, and an exception that is no longer
@@ -18,6 +18,6 @@ mod sources;
 mod vocabulary;
 
 pub use mask::{Function, functions, mask, strings};
-pub use metadata::{Dependency, Package, Workspace};
+pub use metadata::{Dependency, Package, Workspace, cargo};
 pub use sources::{Allowed, SourceFile, allowed, root, sources, sources_in_all_languages};
 pub use vocabulary::{Paraphrase, paraphrases};

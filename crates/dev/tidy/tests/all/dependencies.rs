@@ -1,77 +1,10 @@
-//! Rules for dependencies: licences, duplicates, sources, features.
+//! Rules for dependencies that `deny.toml` cannot express.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_tidy::{Package, Workspace, allowed, is_allowed_by, root, sources};
+use holdfast_tidy::{Package, Workspace, root, sources};
 
 use crate::none;
-
-/// Licences of dependencies that Holdfast, itself under Apache-2.0, may ship: permissive ones that
-/// ask for no more than attribution.
-const LICENCES: [&str; 11] = [
-    "0BSD",
-    "Apache-2.0",
-    "Apache-2.0 WITH LLVM-exception",
-    "BSD-2-Clause",
-    "BSD-3-Clause",
-    "BSL-1.0",
-    "CC0-1.0",
-    "ISC",
-    "MIT",
-    "Unicode-3.0",
-    "Zlib",
-];
-
-#[test]
-fn every_dependency_has_an_accepted_licence() {
-    let packages = Workspace::load().external;
-    assert!(packages.len() > 50, "cargo names the dependencies: {}", packages.len());
-    let bad = packages.iter().filter(|package| !is_allowed_by(&package.licence, &LICENCES));
-    let bad = bad.map(|p| format!("{} {}: {:?}", p.name, p.version, p.licence));
-    none(bad.collect(), "licences that are not on the list:");
-}
-
-#[test]
-fn a_library_is_compiled_once_unless_the_list_says_why_not() {
-    let mut versions: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for package in Workspace::load().external {
-        versions.entry(package.name).or_default().insert(package.version);
-    }
-    versions.retain(|_, versions| versions.len() > 1);
-    let allowed = allowed("duplicates");
-    let is_listed = |name: &String| allowed.iter().any(|a| a.what == *name);
-    let duplicate = versions.iter().filter(|(name, _)| !is_listed(name));
-    let mut found: Vec<String> =
-        duplicate.map(|(name, versions)| format!("{name}: {versions:?}")).collect();
-    let needless = allowed.iter().filter(|a| !versions.contains_key(&a.what));
-    found.extend(needless.map(|a| format!("{} is listed and no longer a duplicate", a.what)));
-    none(found, "two versions of one library (allow/duplicates.txt):");
-}
-
-/// Programs are built without what only tests depend on, and tests with it. If tests ask a library
-/// of the programs for more, cargo compiles it twice, and with it all crates above it.
-#[test]
-fn tests_ask_libraries_for_no_features_that_programs_do_without() {
-    let members = Workspace::load().members;
-    let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    let mut asked = Vec::new();
-    for dependency in members.iter().flat_map(|package| &package.dependencies) {
-        if dependency.kind == "dev" {
-            asked.push(dependency);
-        } else {
-            let features = dependency.features.iter().map(String::as_str);
-            used.entry(dependency.name.as_str()).or_default().extend(features);
-        }
-    }
-    let mut found = BTreeSet::new();
-    for dependency in asked {
-        // What only tests depend on is compiled once in any case.
-        let Some(used) = used.get(dependency.name.as_str()) else { continue };
-        let more = dependency.features.iter().filter(|name| !used.contains(name.as_str()));
-        found.extend(more.map(|name| format!("{}: {name}", dependency.name)));
-    }
-    none(found.into_iter().collect(), "features that belong in the manifest of the workspace:");
-}
 
 /// `make check-platforms` builds the SDK for macOS, but needs a cross compiler.
 #[test]
@@ -98,19 +31,6 @@ fn the_sdk_is_built_without_the_disk_code_of_the_server() {
     none(found, "crates of the SDK that enable the feature `server` of holdfast-env:");
 }
 
-/// Libraries for cryptography besides `ring`: `rustls` does not choose between two. Some need a
-/// library of the system, others `cmake`, which is listed as well.
-const OTHER_CRYPTOGRAPHY: [&str; 9] = [
-    "aws-lc-rs",
-    "aws-lc-sys",
-    "boring",
-    "cmake",
-    "mbedtls",
-    "native-tls",
-    "openssl-sys",
-    "rustls-openssl",
-    "wolfcrypt-rs",
-];
 /// Libraries that are there for the encryption of connections, and bring all others for that.
 const FOR_ENCRYPTION: [&str; 6] =
     ["rcgen", "ring", "rustls", "rustls-pki-types", "tokio-rustls", "x509-parser"];
@@ -132,6 +52,8 @@ fn locked() -> BTreeMap<String, BTreeSet<String>> {
             packages.entry(name.clone()).or_default().insert(other);
         }
     }
+    // It only repeats what others depend on.
+    packages.remove("holdfast-features");
     packages
 }
 
@@ -152,14 +74,6 @@ fn left_without<'a>(
 }
 
 #[test]
-fn one_library_encrypts_connections() {
-    let packages = locked();
-    assert!(packages.contains_key("ring"));
-    let others = packages.into_keys().filter(|name| OTHER_CRYPTOGRAPHY.contains(&name.as_str()));
-    none(others.collect(), "cryptography beside `ring`:");
-}
-
-#[test]
 fn encryption_needs_few_libraries() {
     let packages = locked();
     let compiled = left_without(&packages, &[]);
@@ -167,15 +81,6 @@ fn encryption_needs_few_libraries() {
     let brought: Vec<&str> = compiled.difference(&others).copied().collect();
     assert!(brought.contains(&"ring"), "{brought:?}");
     assert!(brought.len() <= FOR_ENCRYPTION_MAX, "{} libraries: {brought:?}", brought.len());
-}
-
-#[test]
-fn every_dependency_comes_from_the_public_registry() {
-    let lock = std::fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock is committed");
-    let expected = "registry+https://github.com/rust-lang/crates.io-index";
-    let sources = lock.lines().filter_map(|line| line.strip_prefix("source = "));
-    let other = sources.map(|source| source.trim_matches('"')).filter(|s| *s != expected);
-    none(other.map(str::to_owned).collect(), "sources other than the public registry:");
 }
 
 #[test]
@@ -220,7 +125,7 @@ fn reaches_defects(package: &Package, name: &str) -> bool {
 #[test]
 fn no_verb_builds_what_is_shipped_with_seeded_defects() {
     let mut found = Vec::new();
-    let scripts = ["Makefile", "tests/run", ".ci/run", "bench/engine/run"];
+    let scripts = ["Makefile", "tests/run", ".ci/run", "tests/lib.sh", "deploy/build"];
     for script in scripts {
         let text = std::fs::read_to_string(root().join(script)).expect("the script is there");
         let asks = |line: &&str| line.contains("--features") || line.contains("--all-features");
@@ -233,20 +138,17 @@ fn no_verb_builds_what_is_shipped_with_seeded_defects() {
 /// The folder with the programs that look for seeded defects.
 const DEFECTS: &str = "tests/campaigns/defects";
 
+/// `make defects` would notice a renamed test too, but CI does not run it.
 #[test]
-fn tests_that_are_built_with_seeded_defects_find_their_crates_there() {
-    let manifest = root().join(DEFECTS).join("Cargo.toml");
-    let manifest = std::fs::read_to_string(manifest).expect("the manifest is there");
-    let borrowed = manifest.lines().filter_map(|line| line.strip_prefix("path = \"../../../"));
-    let folders = borrowed.filter_map(|path| path.strip_suffix("main.rs\""));
-    let folders: Vec<&str> = folders.collect();
-    assert!(folders.contains(&"crates/range/replica/tests/long/"), "{folders:?}");
-    let mut missing = BTreeSet::new();
-    for file in sources().iter().filter(|f| folders.iter().any(|folder| f.path.contains(folder))) {
-        let uses = file.text.lines().filter_map(|line| line.strip_prefix("use holdfast_"));
-        let names = uses.filter_map(|rest| rest.split([':', ';', ' ']).next());
-        let packages = names.map(|name| format!("holdfast-{}", name.replace('_', "-")));
-        missing.extend(packages.filter(|name| !manifest.contains(&format!("\n{name} = "))));
+fn tests_that_must_catch_seeded_defects_exist() {
+    let table = std::fs::read_to_string(root().join(DEFECTS).join("src/table.rs")).unwrap();
+    let is_test = |text: &&str| text.matches('_').count() > 2;
+    let mut missing: BTreeSet<&str> = table.split('"').skip(1).step_by(2).filter(is_test).collect();
+    assert!(missing.len() > 80, "names are found: {}", missing.len());
+    for file in sources() {
+        for (name, _) in file.text.split("fn ").filter_map(|rest| rest.split_once('(')) {
+            missing.remove(name);
+        }
     }
-    none(missing.into_iter().collect(), "crates that tests/campaigns/defects does not list:");
+    none(missing.into_iter().map(str::to_owned).collect(), "scenarios without a test:");
 }
