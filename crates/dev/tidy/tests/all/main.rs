@@ -3,8 +3,10 @@
 
 mod dependencies;
 mod documents;
+mod features;
 mod layers;
 mod profiles;
+mod scripts;
 mod style;
 mod suites;
 mod text;
