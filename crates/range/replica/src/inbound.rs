@@ -359,11 +359,6 @@ impl SnapshotReceiver {
             })
         })
     }
-
-    /// The sending replica.
-    pub fn sender(&self) -> ReplicaId {
-        self.incoming.vote.leader_id.node_id
-    }
 }
 
 /// Whether a leader that follows the protocol can have sent this snapshot; otherwise
