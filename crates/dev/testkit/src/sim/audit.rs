@@ -300,7 +300,6 @@ mod tests {
     use super::*;
     use crate::sim::cluster::Cluster;
     use crate::sim::load::KEYSPACE;
-    use crate::sim::run::found;
     use crate::sim::scheduled::scheduled;
 
     /// Returns the verdict on three seconds of writes after `harm`, of which the audit is not told.
@@ -311,11 +310,10 @@ mod tests {
             is_brief: true,
             memtable_bytes: 16 << 10,
             segment_bytes: 256 << 10,
-            tick: Duration::from_millis(4),
-            ..Options::calm(1)
+            ..Options::coarse(1)
         };
         let (verdict, _) = scheduled(1, options, move |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+            cluster.bootstrap(1)?;
             harm(cluster);
             cluster.run_client("writer", Duration::from_secs(4), |client| async move {
                 let client = client.keyspace(KEYSPACE);

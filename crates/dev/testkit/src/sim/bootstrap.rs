@@ -21,7 +21,7 @@ const VICTIMS_MAX: u64 = 2;
 const DEADLINE: Duration = Duration::from_secs(4);
 
 /// Schedules faults for the bootstrap that is about to begin: kills, power cuts and partitions.
-pub(super) fn disturb(cluster: &mut Cluster, seed: u64) {
+pub fn disturb(cluster: &mut Cluster, seed: u64) {
     let mut random = Random::new(seed ^ 0xb007);
     let founders = cluster.peer_addresses().len();
     let first = random.below(founders as u64) as usize;
@@ -52,7 +52,7 @@ fn set_links(cluster: &mut Cluster, machine: usize, state: LinkState) {
 }
 
 /// Waits until the faults of [`disturb`] have ended and all nodes are ready, if any are left.
-pub(super) fn recover(cluster: &mut Cluster) -> Result<(), Violation> {
+pub fn recover(cluster: &mut Cluster) -> Result<(), Violation> {
     if !cluster.has_events() {
         return Ok(());
     }

@@ -242,11 +242,8 @@ mod tests {
     use holdfast_runtime::{sleep, stall_point};
 
     use super::*;
-    use crate::sim::faults::FaultKind;
     use crate::sim::machine::{Companion, Process};
-    use crate::sim::run::run_with;
     use crate::sim::scheduled::scheduled;
-    use crate::workload::Kind;
 
     async fn seed_forever() {
         loop {
@@ -272,29 +269,5 @@ mod tests {
             cluster.run_until("the stall ends", limit, |c| c.faults().nodes.is_empty())
         });
         assert_eq!(verdict, Ok(()));
-    }
-
-    #[test]
-    fn cluster_survives_faults_during_its_bootstrap_and_at_rare_states() {
-        let options = Options {
-            ranges: 1,
-            workloads: vec![Kind::Registers],
-            faults: vec![FaultKind::TransferStorm],
-            calm_max: Duration::from_millis(500),
-            audits_disks: true,
-            is_buggified: true,
-            has_bootstrap_faults: true,
-            repeats_bootstrap: true,
-            is_brief: true,
-            tick: Duration::from_millis(4),
-            ..Options::calm(1)
-        };
-        // The points that a run enables depend on its schedule.
-        let has_hit = (1..=5).any(|seed| {
-            let report = run_with(seed, options.clone());
-            assert_eq!(report.violation, None, "seed {seed}");
-            report.faults.iter().any(|kind| matches!(kind, FaultKind::Pause | FaultKind::PowerCut))
-        });
-        assert!(has_hit);
     }
 }

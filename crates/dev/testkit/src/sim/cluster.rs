@@ -3,22 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use holdfast_checkers::liveness::Faults;
-use holdfast_client::{Client, Environment};
+use holdfast_client::{Client, Environment, Splits};
+use holdfast_env::Disk;
 use holdfast_env::buggify::{self, Installed};
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_node::Node;
+use holdfast_replica::Hosted;
 use holdfast_replica::promises::Observing;
 
 use super::brakes::Brakes;
 use super::buggify::Buggify;
 use super::clock::HostClock;
+use super::disks::DATA;
 use super::machine::{Activity, Companion, Machine, MachineState};
 use super::net::SimNet;
 use super::options::Options;
@@ -31,6 +35,8 @@ use crate::history::StateHash;
 const SEGMENTS_MAX: usize = 65_536;
 /// Longest simulated time of a run.
 const RUN_MAX: Duration = Duration::from_secs(86_400);
+/// Longest time until nodes are up.
+const START_MAX: Duration = Duration::from_secs(60);
 /// Separates the seeds of machines that are absent at first from those of the others.
 const SPARES: u64 = 0x5b_a2e5;
 /// Maximum number of entries that a replica may lack and still count as level with the others: many
@@ -67,6 +73,9 @@ impl fmt::Display for Violation {
 
 /// Something that is done to the cluster at a later time.
 type Event = Box<dyn FnOnce(&mut Cluster)>;
+
+/// The work of a client. It is boxed, so that the code that runs it is compiled only once.
+type Work = Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, ()>>;
 
 /// A whole cluster on a simulated network, with simulated time and disks.
 pub struct Cluster {
@@ -199,6 +208,12 @@ impl Cluster {
         self.machines[machine].node()
     }
 
+    /// Returns the first replica of `keyspace` on a machine.
+    pub fn replica(&self, machine: usize, keyspace: &str) -> Option<Arc<Hosted>> {
+        let hosted = self.node(machine)?.registry().hosted();
+        hosted.values().find(|hosted| hosted.descriptor.keyspace == keyspace).cloned()
+    }
+
     /// Returns why a machine is down, or fails one of the readiness checks that `counts` selects.
     pub(super) fn unready(&self, machine: usize, counts: fn(&str) -> bool) -> Option<String> {
         let name = &self.machines[machine].name;
@@ -253,6 +268,10 @@ impl Cluster {
         F: Future<Output = ()> + 'static,
         W: FnOnce(Client) -> F + 'static,
     {
+        self.start_client(name, deadline, Box::new(|client| work(client).boxed_local()));
+    }
+
+    fn start_client(&mut self, name: &str, deadline: Duration, work: Work) {
         let client = self.client_maker(deadline);
         self.clients.push(name.to_owned());
         self.sim.client(name, async move {
@@ -365,6 +384,25 @@ impl Cluster {
         Ok(())
     }
 
+    /// Runs the simulation until the nodes of all machines that [belong](Self::belongs) are up.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::run_until`].
+    pub fn run_until_up(&mut self) -> Result<(), Violation> {
+        self.run_until("all nodes are up", START_MAX, |cluster| {
+            let is_up = |machine| cluster.state(machine) == MachineState::Up;
+            (0..cluster.nodes()).all(|machine| is_up(machine) || !cluster.belongs(machine))
+        })
+    }
+
+    /// Bootstraps the cluster, and creates [`KEYSPACE`](super::KEYSPACE) with `ranges` ranges.
+    ///
+    /// # Errors
+    /// Those of [`Cluster::run_until`].
+    pub fn bootstrap(&mut self, ranges: u32) -> Result<(), Violation> {
+        super::run::found(self, ranges, Splits::Never)
+    }
+
     /// Adds a line to the trace about something done to the cluster.
     pub fn say(&self, what: impl fmt::Display) {
         self.trace.say("", what);
@@ -471,7 +509,7 @@ impl Cluster {
     }
 
     /// Runs `companion` beside the node of every machine, from the machine's next start on.
-    pub(super) fn set_companion(&self, companion: &Companion) {
+    pub fn set_companion(&self, companion: &Companion) {
         self.machines.iter().for_each(|machine| machine.set_companion(companion.clone()));
     }
 
@@ -487,6 +525,13 @@ impl Cluster {
     /// Returns the disk of a machine, for injecting faults.
     pub fn disk(&self, machine: usize) -> SimDisk {
         self.machines[machine].disk()
+    }
+
+    /// Reduces the free space on a machine's disk to `bytes`.
+    pub fn leave_space(&self, machine: usize, bytes: u64) {
+        let disk = self.disk(machine);
+        let space = disk.space(Path::new(DATA)).expect("a disk knows its size");
+        disk.set_capacity(Some(space.total_bytes - space.available_bytes + bytes));
     }
 
     /// Lets no disk operation of a machine end for `duration`.
@@ -534,6 +579,11 @@ impl Cluster {
     pub fn set_newest_version(&mut self, machine: usize, newest: u32) {
         self.say(format_args!("n{} gets a release that speaks up to {newest}", machine + 1));
         self.machines[machine].set_newest_version(newest);
+    }
+
+    /// From its next start on, the machine has all nodes in `cluster.founders`.
+    pub fn set_founders(&mut self, machine: usize) {
+        self.machines[machine].set_founders(self.peer_addresses());
     }
 
     /// Whether a machine has a part in the cluster that it will keep.

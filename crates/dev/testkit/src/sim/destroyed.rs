@@ -173,9 +173,7 @@ mod tests {
     use crate::sim::load::KEYSPACE;
     use crate::sim::machine::{Companion, Process};
     use crate::sim::options::Options;
-    use crate::sim::run::found;
     use crate::sim::scheduled::scheduled;
-    use crate::sim::trace::Trace;
 
     /// Returns the standing of replica 1.
     fn standing_in(voters: &[&[u64]], witnesses: &[u64]) -> Standing {
@@ -210,15 +208,14 @@ mod tests {
 
     /// Runs a cluster with all invariants, and calls `act` after two seconds.
     fn verdict_on(act: fn(&mut Cluster, &AtomicBool)) -> Result<(), Violation> {
-        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, move |cluster| {
+        let (verdict, _) = scheduled(1, Options::coarse(1), move |cluster| {
             let is_due = Arc::<AtomicBool>::default();
             let due = is_due.clone();
             let companion: Companion = Arc::new(move |process| -> BoxFuture<'static, ()> {
                 Box::pin(destroy(process, due.clone()))
             });
             cluster.set_companion(&companion);
-            found(cluster, &Trace::default(), 1)?;
+            cluster.bootstrap(1)?;
             let mut invariants = Invariants::default();
             let mut watch = |cluster: &mut Cluster, seconds| {
                 let end = cluster.elapsed() + Duration::from_secs(seconds);

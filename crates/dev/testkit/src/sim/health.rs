@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::cluster::{Cluster, LinkState, Violation};
 use super::load::KEYSPACE;
 use super::options::Options;
-use super::run::{HEALING_MAX, found};
+use super::run::HEALING_MAX;
 use super::scheduled::scheduled;
 use super::trace::Trace;
 
@@ -48,7 +48,7 @@ pub fn run_health(seed: u64) -> (Result<BTreeSet<Availability>, Violation>, Trac
     let reported = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = reported.clone();
     let (outcome, trace) = scheduled(seed, options, move |cluster| {
-        found(cluster, &Trace::default(), 8)?;
+        cluster.bootstrap(8)?;
         *seen.lock() = compare(cluster, seed)?;
         Ok(())
     });
@@ -313,9 +313,9 @@ mod tests {
         unreachable: &'static [usize],
         strike_n1: fn(&mut Cluster, &mut Faults),
     ) {
-        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let options = Options::coarse(1);
         let (outcome, _) = scheduled(1, options, move |cluster| {
-            found(cluster, &Trace::default(), 8)?;
+            cluster.bootstrap(8)?;
             cluster.run_for(LASTED)?;
             let mut faults = Faults { victims: (0..3).collect(), ..Faults::default() };
             strike_n1(cluster, &mut faults);
@@ -359,9 +359,9 @@ mod tests {
 
     #[test]
     fn a_transfer_without_a_target_skips_a_successor_that_reaches_no_quorum() {
-        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let options = Options::coarse(1);
         let (outcome, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 8)?;
+            cluster.bootstrap(8)?;
             cluster.run_for(LASTED)?;
             cluster.kill(0);
             cluster.block_dialing(1, 2);
@@ -389,9 +389,9 @@ mod tests {
 
     #[test]
     fn readiness_is_checked_against_the_ranges_of_all_keyspaces() {
-        let options = Options { nodes: 3, spares: 0, is_buggified: false, ..Options::calm(1) };
+        let options = Options::coarse(1);
         let (outcome, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+            cluster.bootstrap(1)?;
             cluster.run_for(LASTED)?;
             let faults = Faults::default();
             let report = Report::of(cluster, &faults);

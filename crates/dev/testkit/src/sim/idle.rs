@@ -120,18 +120,15 @@ mod tests {
     use super::*;
     use crate::sim::load::KEYSPACE;
     use crate::sim::options::Options;
-    use crate::sim::run::found;
     use crate::sim::scheduled::scheduled;
-    use crate::sim::trace::Trace;
 
     /// Deadline of a read.
     const DEADLINE: Duration = Duration::from_secs(10);
 
     #[test]
     fn a_cluster_without_clients_rests_and_one_that_is_read_all_the_time_does_not() {
-        let options = Options { ranges: 4, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 4)?;
+        let (verdict, _) = scheduled(1, Options::coarse(1), |cluster| {
+            cluster.bootstrap(4)?;
             rest(cluster, false)?;
             cluster.run_client("reader", DEADLINE, |client| async move {
                 let client = client.keyspace(KEYSPACE);
@@ -152,9 +149,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_rests_notices_at_once_that_a_quota_is_used_up() {
-        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+        let (verdict, _) = scheduled(1, Options::coarse(1), |cluster| {
+            cluster.bootstrap(1)?;
             let counts = Arc::new(Mutex::new(Vec::new()));
             let noted = counts.clone();
             cluster.run_client("writer", DEADLINE, |client| async move {

@@ -33,7 +33,7 @@ use super::load::KEYSPACE;
 use super::machine::{Companion, MachineState, Process};
 use super::options::Options;
 use super::process::Seeded;
-use super::run::{found, on_thread};
+use super::run::on_thread;
 use super::trace::Trace;
 
 /// The only key.
@@ -102,15 +102,17 @@ pub struct LeaseReport {
 
 /// The observations of all writers and readers.
 #[derive(Debug, Default)]
-pub(super) struct Observations {
+pub struct Observations {
     /// Acknowledged revisions with their times, both ascending.
     floors: VecDeque<(Duration, u64)>,
-    pub(super) reads: u64,
+    /// Number of lease reads that succeeded.
+    pub reads: u64,
     follower_reads: u64,
     endangered: u64,
     writes: u64,
     stale: u64,
-    pub(super) first_stale: Option<String>,
+    /// A description of the first stale read.
+    pub first_stale: Option<String>,
     /// The node that is cut off from all others.
     isolated: Option<String>,
     /// The nodes whose tasks neither write nor read.
@@ -141,7 +143,8 @@ impl Observations {
     }
 }
 
-pub(super) type Ledger = Arc<Mutex<Observations>>;
+/// The observations, shared by all nodes.
+pub type Ledger = Arc<Mutex<Observations>>;
 
 /// A kind of read.
 #[derive(Clone, Copy)]
@@ -256,7 +259,7 @@ impl Schedules {
 
     fn play(&mut self, cluster: &mut Cluster, schedules: u64) -> Result<(), Violation> {
         use_every_node(cluster, &self.ledger);
-        found(cluster, &self.trace, 1)?;
+        cluster.bootstrap(1)?;
         for number in 1..=schedules {
             if number.is_multiple_of(ASLEEP_EVERY) {
                 self.rest(cluster, !number.is_multiple_of(2 * ASLEEP_EVERY))?;
@@ -402,7 +405,7 @@ impl Schedules {
 }
 
 /// Runs a writer and a reader beside every node, from its next start on.
-pub(super) fn use_every_node(cluster: &Cluster, ledger: &Ledger) {
+pub fn use_every_node(cluster: &Cluster, ledger: &Ledger) {
     let ledger = ledger.clone();
     let clock: Arc<dyn Clock> = Arc::new(cluster.true_clock());
     let beside = move |process: Process| -> BoxFuture<'static, ()> {

@@ -67,17 +67,17 @@ pub(super) struct Activity {
 
 /// The process of a machine, as its companion sees it.
 #[derive(Clone)]
-pub(super) struct Process {
+pub struct Process {
     /// The machine's name.
-    pub(super) name: String,
+    pub name: String,
     /// The node.
-    pub(super) node: Arc<Node>,
+    pub node: Arc<Node>,
     /// The brakes of the process. Code that waits for them is paused together with the process.
     pub(super) brakes: Arc<Brakes>,
 }
 
 /// A task that runs beside a node, in its process, from the moment it is up until it ends.
-pub(super) type Companion = Arc<dyn Fn(Process) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type Companion = Arc<dyn Fn(Process) -> BoxFuture<'static, ()> + Send + Sync>;
 
 struct State {
     disk: SimDisk,
@@ -240,7 +240,6 @@ impl Machine {
     }
 
     /// Sets `cluster.founders` for the node's next start.
-    #[cfg(test)]
     pub(super) fn set_founders(&self, founders: Vec<String>) {
         self.state.lock().founders = founders;
     }

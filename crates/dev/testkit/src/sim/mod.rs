@@ -13,7 +13,7 @@
 
 mod audit;
 mod backups;
-mod bootstrap;
+pub mod bootstrap;
 mod brakes;
 mod buggify;
 mod churn;
@@ -21,15 +21,11 @@ mod clock;
 mod cluster;
 mod counts;
 mod coverage;
-#[cfg(test)]
-mod deadlines;
 mod destroyed;
 mod disks;
 mod etcd;
 mod faults;
 mod firewall;
-#[cfg(test)]
-mod founders;
 mod health;
 mod idle;
 mod image;
@@ -47,8 +43,6 @@ mod meter;
 mod nemesis;
 mod net;
 mod offices;
-#[cfg(test)]
-mod one_way;
 mod operator;
 mod options;
 mod panics;
@@ -56,23 +50,13 @@ mod process;
 mod recovery;
 mod remains;
 mod run;
-#[cfg(test)]
-mod scenes;
 mod scheduled;
-#[cfg(test)]
-mod shrinking;
-#[cfg(test)]
-mod skew;
 mod splits;
 mod steps;
 mod swarm;
 mod system;
 mod trace;
-#[cfg(test)]
-mod transfers;
 mod turnover;
-#[cfg(test)]
-mod unfit;
 mod verdict;
 mod zones;
 
@@ -80,14 +64,16 @@ pub use cluster::{Cluster, LinkState, Violation};
 pub use coverage::Coverage;
 pub use faults::FaultKind;
 pub use health::run_health;
-pub use leases::{LeaseReport, run_leases};
+pub use leases::{LeaseReport, Ledger, Observations, run_leases, use_every_node};
 pub use load::{KEYSPACE, Outcomes};
 pub use lost_majority::{MajorityLoss, MovePhase, RecoveryStep, lose_majority};
-pub use machine::MachineState;
+pub use machine::{Companion, MachineState, Process};
 pub use nemesis::Nemesis;
 pub use options::Options;
 pub use run::{Report, run, run_scripted, run_with};
 pub use scheduled::scheduled;
 pub use splits::{FaultInSplit, Harm, Pending, SplitParty, SplitStep, Splitting, Stage};
 pub use steps::{KillInMove, Party, Step};
+pub use system::System;
 pub use trace::Trace;
+pub use turnover::id_of;

@@ -426,6 +426,11 @@ impl Options {
         }
     }
 
+    /// Like [`Options::calm`], with coarse steps of time, which take less CPU time.
+    pub fn coarse(seed: u64) -> Self {
+        Self { tick: COARSE_TICK, ..Self::calm(seed) }
+    }
+
     /// Returns the configuration of a run in which one replica moves, and one party of the move is
     /// killed at one of its steps.
     pub fn with_kill_in_move(seed: u64) -> Self {

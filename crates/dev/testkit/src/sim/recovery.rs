@@ -101,16 +101,13 @@ mod tests {
     use super::*;
     use crate::sim::cluster::LinkState;
     use crate::sim::options::Options;
-    use crate::sim::run::found;
     use crate::sim::scheduled::scheduled;
-    use crate::sim::trace::Trace;
 
     /// Kills a leader and returns the verdict on the time after that, in which the other nodes may
     /// be cut off from each other.
     fn after_a_kill(link: LinkState) -> Result<(), Violation> {
-        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, move |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+        let (verdict, _) = scheduled(1, Options::coarse(1), move |cluster| {
+            cluster.bootstrap(1)?;
             let mut recovery = Recovery::default();
             recovery.look(cluster)?;
             let leader = (0..3).find(|machine| cluster.led_by(*machine) > 0);

@@ -92,19 +92,14 @@ mod tests {
     use crate::sim::cluster::LinkState;
     use crate::sim::load::KEYSPACE;
     use crate::sim::options::Options;
-    use crate::sim::run::found;
     use crate::sim::scheduled::scheduled;
-    use crate::sim::trace::Trace;
 
     #[test]
     fn a_node_that_still_reports_a_problem_at_the_end_is_noticed() {
-        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+        let (verdict, _) = scheduled(1, Options::coarse(1), |cluster| {
+            cluster.bootstrap(1)?;
             settle(cluster, &[false; 3])?;
-            let disk = cluster.disk(2);
-            let space = disk.space(Path::new(DATA)).expect("a disk knows its size");
-            disk.set_capacity(Some(space.total_bytes - space.available_bytes + (20 << 20)));
+            cluster.leave_space(2, 20 << 20);
             cluster.run_until("the node notices it", HEALING_MAX, |cluster| {
                 problem(cluster, 2).is_some()
             })?;
@@ -118,9 +113,8 @@ mod tests {
 
     #[test]
     fn a_log_without_a_replica_is_noticed() {
-        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-        let (verdict, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+        let (verdict, _) = scheduled(1, Options::coarse(1), |cluster| {
+            cluster.bootstrap(1)?;
             settle(cluster, &[false; 3])?;
             let journal = cluster.node(0).expect("it is up").registry().journal().clone();
             let mut stray = journal.groups()[0];
@@ -141,11 +135,10 @@ mod tests {
             segment_bytes: 256 << 10,
             retention_bytes: 16 << 10,
             snapshot_bytes_per_second: 16 << 10,
-            tick: Duration::from_millis(4),
-            ..Options::calm(1)
+            ..Options::coarse(1)
         };
         let (verdict, _) = scheduled(1, options, |cluster| {
-            found(cluster, &Trace::default(), 1)?;
+            cluster.bootstrap(1)?;
             cluster.set_links(&[2], &[0, 1], LinkState::Cut);
             let is_written = Arc::<AtomicBool>::default();
             let written = is_written.clone();

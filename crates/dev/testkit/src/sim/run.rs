@@ -17,7 +17,6 @@ use super::faults::FaultKind;
 use super::invariants::Invariants;
 use super::ledgers::Ledgers;
 use super::load::{KEYSPACE, Load, Outcomes};
-use super::machine::MachineState;
 use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
@@ -92,9 +91,11 @@ pub fn run_scripted(
     options: Options,
     script: impl FnOnce(&mut Stage<'_>) -> Result<(), Violation> + Send + 'static,
 ) -> Report {
-    on_thread(move || {
-        Storm { script: Some(Box::new(script)), ..Storm::begin(seed, options) }.report()
-    })
+    run_boxed(seed, options, Box::new(script))
+}
+
+fn run_boxed(seed: u64, options: Options, script: Script) -> Report {
+    on_thread(move || Storm { script: Some(script), ..Storm::begin(seed, options) }.report())
 }
 
 /// Runs `body` on a thread of its own, as [`Seeded`] requires.
@@ -112,7 +113,7 @@ pub(super) fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'st
     thread.join().expect("a run reports its panics")
 }
 
-type Script = Box<dyn FnOnce(&mut Stage<'_>) -> Result<(), Violation>>;
+type Script = Box<dyn FnOnce(&mut Stage<'_>) -> Result<(), Violation> + Send>;
 
 struct Storm {
     seed: u64,
@@ -214,7 +215,7 @@ impl Storm {
             |splitting: Splitting| !splitting.is_random() || self.seed.is_multiple_of(2);
         let splits =
             if self.options.splits.is_some_and(may_split) { Splits::Manual } else { Splits::Never };
-        found_with(cluster, &self.trace, self.options.ranges, splits)?;
+        found(cluster, self.options.ranges, splits)?;
         super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
         self.ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.begin(cluster))?;
@@ -424,25 +425,13 @@ impl Storm {
 }
 
 /// Waits until all nodes are up, creates a cluster of them, and creates the keyspace.
-pub(super) fn found(cluster: &mut Cluster, trace: &Trace, ranges: u32) -> Result<(), Violation> {
-    found_with(cluster, trace, ranges, Splits::Never)
-}
-
-/// Like [`found`], with a setting for the splits of the keyspace. Those of `default` never split.
-pub(super) fn found_with(
-    cluster: &mut Cluster,
-    trace: &Trace,
-    ranges: u32,
-    splits: Splits,
-) -> Result<(), Violation> {
-    cluster.run_until("all nodes are up", FOUNDING_MAX, |cluster| {
-        let is_up = |machine| cluster.state(machine) == MachineState::Up;
-        (0..cluster.nodes()).all(|machine| is_up(machine) || !cluster.belongs(machine))
-    })?;
+/// The ranges of `default` never split.
+pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Result<(), Violation> {
+    cluster.run_until_up()?;
     let founded = Arc::new(Mutex::new(false));
     let done = founded.clone();
     let peers = cluster.peer_addresses();
-    let trace = trace.clone();
+    let trace = cluster.trace().clone();
     cluster.run_client("founder", DEADLINE, move |client| async move {
         for _ in 0..FOUNDING_TRIES {
             match client.cluster().splits(Splits::Never).init(&peers, 0).await {

@@ -20,6 +20,13 @@ pub fn scheduled(
     options: Options,
     schedule: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
 ) -> (Result<(), Violation>, Trace) {
+    run(seed, options, Box::new(schedule))
+}
+
+/// A schedule is boxed, so that [`run`] is compiled only once.
+type Schedule = Box<dyn FnOnce(&mut Cluster) -> Result<(), Violation> + Send>;
+
+fn run(seed: u64, options: Options, schedule: Schedule) -> (Result<(), Violation>, Trace) {
     let trace = Trace::default();
     let told = trace.clone();
     let outcome = on_thread(move || {

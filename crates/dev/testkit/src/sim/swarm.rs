@@ -3,6 +3,31 @@
 //! A run with all kinds of faults repeats none of them often enough, and each kind that a checker
 //! must forgive weakens it for the whole run. So most seeds draw one to four kinds.
 //!
+//! Most runs inject faults for 5 or 12 s. These shares of the seeds add further conditions:
+//! * 40 %: nodes join, leave and are replaced.
+//! * 25 %: nodes pause or lose power in rare states, tasks stall, and threads or file descriptors
+//!   run out.
+//! * 20 %: ranges split during the faults; in another 1 %, a split becomes void.
+//! * 20 %: one or all wall clocks are off by 1 s, 1 hour or 1 year from before the bootstrap, and
+//!   are stepped back later.
+//! * 20 %: clocks run 10 % fast and slow, and leaders are isolated.
+//! * 20 %: nodes are killed, lose power or are isolated during the bootstrap.
+//! * 15 %: followers fall so far behind that they need snapshots.
+//! * 10 %: a backup schedule runs, and every cut is restored.
+//! * 10 %: a clock stops.
+//! * 10 %: one disk is corrupted.
+//! * 10 %: one of the initial nodes loses its disk, and is asked to bootstrap again.
+//! * 10 %: a node is isolated for up to a minute, and must reconnect within 5 s.
+//! * 5 %: the operator of `make operator` takes the place of all other faults.
+//! * 3 %: only kills occur, and every range must have a leader again after each.
+//! * 2 %: each fault lasts for minutes, while the majority must remain available.
+//!
+//! Stalls affect the tasks that move, create or destroy replicas, and last for seconds between a
+//! read and the write that depends on it. When nodes join and leave, no move may needlessly remove
+//! a range from a zone. A range that loses a voter during a membership change must continue within
+//! 10 s. Stalls between the steps of a split can block requests, so no progress is required while
+//! one lasts.
+//!
 //! Source: Groce et al., Swarm Testing (ISSTA 2012).
 
 use std::time::Duration;

@@ -28,7 +28,7 @@ const VOTERS: usize = 3;
 
 /// The records of one moment.
 #[derive(Debug, Default)]
-pub(super) struct System {
+pub struct System {
     /// The last entry that the replica had applied.
     pub(super) index: LogIndex,
     nodes: BTreeMap<u64, NodeRecord>,
@@ -44,7 +44,7 @@ pub(super) struct System {
 
 impl System {
     /// Reads the records; `None` if no replica of range 0 can be read now.
-    pub(super) fn read(cluster: &Cluster) -> Option<Self> {
+    pub fn read(cluster: &Cluster) -> Option<Self> {
         Self::read_but_for(cluster, |_| false)
     }
 
@@ -198,7 +198,7 @@ impl System {
     }
 
     /// Returns the first thing that will not stay as it is, in a cluster of three nodes or more.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub fn unrest(&self) -> Option<String> {
         let joining = |(_, node): &(&u64, &NodeRecord)| {
             matches!(node.state(), node_record::State::Joining | node_record::State::Draining)
         };

@@ -79,6 +79,12 @@ impl Trace {
         self.0.lock().lines.clone()
     }
 
+    /// Returns the last `count` lines as one text.
+    pub fn tail(&self, count: usize) -> String {
+        let lines = &self.0.lock().lines;
+        lines[lines.len().saturating_sub(count)..].join("\n")
+    }
+
     /// Returns the hash of everything so far.
     pub fn hash(&self) -> u64 {
         self.0.lock().hash.digest()

@@ -16,11 +16,11 @@ use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, Stored};
 use holdfast_client::{Client, History, Splits};
 use holdfast_runtime::sleep;
 use holdfast_testkit::check::CUT_PROCESS;
-use holdfast_testkit::sim::{MachineState, Options, run_with, scheduled};
+use holdfast_testkit::sim::{Options, run_with};
 use holdfast_testkit::workload::Kind;
 use holdfast_wire::v1::ReplaceKeyspaceRequest;
 
-use crate::runs::{assert_good, for_each};
+use crate::runs::{assert_good, assert_holds};
 
 const SHOP: &str = "shop";
 /// Long enough for the history of the keyspace to end.
@@ -31,14 +31,14 @@ const HISTORY_ENDS: Duration = Duration::from_secs(20);
 fn a_restore_to_every_cut_equals_the_history_at_that_cut() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first = number("BACKUP_SEED").unwrap_or(2);
-    for_each(first..=first + number("BACKUP_RUNS").unwrap_or(1) - 1, |seed| {
+    for seed in first..first + number("BACKUP_RUNS").unwrap_or(1) {
         let options = Options::swarm(seed);
         let workloads = Kind::ALL.to_vec();
         let ranges = options.ranges.max(2);
         let report = run_with(seed, Options { has_backups: true, workloads, ranges, ..options });
         assert_good(&report);
         assert!(report.history.operations().any(|operation| operation.process == CUT_PROCESS));
-    });
+    }
 }
 
 /// A store that can be full.
@@ -113,11 +113,9 @@ async fn keys(client: &Client) -> Vec<Bytes> {
 /// Runs `scene` against three nodes without faults.
 fn play(scene: impl AsyncFnOnce(Shop) + Send + 'static) {
     let options = Options { nodes: 3, ..Options::calm(1) };
-    let (outcome, _) = scheduled(1, options, move |cluster| {
+    assert_holds(1, options, move |cluster| {
         let limit = Duration::from_secs(300);
-        cluster.run_until("all nodes are up", limit, |cluster| {
-            (0..3).all(|machine| cluster.state(machine) == MachineState::Up)
-        })?;
+        cluster.run_until_up()?;
         let peers = cluster.peer_addresses();
         let (environment, _) = cluster.client_parts();
         let is_done = Arc::new(AtomicBool::new(false));
@@ -136,7 +134,6 @@ fn play(scene: impl AsyncFnOnce(Shop) + Send + 'static) {
         });
         cluster.run_until("the scene ends", limit, |_| is_done.load(Ordering::Relaxed))
     });
-    assert_eq!(outcome, Ok(()));
 }
 
 #[test]

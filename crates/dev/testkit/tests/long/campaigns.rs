@@ -4,20 +4,26 @@ use std::time::Duration;
 
 use holdfast_testkit::sim::{FaultKind, Options, run_leases, run_with};
 
-use crate::runs::{assert_good, for_each, random_runs};
+use crate::runs::{assert_good, test_seeds};
 
-/// Number of random runs; `make campaign` has more.
-const SEEDS: u64 = 20;
 /// Maximum number of runs to reach a rare state. The rarest occurs in one run of three.
 const REACH_RUNS_MAX: usize = 20;
 /// Number of lease schedules; `make leases` has more.
 const SCHEDULES: u64 = 60;
-/// Seeds that once found a bug, each with a description of it.
-const KEPT: &str = include_str!("../seeds/kept.txt");
 
-#[test]
-fn random_runs_keep_every_promise() {
-    random_runs(1..=SEEDS);
+test_seeds! {
+    random_runs_keep_every_promise, run_random:
+    seed_1 seed_2 seed_3 seed_4 seed_5 seed_6 seed_7 seed_8 seed_9 seed_10 seed_11 seed_12 seed_13
+    seed_14 seed_15 seed_16 seed_17 seed_18 seed_19 seed_20 seed_21 seed_22 seed_23 seed_24 seed_25
+    seed_26 seed_27 seed_28 seed_29 seed_30 seed_31 seed_32 seed_33 seed_34 seed_35 seed_36 seed_37
+    seed_38 seed_39 seed_40 seed_41 seed_42 seed_43 seed_44 seed_45 seed_46 seed_47 seed_48 seed_49
+    seed_50 seed_51 seed_52 seed_53 seed_54 seed_55 seed_56 seed_57 seed_58 seed_59 seed_60
+}
+
+/// `make campaign` runs more seeds.
+fn run_random(seed: u64) {
+    let storm = Duration::from_secs(6);
+    assert_good(&run_with(seed, Options { storm, ..Options::brisk(seed) }));
 }
 
 #[test]
@@ -66,22 +72,33 @@ fn no_lease_read_is_stale_under_wrong_clocks_pauses_and_restarts() {
     assert!(report.deposed > 0, "no leader was deposed before its first read after sleep");
 }
 
-/// Replays a line of [`KEPT`]: a seed, the seconds of its storm, and the reason.
-fn replay(line: &str) {
-    let mut words = line.split(' ').map_while(|word| word.parse().ok());
-    let seed = words.next().expect("a line begins with a seed");
-    let seconds = words.next().expect("the seconds of its storm come next");
-    let storm = Duration::from_secs(seconds);
-    let options = match line.split(' ').nth(2) {
-        Some("harsh:") => Options::harsh(seed),
-        _ => Options::of(seed),
-    };
-    assert_good(&run_with(seed, Options { storm, ..options }));
+// Seeds 1036, 1066 and 1196 are left to `cargo campaign simulate --of harsh`: their faults need
+// storms of 300 s, which take minutes of CPU time.
+test_seeds! {
+    seeds_that_once_found_something_find_nothing_now, replay:
+    // A batch whose first attempt had run was reported as failed, for its second one was refused.
+    seed_16(Options::of, 30)
+    // Entries that no room of the journal could take at once were waited with for ever.
+    seed_223(Options::of, 30)
+    // Entries whose sync had failed were read back after a restart, and gone after a power cut.
+    seed_249(Options::of, 30)
+    // Edits of a manifest whose sync had failed were read back, and gone after a power cut.
+    seed_243(Options::of, 54)
+    // A replica told the hash of a state that a snapshot was just replacing.
+    seed_138(Options::of, 50)
+    // A TTL ended early under a leader that had just started and heard of none before.
+    seed_96(Options::of, 34)
+    // A lease ended early after a stop of all nodes: messages from before a silence had taken range
+    // time back.
+    seed_159(Options::of, 16)
+    // Replicas whose turn to be opened had not come at a start were left out for good.
+    seed_61(Options::of, 30)
+    // Replicas that found the queue of the disk full while they were opened were left out for good.
+    seed_24(Options::of, 24)
+    // A watch that could be opened but not read was opened again without end.
+    seed_1011(Options::harsh, 60)
 }
 
-#[test]
-fn seeds_that_once_found_something_find_nothing_now() {
-    let lines = KEPT.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
-    let lines: Vec<&str> = lines.collect();
-    for_each(1..=lines.len() as u64, |number| replay(lines[number as usize - 1]));
+fn replay(seed: u64, options: fn(u64) -> Options, storm_s: u64) {
+    assert_good(&run_with(seed, Options { storm: Duration::from_secs(storm_s), ..options(seed) }));
 }

@@ -6,16 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_client::Client;
 use holdfast_lsm::{Batch, Family};
-use holdfast_replica::Hosted;
 use holdfast_runtime::{net, sleep};
-use holdfast_testkit::sim::{Cluster, MachineState, Options, Violation};
+use holdfast_testkit::sim::{Cluster, Options, Violation};
 use holdfast_wire::v1::change_users_request::Change as UserChange;
 use holdfast_wire::v1::record_difference::Change::{self, Changed, Extra, Missing};
 use holdfast_wire::v1::{self, auth_client::AuthClient, cluster_client::ClusterClient};
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const KEYS: usize = 150;
@@ -42,23 +41,16 @@ fn ask<T: 'static>(
     result.lock().take().unwrap()
 }
 
-/// Returns a machine's replica of the only range of the keyspace `default`.
-fn replica(cluster: &Cluster, machine: usize) -> Option<Arc<Hosted>> {
-    let hosted = cluster.node(machine)?.registry().hosted();
-    hosted.values().find(|hosted| hosted.descriptor.keyspace == "default").cloned()
-}
-
 fn leader(cluster: &Cluster) -> Option<usize> {
-    (0..3).find(|machine| replica(cluster, *machine).is_some_and(|hosted| hosted.leads()))
+    (0..3).find(|machine| cluster.replica(*machine, "default").is_some_and(|hosted| hosted.leads()))
 }
 
 /// Runs `script` with the machine of the leader, while a range with [`KEYS`] keys is written.
 fn play(script: fn(&mut Cluster, usize) -> Result<(), Violation>) {
     let tick = Duration::from_millis(5);
     let options = Options { tick, check_interval: Duration::ZERO, ..Options::calm(1) };
-    assert_holds_with(options, move |cluster| {
-        let are_up = |cluster: &Cluster| (0..3).all(|m| cluster.state(m) == MachineState::Up);
-        cluster.run_until("all nodes are up", PATIENCE, are_up)?;
+    assert_holds(1, options, move |cluster| {
+        cluster.run_until_up()?;
         let peers = cluster.peer_addresses();
         ask(cluster, 0, async move |client, _| {
             while client.cluster().init(&peers, 3).await.is_err() {
@@ -84,7 +76,7 @@ fn play(script: fn(&mut Cluster, usize) -> Result<(), Violation>) {
 
 /// Changes a machine's replica without a log entry.
 fn tamper(cluster: &Cluster, machine: usize, changes: &[(Bytes, Change)]) {
-    let engine = &replica(cluster, machine).unwrap().engine;
+    let engine = &cluster.replica(machine, "default").unwrap().engine;
     let point = engine.read_point();
     let value = engine.get(Family::Data, &key(0), point).unwrap().unwrap().value;
     let mut batch = Batch::new();
@@ -101,7 +93,7 @@ fn tamper(cluster: &Cluster, machine: usize, changes: &[(Bytes, Change)]) {
 
 fn check(cluster: &mut Cluster, token: Option<String>) -> v1::CheckResult {
     let machine = leader(cluster).unwrap();
-    let range_id = replica(cluster, machine).unwrap().group.range.0;
+    let range_id = cluster.replica(machine, "default").unwrap().group.range.0;
     ask(cluster, machine, async move |_, channel| {
         let mut request = tonic::Request::new(v1::CheckRequest { range_id });
         if let Some(token) = token {
@@ -125,7 +117,7 @@ fn listed(difference: &v1::Difference) -> Vec<(Bytes, Change)> {
 fn keys_are_listed_before_their_replica_is_replaced() {
     play(|cluster, leader| {
         assert_eq!(check(cluster, None).differences, []);
-        let before = replica(cluster, leader).unwrap().group.replica;
+        let before = cluster.replica(leader, "default").unwrap().group.replica;
         let changes = [(key(7), Changed), (key(8), Missing), (b"\xff\n"[..].into(), Extra)];
         tamper(cluster, leader, &changes);
         let result = check(cluster, None);
@@ -134,7 +126,7 @@ fn keys_are_listed_before_their_replica_is_replaced() {
         assert!(difference.records_complete && difference.records_obstacle.is_empty());
         assert!(result.consequence.ends_with("is being replaced"), "{result:?}");
         cluster.run_until("the replica is replaced", 10 * PATIENCE, |cluster| {
-            replica(cluster, leader).is_some_and(|hosted| hosted.group.replica != before)
+            cluster.replica(leader, "default").is_some_and(|hosted| hosted.group.replica != before)
         })
     });
 }
@@ -143,7 +135,7 @@ fn keys_are_listed_before_their_replica_is_replaced() {
 fn difference_is_recorded_before_the_search() {
     play(|cluster, leader| {
         tamper(cluster, (leader + 1) % 3, &[(key(7), Changed)]);
-        let range_id = replica(cluster, leader).unwrap().group.range.0;
+        let range_id = cluster.replica(leader, "default").unwrap().group.range.0;
         let (environment, addresses) = cluster.client_parts();
         cluster.run_client("checker", PATIENCE, move |_| async move {
             let endpoint = Endpoint::from_shared(format!("http://{}", addresses[leader])).unwrap();
@@ -168,8 +160,8 @@ fn two_replicas_are_compared_with_each_other_and_a_long_list_is_cut() {
         let [one, other] = &result.differences[..] else { panic!("{result:?}") };
         assert_eq!((one.reference_node_id, other.reference_node_id), (other.node_id, one.node_id));
         for difference in [one, other] {
-            let is_intact =
-                difference.replica_id == replica(cluster, leader).unwrap().group.replica.0;
+            let is_intact = difference.replica_id
+                == cluster.replica(leader, "default").unwrap().group.replica.0;
             let expected = if is_intact { Extra } else { Missing };
             assert!(difference.records.iter().all(|record| record.change() == expected));
             assert_eq!((difference.records.len(), difference.records_complete), (100, false));

@@ -7,9 +7,9 @@ use std::time::Duration;
 use holdfast_client::{Error, KeyspaceOptions, Splits};
 use holdfast_replica::{Hosted, MembershipInfo};
 use holdfast_runtime::sleep;
-use holdfast_testkit::sim::{Cluster, MachineState, Options, Violation};
+use holdfast_testkit::sim::{Cluster, Options, Violation};
 
-use super::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 /// Voters of the range that moves.
 const VOTERS: usize = 3;
@@ -45,16 +45,10 @@ struct Halfway {
     members: MembershipInfo,
 }
 
-/// Returns a machine's replica of the range.
-fn hosted(cluster: &Cluster, machine: usize) -> Option<Arc<Hosted>> {
-    let hosted = cluster.node(machine)?.registry().hosted();
-    hosted.values().find(|hosted| hosted.descriptor.keyspace == KEYSPACE).cloned()
-}
-
 /// Returns the machine that leads the range, and the members as it knows them.
 fn led(cluster: &Cluster) -> Option<(usize, MembershipInfo)> {
     (0..NODES).find_map(|machine| {
-        let hosted = hosted(cluster, machine).filter(|hosted| hosted.leads())?;
+        let hosted = cluster.replica(machine, KEYSPACE).filter(|hosted| hosted.leads())?;
         Some((machine, hosted.replica.membership()))
     })
 }
@@ -68,12 +62,13 @@ impl Halfway {
                 && hosted.replica.membership().position == members.position
         };
         let mut others = (0..NODES).filter(|machine| *machine != leader);
-        let is_kept = others.any(|machine| hosted(cluster, machine).is_some_and(has_entry));
+        let is_kept =
+            others.any(|machine| cluster.replica(machine, KEYSPACE).is_some_and(has_entry));
         is_kept.then_some(Self { leader, members })
     }
 
     fn part(&self, cluster: &Cluster, machine: usize) -> Option<Part> {
-        let replica = hosted(cluster, machine)?.group.replica;
+        let replica = cluster.replica(machine, KEYSPACE)?.group.replica;
         match [0, 1].map(|set: usize| self.members.voters[set].contains(&replica)) {
             [true, true] if machine == self.leader => Some(Part::Leads),
             [true, true] => Some(Part::Stays),
@@ -86,9 +81,7 @@ impl Halfway {
 
 /// Creates the cluster and the keyspace.
 fn found(cluster: &mut Cluster) -> Result<(), Violation> {
-    cluster.run_until("all nodes are up", PATIENCE, |cluster| {
-        (0..NODES).all(|machine| cluster.state(machine) == MachineState::Up)
-    })?;
+    cluster.run_until_up()?;
     let peers = cluster.peer_addresses();
     cluster.run_client("founder", CALL_MAX, move |client| async move {
         while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
@@ -133,7 +126,7 @@ fn write(cluster: &mut Cluster) -> Arc<AtomicU64> {
 /// Has an operator move a replica that does not lead to the node without one.
 fn begin_move(cluster: &mut Cluster, operator: &str) {
     let (leader, members) = led(cluster).expect("the range is led");
-    let leading = hosted(cluster, leader).expect("it leads the range").group;
+    let leading = cluster.replica(leader, KEYSPACE).expect("it leads the range").group;
     let mut others = members.members.iter().filter(|(replica, _)| **replica != leading.replica);
     let from = others.next().map(|(_, node)| *node).expect("the range has followers");
     cluster.run_client(operator, CALL_MAX, move |client| async move {
@@ -174,7 +167,7 @@ fn lose(cluster: &mut Cluster, part: Part, writes: &AtomicU64) -> Result<(), Vio
 #[test]
 fn writes_go_on_if_any_node_is_lost_between_the_two_entries_of_a_change_of_voters() {
     let tick = Duration::from_millis(4);
-    assert_holds_with(Options { nodes: NODES, tick, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { nodes: NODES, tick, ..Options::calm(1) }, |cluster| {
         found(cluster)?;
         let writes = write(cluster);
         for part in [Part::Leads, Part::Stays, Part::Leaves, Part::Comes] {

@@ -7,7 +7,7 @@ use holdfast_health::Availability::{DiskFull, NoQuorum, Writable};
 use holdfast_model::RangeId;
 use holdfast_testkit::sim::{Cluster, MachineState, Options, Violation, run_health};
 
-use crate::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 /// Maximum number of runs until every availability has been reported, unless more are requested.
 const RUNS_MAX: u64 = 24;
@@ -30,8 +30,7 @@ fn reported_health_is_true_once_a_fault_has_lasted_ten_seconds() {
         match run_health(seed) {
             (Ok(found), _) => reported.extend(found),
             (Err(violation), trace) => {
-                let lines = trace.lines();
-                let tail = lines[lines.len().saturating_sub(25)..].join("\n");
+                let tail = trace.tail(25);
                 violations.push(format!("seed {seed}: {violation}\n{tail}"));
             }
         }
@@ -53,7 +52,7 @@ fn changing(cluster: &Cluster) -> Vec<RangeId> {
 #[test]
 fn a_range_that_grows_from_one_voter_lacks_voters_until_the_change_is_committed() {
     let tick = Duration::from_millis(4);
-    assert_holds_with(Options { nodes: 1, spares: 2, tick, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { nodes: 1, spares: 2, tick, ..Options::calm(1) }, |cluster| {
         cluster.run_until("n1 is up", PATIENCE, |c| c.state(0) == MachineState::Up)?;
         let peers = cluster.peer_addresses()[..1].to_vec();
         cluster.run_client("founder", PATIENCE / 2, move |client| async move {

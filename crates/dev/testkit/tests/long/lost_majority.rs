@@ -4,9 +4,9 @@
 
 use std::ops::RangeInclusive;
 
-use holdfast_testkit::sim::{MajorityLoss, MovePhase, RecoveryStep, lose_majority};
+use holdfast_testkit::sim::{MajorityLoss, MovePhase, RecoveryStep};
 
-use crate::runs::for_each;
+use crate::runs::assert_recovered;
 
 const TWO_OF_THREE: MajorityLoss = MajorityLoss {
     nodes: 3,
@@ -20,18 +20,15 @@ const TWO_OF_FIVE: MajorityLoss = MajorityLoss { nodes: 5, ..TWO_OF_THREE };
 
 /// Runs the loss that `of` returns for each seed.
 #[allow(clippy::disallowed_methods)] // Only the choice of seeds depends on the environment.
-fn assert_recovers(usual: RangeInclusive<u64>, of: impl Fn(usize) -> MajorityLoss + Sync) {
+fn assert_recovers(usual: RangeInclusive<u64>, of: impl Fn(usize) -> MajorityLoss) {
     let chosen = std::env::var("RECOVERY_SEEDS").ok().map(|seeds| {
         let (first, last) = seeds.split_once("..").expect("the seeds are FIRST..LAST");
         first.parse().expect("a seed is a number")..=last.parse().expect("a seed is a number")
     });
-    for_each(chosen.unwrap_or(usual), |seed| {
+    for seed in chosen.unwrap_or(usual) {
         let loss = of(seed as usize);
-        let (outcome, trace) = lose_majority(seed, loss);
-        let lines = trace.lines();
-        let tail = &lines[lines.len().saturating_sub(60)..];
-        assert_eq!(outcome, Ok(()), "seed {seed}, {loss:?}, ends in {tail:#?}");
-    });
+        assert_recovered(seed, loss);
+    }
 }
 
 #[test]

@@ -1,27 +1,33 @@
 //! Tests for `make test-long`: long simulations, and histories that have to be downloaded.
+#![allow(clippy::unwrap_used)] // Outside of a `#[test]`, clippy does not recognize test code.
 
-#[allow(clippy::unwrap_used)]
 mod backups;
 mod campaigns;
-#[allow(clippy::unwrap_used)]
+mod deadlines;
 mod divergence;
+mod founders;
 mod halfway;
 mod health;
 mod lost_majority;
 mod names;
+mod one_way;
 mod public_histories;
-#[allow(clippy::unwrap_used)]
 mod quotas;
-#[path = "../all/raft_checks.rs"]
-mod raft_checks;
 mod readiness;
 mod runs;
+mod scenes;
 mod scheduled;
 mod sectors;
 mod short_cuts;
+mod shrinking;
 mod sim;
-#[allow(clippy::unwrap_used)]
+mod skew;
 mod split_faults;
-#[allow(clippy::unwrap_used)]
 mod splits;
+mod transfers;
 mod turnover;
+mod unfit;
+
+/// A simulation allocates constantly, and runs faster with this allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -10,7 +10,7 @@ use holdfast_node::versions::NEWEST;
 use holdfast_testkit::sim::{Cluster, LinkState, MachineState, Options, Violation};
 use parking_lot::Mutex;
 
-use crate::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 const NAME: &str = "t";
 /// Deadline of a client's requests.
@@ -56,9 +56,7 @@ async fn create(client: &Client) -> Result<(), Error> {
 pub fn bootstrap(cluster: &mut Cluster, version: u32) -> Result<(), Violation> {
     let all: Vec<_> = (0..cluster.nodes()).collect();
     all.iter().for_each(|machine| cluster.set_newest_version(*machine, version));
-    cluster.run_until("all nodes are up", PATIENCE, |cluster| {
-        all.iter().all(|machine| cluster.state(*machine) == MachineState::Up)
-    })?;
+    cluster.run_until_up()?;
     let peers = cluster.peer_addresses();
     let filled = ask(cluster, &all, async move |client| {
         while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
@@ -99,7 +97,7 @@ fn five_nodes() -> Options {
 #[test]
 fn a_dropped_name_stays_reserved_while_a_minority_can_serve_it() {
     for version in [NEWEST, 2] {
-        assert_holds_with(five_nodes(), move |cluster| {
+        assert_holds(1, five_nodes(), move |cluster| {
             bootstrap(cluster, version)?;
             let (minority, majority) = sides(cluster);
             cluster.set_links(&minority, &majority, LinkState::Cut);
@@ -133,7 +131,7 @@ fn a_dropped_name_stays_reserved_while_a_minority_can_serve_it() {
 
 #[test]
 fn a_keyspace_that_has_lost_its_majority_is_dropped_only_by_force() {
-    assert_holds_with(five_nodes(), |cluster| {
+    assert_holds(1, five_nodes(), |cluster| {
         bootstrap(cluster, NEWEST)?;
         let (lost, others) = sides(cluster);
         lost.iter().for_each(|machine| cluster.kill(*machine));
@@ -159,7 +157,7 @@ fn a_keyspace_that_has_lost_its_majority_is_dropped_only_by_force() {
 
 #[test]
 fn a_name_is_free_at_once_while_one_of_three_nodes_is_down() {
-    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { ranges: 1, ..Options::calm(1) }, |cluster| {
         bootstrap(cluster, NEWEST)?;
         cluster.kill(2);
         cluster.run_for(Duration::from_secs(3))?;
@@ -174,7 +172,7 @@ fn a_name_is_free_at_once_while_one_of_three_nodes_is_down() {
 
 #[test]
 fn a_read_point_of_a_new_keyspace_is_not_served_from_the_dropped_one() {
-    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { ranges: 1, ..Options::calm(1) }, |cluster| {
         bootstrap(cluster, NEWEST)?;
         cluster.run_for(Duration::from_secs(1))?;
         cluster.set_links(&[2], &[0, 1], LinkState::Cut);
@@ -196,7 +194,7 @@ fn a_read_point_of_a_new_keyspace_is_not_served_from_the_dropped_one() {
 
 #[test]
 fn a_read_point_of_a_dropped_keyspace_does_not_stop_follower_reads_in_a_minority() {
-    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { ranges: 1, ..Options::calm(1) }, |cluster| {
         bootstrap(cluster, NEWEST)?;
         let points = ask(cluster, &[0, 1, 2], async |client| {
             let own = client.put("k", "v").await?.origin.point;

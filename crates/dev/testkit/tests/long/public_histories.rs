@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
 
 use holdfast_testkit::check::wgl::{Bound, Found, Model, Span, search};
 use holdfast_testkit::check::{Checker, Finding, Linearizability};
@@ -21,21 +20,27 @@ use holdfast_testkit::history::{
 const APPENDS: [(&str, bool); 4] =
     [("c01-ok", true), ("c01-bad", false), ("c10-ok", true), ("c10-bad", false)];
 
-/// The directory of the module.
-static MODULE: LazyLock<PathBuf> = LazyLock::new(|| {
+/// Returns the directory of the module, unless Go or the network is missing.
+#[allow(clippy::print_stdout)]
+fn module() -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/porcupine");
     let output = Command::new(script).output().expect("the script can be started");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("the script prints a path").trim_end().into()
-});
+    let reason = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(3) {
+        println!("SKIPPED: {reason}");
+        return None;
+    }
+    assert!(output.status.success(), "{reason}");
+    Some(String::from_utf8(output.stdout).expect("the script prints a path").trim_end().into())
+}
 
-fn read(path: &str) -> String {
-    std::fs::read_to_string(MODULE.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+fn read(module: &Path, path: &str) -> String {
+    std::fs::read_to_string(module.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Returns the number and the verdict of each history of a register. The module's tests state them
 /// in lines such as `checkJepsen(t, 2, true)`.
-fn verdicts() -> Vec<(u32, Found)> {
+fn verdicts(module: &Path) -> Vec<(u32, Found)> {
     let verdict = |line: &str| {
         let arguments = line.trim().strip_prefix("checkJepsen(t, ")?.strip_suffix(')')?;
         let (number, is_linearizable) = arguments.split_once(", ")?;
@@ -43,7 +48,7 @@ fn verdicts() -> Vec<(u32, Found)> {
             if is_linearizable.parse().ok()? { Found::Linearizable } else { Found::Illegal };
         Some((number.parse().ok()?, found))
     };
-    read("porcupine_test.go").lines().filter_map(verdict).collect()
+    read(module, "porcupine_test.go").lines().filter_map(verdict).collect()
 }
 
 fn answer(output: Output) -> Outcome {
@@ -108,10 +113,11 @@ fn register(log: &str) -> History {
 
 #[test]
 fn every_labelled_history_of_a_register_gets_its_verdict() {
+    let Some(module) = module() else { return };
     let mut counts = BTreeMap::new();
-    for (number, expected) in verdicts() {
+    for (number, expected) in verdicts(&module) {
         let name = format!("test_data/jepsen/etcd_{number:03}.log");
-        let history = register(&read(&name));
+        let history = register(&read(&module, &name));
         assert!(history.records.len() > 10, "{name} is read");
         // Judged as a whole, regardless of how many operations are of unknown outcome.
         let whole = Linearizability { unknown_max: usize::MAX, ..Linearizability::default() };
@@ -168,8 +174,9 @@ fn field<'a>(line: &'a str, name: &str) -> &'a str {
 
 #[test]
 fn every_labelled_history_of_appends_gets_its_verdict() {
+    let Some(module) = module() else { return };
     for (name, is_linearizable) in APPENDS {
-        let text = read(&format!("test_data/kv/{name}.txt"));
+        let text = read(&module, &format!("test_data/kv/{name}.txt"));
         let mut open: BTreeMap<&str, u64> = BTreeMap::new();
         let mut keys: BTreeMap<&str, Vec<Span<(Act, String)>>> = BTreeMap::new();
         for (at, line) in (1..).zip(text.lines()) {

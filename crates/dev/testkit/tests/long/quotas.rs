@@ -1,10 +1,8 @@
 //! The usage of a quota on every node, while ranges split, nodes restart and disks fill up.
 
-use std::path::Path;
 use std::time::Duration;
 
 use holdfast_client::{Error, KeyspaceChanges, KeyspaceLimits, LimitChanges, SplitChanges};
-use holdfast_env::Disk;
 use holdfast_testkit::sim::{FaultKind, Options, Stage};
 
 use crate::splits::{Played, SECOND, SIDE, create_side, fill, light, play};
@@ -91,9 +89,7 @@ fn keys_are_counted_while_disk_space_is_low() {
         stage.ask(async |client| fill(&client, 0..50, 8).await)?;
         let limits = stage.cluster.node(2).unwrap().config().disk.clone();
         let scarce = (3 * limits.read_only_below_bytes + limits.recover_above_bytes) / 4;
-        let disk = stage.cluster.disk(2);
-        let space = disk.space(Path::new("/data")).unwrap();
-        disk.set_capacity(Some(space.total_bytes - space.available_bytes + scarce));
+        stage.cluster.leave_space(2, scarce);
         stage.wait(4 * SECOND)?;
         stage.ask(async |client| {
             let limits = LimitChanges { keys: Some(QUOTA), ..LimitChanges::default() };
@@ -102,7 +98,7 @@ fn keys_are_counted_while_disk_space_is_low() {
         })?;
         stage.wait(3 * SECOND)?;
         expect_usage(stage, 50)?;
-        disk.set_capacity(None);
+        stage.cluster.disk(2).set_capacity(None);
         Ok(())
     });
 }

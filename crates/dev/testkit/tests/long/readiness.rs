@@ -7,7 +7,7 @@ use holdfast_testkit::sim::{
     Cluster, FaultKind, LinkState, Options, Stage, Violation, run_scripted, run_with,
 };
 
-use crate::runs::{assert_good, for_each};
+use crate::runs::{assert_good, test_seeds};
 
 /// Longer than a node waits for a range without a leader.
 const LONG: Duration = Duration::from_secs(70);
@@ -31,10 +31,14 @@ fn play(options: Options, script: fn(&mut Stage<'_>) -> Result<(), Violation>) {
     assert_good(&run_scripted(1, options, script));
 }
 
+test_seeds! {
+    an_operator_that_sees_only_readiness_never_takes_away_a_quorum, operate:
+    seed_1 seed_2
+}
+
 /// `make operator` runs more seeds.
-#[test]
-fn an_operator_that_sees_only_readiness_never_takes_away_a_quorum() {
-    for_each(1..=2, |seed| assert_good(&run_with(seed, Options::operated(seed))));
+fn operate(seed: u64) {
+    assert_good(&run_with(seed, Options::operated(seed)));
 }
 
 #[test]

@@ -11,8 +11,10 @@ use holdfast_env::Disk;
 use holdfast_env::sim::{Effect, Fault, FaultId, Operation};
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::MembershipInfo;
-use holdfast_testkit::sim::{Cluster, LinkState, MachineState, Options, Violation, scheduled};
+use holdfast_testkit::sim::{Cluster, LinkState, MachineState, Options, Violation};
 use holdfast_wire::peer::v1::Room;
+
+use crate::runs::assert_holds;
 
 /// Deadline of a client's calls.
 const CALL_MAX: Duration = Duration::from_secs(10);
@@ -20,19 +22,8 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 const HEALING_MAX: Duration = Duration::from_secs(60);
 
 #[track_caller]
-fn assert_holds(schedule: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
-    assert_holds_with(Options::calm(1), schedule);
-}
-
-#[track_caller]
-pub fn assert_holds_with(
-    options: Options,
-    schedule: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
-) {
-    let (outcome, trace) = scheduled(1, options, schedule);
-    let lines = trace.lines();
-    let tail = &lines[lines.len().saturating_sub(40)..];
-    assert_eq!(outcome, Ok(()), "ends in {tail:#?}");
+fn play(schedule: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
+    assert_holds(1, Options::coarse(1), schedule);
 }
 
 /// Returns the number of replicas that a machine's node hosts.
@@ -40,29 +31,14 @@ fn hosted(cluster: &Cluster, machine: usize) -> usize {
     cluster.node(machine).map_or(0, |node| node.registry().hosted().len())
 }
 
-/// Returns the number of ranges that a machine's node leads.
-fn led(cluster: &Cluster, machine: usize) -> usize {
-    let replicas = cluster.node(machine).map_or_else(Vec::new, |node| node.status().replicas);
-    replicas.iter().filter(|replica| replica.role == "leader").count()
-}
-
 /// Returns the problems that a machine's node reports.
 fn problems(cluster: &Cluster, machine: usize) -> String {
     cluster.node(machine).map_or_else(Vec::new, |node| node.problems()).join("; ")
 }
 
-/// Reduces the free space on a machine's disk to `free` bytes.
-fn leave(cluster: &Cluster, machine: usize, free: u64) {
-    let disk = cluster.disk(machine);
-    let space = disk.space(Path::new("/data")).expect("a disk knows its size");
-    disk.set_capacity(Some(space.total_bytes - space.available_bytes + free));
-}
-
 /// Creates the cluster, and waits until every node leads some ranges and knows the leader of all.
 fn found(cluster: &mut Cluster) -> Result<(), Violation> {
-    cluster.run_until("all nodes are up", HEALING_MAX, |cluster| {
-        (0..3).all(|machine| cluster.state(machine) == MachineState::Up)
-    })?;
+    cluster.run_until_up()?;
     let peers = cluster.peer_addresses();
     cluster.run_client("founder", CALL_MAX, move |client| async move {
         while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
@@ -70,7 +46,7 @@ fn found(cluster: &mut Cluster) -> Result<(), Violation> {
         }
     });
     cluster.run_until("all lead", HEALING_MAX, |c| {
-        (0..3).all(|machine| led(c, machine) > 1 && problems(c, machine).is_empty())
+        (0..3).all(|machine| c.led_by(machine) > 1 && problems(c, machine).is_empty())
     })
 }
 
@@ -95,19 +71,19 @@ fn write(cluster: &mut Cluster) -> Arc<[AtomicU64; 2]> {
 
 #[test]
 fn a_node_with_a_full_disk_leads_nothing_and_everything_is_served() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let writes = write(cluster);
         // This is below the comfortable level but above the required one: the node gives up its
         // ranges before it refuses anything.
-        leave(cluster, 2, 600 << 20);
-        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| led(c, 2) == 0)?;
-        leave(cluster, 2, 20 << 20);
+        cluster.leave_space(2, 600 << 20);
+        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| c.led_by(2) == 0)?;
+        cluster.leave_space(2, 20 << 20);
         cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains("disk full"))?;
         let before = writes[0].load(Ordering::Relaxed);
         for _ in 0..20 {
             cluster.run_for(Duration::from_secs(1))?;
-            if led(cluster, 2) > 0 {
+            if cluster.led_by(2) > 0 {
                 return Err(Violation("n3 was given a range".into()));
             }
         }
@@ -116,19 +92,19 @@ fn a_node_with_a_full_disk_leads_nothing_and_everything_is_served() {
             return Err(Violation(format!("{before}, then {done} writes done, {refused} refused")));
         }
         cluster.disk(2).set_capacity(None);
-        cluster.run_until("n3 leads again", HEALING_MAX, |c| led(c, 2) > 1)?;
+        cluster.run_until("n3 leads again", HEALING_MAX, |c| c.led_by(2) > 1)?;
         cluster.run_until("n3 is well", HEALING_MAX, |c| problems(c, 2).is_empty())
     });
 }
 
 #[test]
 fn a_disk_that_is_full_all_at_once_refuses_nothing_that_others_have_room_for() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let writes = write(cluster);
-        leave(cluster, 2, 20 << 20);
+        cluster.leave_space(2, 20 << 20);
         cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains("disk full"))?;
-        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| led(c, 2) == 0)?;
+        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| c.led_by(2) == 0)?;
         let before = writes[0].load(Ordering::Relaxed);
         cluster.run_for(Duration::from_secs(10))?;
         let [done, refused] = [0, 1].map(|i| writes[i].load(Ordering::Relaxed));
@@ -141,15 +117,15 @@ fn a_disk_that_is_full_all_at_once_refuses_nothing_that_others_have_room_for() {
 
 #[test]
 fn a_node_goes_on_when_others_fill_its_disk_to_the_end_although_it_copies_on_write() {
-    let options = Options { copies_on_write: true, ..Options::calm(1) };
-    assert_holds_with(options, |cluster| {
+    let options = Options { copies_on_write: true, ..Options::coarse(1) };
+    assert_holds(1, options, |cluster| {
         found(cluster)?;
         let writes = write(cluster);
         // The nodes put a part of their ballast in place each second.
         cluster.run_for(Duration::from_secs(20))?;
-        leave(cluster, 2, 0);
+        cluster.leave_space(2, 0);
         cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains("disk full"))?;
-        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| led(c, 2) == 0)?;
+        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| c.led_by(2) == 0)?;
         let before = writes[0].load(Ordering::Relaxed);
         cluster.run_for(Duration::from_secs(20))?;
         let done = writes[0].load(Ordering::Relaxed);
@@ -164,11 +140,11 @@ fn a_node_goes_on_when_others_fill_its_disk_to_the_end_although_it_copies_on_wri
 
 #[test]
 fn with_two_full_disks_of_three_growth_is_refused_before_the_disks_are_at_their_end() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let writes = write(cluster);
-        (1..3).for_each(|machine| leave(cluster, machine, 100 << 20));
-        cluster.run_until("n1 leads all", HEALING_MAX, |c| led(c, 1) + led(c, 2) == 0)?;
+        (1..3).for_each(|machine| cluster.leave_space(machine, 100 << 20));
+        cluster.run_until("n1 leads all", HEALING_MAX, |c| c.led_by(1) + c.led_by(2) == 0)?;
         cluster.run_until("n1 says it", HEALING_MAX, |c| {
             problems(c, 0).contains(": a majority of the replicas are on full disks")
         })?;
@@ -189,10 +165,10 @@ fn with_two_full_disks_of_three_growth_is_refused_before_the_disks_are_at_their_
 
 #[test]
 fn growth_is_refused_where_the_quorum_needs_a_full_disk() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let writes = write(cluster);
-        leave(cluster, 1, 100 << 20);
+        cluster.leave_space(1, 100 << 20);
         cluster.set_links(&[2], &[0, 1], LinkState::Cut);
         let [done, refused] = [0, 1].map(|i| (writes.clone(), i));
         let count = |(writes, i): &(Arc<[AtomicU64; 2]>, usize)| writes[*i].load(Ordering::Relaxed);
@@ -229,7 +205,7 @@ where
 
 #[test]
 fn a_node_that_was_cut_off_is_level_with_the_others_once_it_has_caught_up() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         cluster.set_links(&[2], &[0, 1], LinkState::Cut);
         let written = done(cluster, "writer", |client| async move {
@@ -249,14 +225,14 @@ fn a_node_that_was_cut_off_is_level_with_the_others_once_it_has_caught_up() {
 
 #[test]
 fn a_keyspace_is_dropped_where_every_disk_is_full() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let created = done(cluster, "creator", |client| async move {
             client.cluster().create_keyspace("big", 4, 0, None).await.map(drop)
         });
         cluster.run_until("it is there", HEALING_MAX, |_| created.load(Ordering::Relaxed))?;
         let before = hosted(cluster, 0);
-        (0..3).for_each(|machine| leave(cluster, machine, 20 << 20));
+        (0..3).for_each(|machine| cluster.leave_space(machine, 20 << 20));
         cluster.run_until("all disks are full", HEALING_MAX, |c| {
             (0..3).all(|machine| problems(c, machine).contains("disk full"))
         })?;
@@ -272,7 +248,7 @@ fn a_keyspace_is_dropped_where_every_disk_is_full() {
 #[test]
 fn keyspaces_come_and_go_while_the_disk_of_a_node_hangs() {
     for machine in 0..3 {
-        assert_holds(move |cluster| {
+        play(move |cluster| {
             found(cluster)?;
             let created = done(cluster, "creator", |client| async move {
                 client.cluster().create_keyspace("old", 2, 0, None).await.map(drop)
@@ -297,36 +273,36 @@ fn keyspaces_come_and_go_while_the_disk_of_a_node_hangs() {
 fn a_node_whose_disk_hangs_gives_up_all_of_its_ranges_soon() {
     /// Time to notice it, and to hand over three times as many ranges as a node does at once.
     const SOON: Duration = Duration::from_secs(20);
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let created = done(cluster, "creator", |client| async move {
             client.cluster().create_keyspace("many", 64, 0, None).await.map(drop)
         });
         cluster.run_until("it is there", HEALING_MAX, |_| created.load(Ordering::Relaxed))?;
-        cluster.run_until("n3 leads many", HEALING_MAX, |c| led(c, 2) >= 16)?;
+        cluster.run_until("n3 leads many", HEALING_MAX, |c| c.led_by(2) >= 16)?;
         let all = hosted(cluster, 0);
         let _writes = write(cluster);
         cluster.hang(2, 3 * HEALING_MAX);
-        cluster.run_until("the others lead all", SOON, |c| led(c, 0) + led(c, 1) == all)
+        cluster.run_until("the others lead all", SOON, |c| c.led_by(0) + c.led_by(1) == all)
     });
 }
 
 #[test]
 fn a_node_whose_disk_hangs_gives_up_its_ranges_although_the_other_disks_are_almost_full() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let _writes = write(cluster);
-        (0..3).for_each(|machine| leave(cluster, machine, 600 << 20));
+        (0..3).for_each(|machine| cluster.leave_space(machine, 600 << 20));
         let is_scarce = |c: &Cluster, machine| {
             c.node(machine).is_some_and(|node| node.registry().room() == Room::Scarce)
         };
         cluster.run_until("all notice it", HEALING_MAX, |c| (0..3).all(|m| is_scarce(c, m)))?;
         // Until the nodes have told each other.
         cluster.run_for(Duration::from_secs(5))?;
-        cluster.run_until("n3 leads some", HEALING_MAX, |c| led(c, 2) > 1)?;
+        cluster.run_until("n3 leads some", HEALING_MAX, |c| c.led_by(2) > 1)?;
         let all = hosted(cluster, 0);
         cluster.hang(2, 3 * HEALING_MAX);
-        cluster.run_until("the others lead all", HEALING_MAX, |c| led(c, 0) + led(c, 1) == all)
+        cluster.run_until("the others lead all", HEALING_MAX, |c| c.led_by(0) + c.led_by(1) == all)
     });
 }
 
@@ -338,7 +314,7 @@ fn waiting(cluster: &Cluster, machine: usize) -> usize {
 
 #[test]
 fn no_range_without_writes_changes_its_leader_while_the_disks_of_all_nodes_hang() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let all = hosted(cluster, 0);
         cluster.run_for(Duration::from_secs(10))?;
@@ -361,7 +337,7 @@ fn no_range_without_writes_changes_its_leader_while_the_disks_of_all_nodes_hang(
 
 #[test]
 fn files_of_a_dropped_keyspace_that_could_not_be_removed_go_later_though_nothing_else_changes() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let few = hosted(cluster, 0);
         let created = done(cluster, "creator", |client| async move {
@@ -405,7 +381,7 @@ fn start_without_descriptors(cluster: &mut Cluster) -> Result<FaultId, Violation
 
 #[test]
 fn replicas_without_a_file_descriptor_at_the_start_are_opened_later_and_not_replaced() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         cluster.run_for(Duration::from_secs(10))?;
         cluster.run_until("all ranges are led", HEALING_MAX, are_led)?;
@@ -422,7 +398,7 @@ fn replicas_without_a_file_descriptor_at_the_start_are_opened_later_and_not_repl
 
 #[test]
 fn a_node_is_not_ready_before_the_replicas_that_lacked_a_file_descriptor_are_open() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let all = hosted(cluster, 2);
         let fault = start_without_descriptors(cluster)?;
@@ -442,7 +418,7 @@ fn a_node_is_not_ready_before_the_replicas_that_lacked_a_file_descriptor_are_ope
 
 #[test]
 fn a_keyspace_is_dropped_also_where_its_replicas_wait_to_be_opened() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let few = hosted(cluster, 0);
         let created = done(cluster, "creator", |client| async move {
@@ -466,10 +442,8 @@ fn a_keyspace_is_dropped_also_where_its_replicas_wait_to_be_opened() {
 
 #[test]
 fn a_node_cut_off_while_the_cluster_is_founded_keeps_its_replicas() {
-    assert_holds(|cluster| {
-        cluster.run_until("all nodes are up", HEALING_MAX, |cluster| {
-            (0..3).all(|machine| cluster.state(machine) == MachineState::Up)
-        })?;
+    assert_holds(1, Options::calm(1), |cluster| {
+        cluster.run_until_up()?;
         let peers = cluster.peer_addresses();
         cluster.run_client("founder", CALL_MAX, move |client| async move {
             while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
@@ -518,8 +492,8 @@ fn are_led(cluster: &Cluster) -> bool {
 fn a_node_that_is_away_for_four_minutes_costs_no_copy_and_one_that_is_lost_is_replaced() {
     /// Time after which a node counts as lost, and more than it takes to copy some empty ranges.
     const REPLACED_MAX: Duration = Duration::from_secs(300 + 120);
-    let options = Options { nodes: 4, tick: Duration::from_millis(4), ..Options::calm(1) };
-    assert_holds_with(options, |cluster| {
+    let options = Options { nodes: 4, ..Options::coarse(1) };
+    assert_holds(1, options, |cluster| {
         found(cluster)?;
         cluster.run_until("n4 has replicas", HEALING_MAX, |c| hosted(c, 3) > 0)?;
         // Replicas may still move to where they belong.
@@ -566,8 +540,8 @@ fn settled_members(cluster: &mut Cluster) -> Result<BTreeMap<RangeId, Membership
 
 #[test]
 fn a_node_that_joins_takes_its_share_and_nothing_moves_in_the_next_ten_minutes() {
-    let options = Options { spares: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
-    assert_holds_with(options, |cluster| {
+    let options = Options { spares: 1, ..Options::coarse(1) };
+    assert_holds(1, options, |cluster| {
         found(cluster)?;
         cluster.take_in(3);
         cluster.run_until("n4 has replicas", 2 * HEALING_MAX, |c| hosted(c, 3) > 0)?;
@@ -596,7 +570,7 @@ fn replica(cluster: &Cluster, machine: usize) -> Option<ReplicaId> {
 
 #[test]
 fn a_damaged_replica_is_replaced_without_a_command_although_no_other_node_is_free() {
-    assert_holds(|cluster| {
+    play(|cluster| {
         found(cluster)?;
         let written = done(cluster, "writer", |client| async move {
             for n in 0..100 {

@@ -11,7 +11,7 @@ use holdfast_testkit::sim::{Cluster, Options, Violation};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::names::{ask, bootstrap, expect};
-use crate::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// Longest wait for any condition.
@@ -26,15 +26,10 @@ fn play_on(
     script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
 ) {
     let tick = Duration::from_millis(4);
-    assert_holds_with(Options { nodes, ranges: 1, tick, ..Options::calm(1) }, |cluster| {
+    assert_holds(1, Options { nodes, ranges: 1, tick, ..Options::calm(1) }, |cluster| {
         bootstrap(cluster, NEWEST)?;
         script(cluster)
     });
-}
-
-fn replica(cluster: &Cluster, machine: usize, keyspace: &str) -> Option<Arc<Hosted>> {
-    let hosted = cluster.node(machine)?.registry().hosted();
-    hosted.values().find(|hosted| hosted.descriptor.keyspace == keyspace).cloned()
 }
 
 /// Creates a keyspace of one range, with the long value `cold` and the short value `warm`.
@@ -50,7 +45,7 @@ fn create(cluster: &mut Cluster, name: &'static str, replicas: u32) -> Result<()
 }
 
 fn flush(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
-    let hosted = replica(cluster, machine, keyspace).expect("the machine has a replica");
+    let hosted = cluster.replica(machine, keyspace).expect("the machine has a replica");
     hosted.engine.seal();
     while let Some(job) = hosted.engine.next_job() {
         job.run().expect("the disk works");
@@ -72,7 +67,7 @@ fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
 
 /// Whether `hosted` is no longer the replica of its keyspace on `machine`, but another one is.
 fn is_replaced(cluster: &Cluster, machine: usize, hosted: &Hosted) -> bool {
-    let now = replica(cluster, machine, &hosted.descriptor.keyspace);
+    let now = cluster.replica(machine, &hosted.descriptor.keyspace);
     now.is_some_and(|now| now.group != hosted.group && now.replica.is_led())
 }
 
@@ -98,7 +93,7 @@ fn expect_service(cluster: &mut Cluster, keyspace: &'static str) -> Result<(), V
 fn the_only_replica_of_a_range_survives_a_bad_sector() {
     play(|cluster| {
         create(cluster, "single", 1)?;
-        let machine = ALL.into_iter().find(|m| replica(cluster, *m, "single").is_some());
+        let machine = ALL.into_iter().find(|m| cluster.replica(*m, "single").is_some());
         let hosted = spoil(cluster, machine.expect("a machine has the replica"), "single");
         scrub(cluster, &hosted)?;
         expect_service(cluster, "single")?;
@@ -181,12 +176,12 @@ fn a_snapshot_comes_from_the_only_voter_without_a_bad_sector() {
             Ok::<_, Error>(())
         })?;
         expect(filled.is_ok(), filled)?;
-        let id = |machine| Some((replica(cluster, machine, "triple")?.group.replica, machine));
+        let id = |machine| Some((cluster.replica(machine, "triple")?.group.replica, machine));
         let voters: BTreeMap<_, _> = (0..4).filter_map(id).collect();
         let voters: Vec<usize> = voters.into_values().collect();
         voters.iter().for_each(|machine| drop(flush(cluster, *machine, "triple")));
         cluster.run_for(Duration::from_secs(5))?;
-        let first = replica(cluster, voters[0], "triple").expect("it has a replica");
+        let first = cluster.replica(voters[0], "triple").expect("it has a replica");
         let (range, node) = (first.group.range, Some(first.replica.options().node));
         ask(cluster, &ALL, async move |client| {
             client.cluster().transfer_leader(range, node).await
@@ -197,7 +192,7 @@ fn a_snapshot_comes_from_the_only_voter_without_a_bad_sector() {
         cluster.run_until("both are replaced", 2 * PATIENCE, |_| {
             spoiled.iter().all(|hosted| hosted.replica.has_ended())
         })?;
-        let term = replica(cluster, voters[2], "triple").map(|hosted| hosted.replica.leader().term);
+        let term = cluster.replica(voters[2], "triple").map(|hosted| hosted.replica.leader().term);
         expect(term.is_some_and(|term| term.0 < 12), term)?;
         expect_service(cluster, "triple")
     });

@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_runtime::sleep;
-use holdfast_testkit::sim::{
-    Cluster, FaultKind, LinkState, MachineState, Nemesis, Options, Violation,
-};
+use holdfast_testkit::sim::{Cluster, FaultKind, LinkState, Nemesis, Options, Violation};
 
-use crate::scheduled::assert_holds_with;
+use crate::runs::assert_holds;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -43,9 +41,8 @@ fn write(cluster: &mut Cluster) -> Arc<AtomicU64> {
 fn survive(rounds: u64, fault: fn(&mut Cluster, u64) -> Result<(), Violation>) {
     let tick = Duration::from_millis(5);
     let options = Options { tick, network_latency_max: tick, ..Options::calm(1) };
-    assert_holds_with(options, move |cluster| {
-        let are_up = |cluster: &Cluster| (0..3).all(|m| cluster.state(m) == MachineState::Up);
-        cluster.run_until("all nodes are up", PATIENCE, are_up)?;
+    assert_holds(1, options, move |cluster| {
+        cluster.run_until_up()?;
         let writes = write(cluster);
         let await_writes = |cluster: &mut Cluster, count, limit| {
             let wanted = writes.load(Ordering::Relaxed) + count;

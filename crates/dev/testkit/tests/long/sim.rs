@@ -5,8 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_testkit::sim::{FaultKind, Options, Report, run_with};
+use holdfast_testkit::workload::Kind;
 
-use crate::runs::{STORM, assert_good, random_runs};
+use crate::runs::assert_good;
 
 fn under(seed: u64, faults: &[FaultKind]) -> Report {
     let storm = Duration::from_secs(12);
@@ -61,35 +62,47 @@ fn only_harsh_runs_of_later_seeds_vary_the_journal_the_apis_and_the_last_checks(
     }
 }
 
-#[test]
-fn the_first_random_runs_keep_every_promise() {
-    random_runs(1..=4);
-}
-
-/// Returns the hash of a run, down to the bytes on the network. It comes from a separate process,
-/// because runs in the same process share the registry of its log.
-fn identity() -> String {
-    let name = "sim::a_run_tells_its_identity";
-    let test = std::env::current_exe().expect("this program has a path");
-    let output = Command::new(&test)
-        .args(["--exact", name, "--nocapture"])
-        .output()
-        .expect("it starts again");
-    let text = String::from_utf8(output.stdout).expect("it tells text");
-    let line = text.lines().find(|line| line.starts_with("identity "));
-    line.expect("the run tells what it was").to_owned()
-}
-
-#[test]
-fn a_run_tells_its_identity() {
-    let seed = 7;
-    let report = run_with(seed, Options { is_deep: true, storm: STORM, ..Options::brisk(seed) });
-    assert_good(&report);
-    assert!(report.trace.events() > 2_000, "the bytes on the network are among the events");
-    println!("identity {:016x} {}", report.trace.hash(), report.trace.events());
-}
-
+/// The test starts itself twice, because runs in the same process share the registry of its log.
 #[test]
 fn one_seed_is_one_run_down_to_the_bytes_on_the_network() {
-    assert_eq!(identity(), identity());
+    const IS_CHILD: &str = "HOLDFAST_TEST_PRINT_HASH";
+    if std::env::var_os(IS_CHILD).is_some() {
+        let storm = Duration::from_secs(6);
+        let report = run_with(7, Options { is_deep: true, storm, ..Options::brisk(7) });
+        assert_good(&report);
+        assert!(report.trace.events() > 2_000, "the bytes on the network are among the events");
+        eprintln!("hash {:016x} of {} events", report.trace.hash(), report.trace.events());
+        return;
+    }
+    let hash = || {
+        let name = "sim::one_seed_is_one_run_down_to_the_bytes_on_the_network";
+        let mut test = Command::new(std::env::current_exe().unwrap());
+        let output = test.args(["--exact", name, "--nocapture"]).env(IS_CHILD, "1").output();
+        let text = String::from_utf8(output.unwrap().stderr).unwrap();
+        text.lines().find(|line| line.starts_with("hash ")).expect(&text).to_owned()
+    };
+    assert_eq!(hash(), hash());
+}
+
+#[test]
+fn cluster_survives_faults_during_its_bootstrap_and_at_rare_states() {
+    let options = Options {
+        ranges: 1,
+        workloads: vec![Kind::Registers],
+        faults: vec![FaultKind::TransferStorm],
+        calm_max: Duration::from_millis(500),
+        audits_disks: true,
+        is_buggified: true,
+        has_bootstrap_faults: true,
+        repeats_bootstrap: true,
+        is_brief: true,
+        ..Options::coarse(1)
+    };
+    // The points that a run enables depend on its schedule.
+    let has_hit = (1..=5).any(|seed| {
+        let report = run_with(seed, options.clone());
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.faults.iter().any(|kind| matches!(kind, FaultKind::Pause | FaultKind::PowerCut))
+    });
+    assert!(has_hit);
 }

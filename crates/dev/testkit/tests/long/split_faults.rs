@@ -8,9 +8,9 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::GroupId;
 use holdfast_testkit::sim::{Cluster, Options, SplitStep, Stage};
 
+use crate::runs::{explanation, passed};
 use crate::splits::{
-    Played, SECOND, SIDE, await_reason, create_side, explanation, fill, light, passed, play,
-    split_until,
+    Played, SECOND, SIDE, await_reason, create_side, fill, light, play, split_until,
 };
 
 /// Returns the options of these scripts. The audit of disks accepts no replica that stays closed.

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use holdfast_backup::store::MemoryStore;
 use holdfast_client::{
     Client, Cluster as Admin, KeyspaceChanges, ReadLevel, SplitChanges, Splits, Watch,
 };
-use holdfast_env::{Disk, marks};
+use holdfast_env::marks;
 use holdfast_model::{RangeId, position};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_testkit::Random;
@@ -28,11 +27,11 @@ use holdfast_testkit::check::CUT_PROCESS;
 use holdfast_testkit::history::{Operation, Request};
 use holdfast_testkit::sim::{
     Cluster, FaultInSplit, FaultKind, Harm, KEYSPACE, LinkState, MajorityLoss, Options, Report,
-    SplitParty, SplitStep, Splitting, Stage, Violation, lose_majority, run_scripted, run_with,
+    SplitParty, SplitStep, Splitting, Stage, Violation, run_scripted, run_with,
 };
 use holdfast_testkit::workload::Kind;
 
-use crate::runs::for_each;
+use crate::runs::{assert_good, assert_recovered, explanation, passed, test_seeds};
 
 /// The keyspace that scripts write to.
 pub const SIDE: &str = "side";
@@ -44,28 +43,6 @@ const MIDDLE: u64 = 1 << 63;
 
 pub type Played = Result<(), Violation>;
 
-/// Fails with the violation, the state of the ranges, and the last events of nodes and clients.
-#[track_caller]
-fn assert_good(report: &Report) {
-    let Some(violation) = &report.violation else { return };
-    panic!("seed {}: {violation}\n{}", report.seed, explanation(report));
-}
-
-pub fn explanation(report: &Report) -> String {
-    let lines = report.trace.lines();
-    let is_client =
-        |line: &&String| line.get(13..15).is_some_and(|who| who == "a " || who.starts_with('c'));
-    let (clients, nodes): (Vec<&String>, Vec<&String>) = lines.iter().partition(is_client);
-    let failed: Vec<&String> =
-        clients.into_iter().filter(|l| l.contains("Failed(") || l.contains("Unknown(")).collect();
-    let tail = |lines: &[&String], count: usize| -> String {
-        lines[lines.len().saturating_sub(count)..].iter().map(|line| format!("{line}\n")).collect()
-    };
-    let passed: Vec<_> = report.marks.iter().filter(|(_, times)| *times > 0).collect();
-    let (nodes, failed) = (tail(&nodes, 120), tail(&failed, 12));
-    format!("nodes:\n{nodes}failed requests:\n{failed}marks: {passed:?}\n{:?}", report.outcomes)
-}
-
 /// Fails if a request has failed. One for a lock may wait in vain for another holder.
 #[track_caller]
 fn assert_all_served(report: &Report) {
@@ -74,10 +51,6 @@ fn assert_all_served(report: &Report) {
     };
     let failed = report.history.operations().find(has_failed);
     assert!(failed.is_none(), "{failed:?}\n{}", explanation(report));
-}
-
-pub fn passed(report: &Report, mark: marks::Mark) -> u64 {
-    report.marks.iter().find(|(name, _)| *name == mark.name).map_or(0, |(_, times)| *times)
 }
 
 #[track_caller]
@@ -276,24 +249,26 @@ fn one_range_grows_to_sixteen_and_no_request_fails() {
     assert_eq!(starts, (0..16).map(|number| number << 60).collect());
 }
 
-/// `make splits` has more seeds.
-#[test]
-fn a_split_ends_alike_if_one_of_its_parties_is_struck_at_any_step() {
-    for_each(1..=7, |seed| {
-        assert_good(&run_with(seed, Options::with_fault_in_split(seed, FaultInSplit::of(seed))));
-    });
+test_seeds! {
+    a_split_ends_alike_if_one_of_its_parties_is_struck_at_any_step, strike:
+    seed_1 seed_2 seed_3 seed_4 seed_5 seed_6 seed_7
+}
+
+/// `make splits` runs more seeds.
+fn strike(seed: u64) {
+    assert_good(&run_with(seed, Options::with_fault_in_split(seed, FaultInSplit::of(seed))));
 }
 
 #[test]
 fn children_are_seeded_once_if_all_nodes_lose_power_while_they_seed() {
     let steps = [SplitStep::Staged, SplitStep::Applied];
-    for_each(1..=2, |seed| {
+    for seed in 1..=2 {
         let step = steps[seed as usize - 1];
         let fault = FaultInSplit { step, party: SplitParty::All, harm: Harm::PowerCut };
         let report = run_with(seed, Options::with_fault_in_split(seed, fault));
         assert_good(&report);
         assert_eq!(passed(&report, marks::SNAPSHOT_INSTALLED), 0, "{}", explanation(&report));
-    });
+    }
 }
 
 #[test]
@@ -469,15 +444,13 @@ fn a_split_waits_with_a_reason_until_a_loose_attachment_has_ended() {
 #[test]
 fn a_split_waits_with_a_reason_until_every_node_has_disk_space() {
     play(Options { faults: vec![FaultKind::DiskFull], ..light() }, |stage| {
-        let disk = stage.cluster.disk(2);
-        let space = disk.space(Path::new("/data")).unwrap();
-        disk.set_capacity(Some(space.total_bytes - space.available_bytes + (20 << 20)));
+        stage.cluster.leave_space(2, 20 << 20);
         // The node has to notice that, and to report it.
         stage.wait(4 * SECOND)?;
         let parent = stage.request_split(KEYSPACE, 0)?;
         await_reason(stage, parent, "free disk space")?;
         assert_eq!(marks::passed(marks::SPLIT_PLANNED), 0);
-        disk.set_capacity(None);
+        stage.cluster.disk(2).set_capacity(None);
         stage.await_ranges(KEYSPACE, 2)
     });
 }
@@ -705,7 +678,7 @@ fn an_incremental_chain_continues_across_splits() {
 #[test]
 fn a_cluster_that_loses_its_majority_during_a_split_is_recovered() {
     let steps = [SplitStep::ChildrenCreated, SplitStep::Seeded, SplitStep::Elected];
-    for_each(1..=3, |seed| {
+    for seed in 1..=3 {
         let loss = MajorityLoss {
             nodes: if seed == 2 { 5 } else { 3 },
             lost: 2,
@@ -714,11 +687,8 @@ fn a_cluster_that_loses_its_majority_during_a_split_is_recovered() {
             interrupted_at: None,
             awaits_repair: false,
         };
-        let (outcome, trace) = lose_majority(seed, loss);
-        let lines = trace.lines();
-        let tail = &lines[lines.len().saturating_sub(80)..];
-        assert_eq!(outcome, Ok(()), "seed {seed}, {loss:?}, ends in {tail:#?}");
-    });
+        assert_recovered(seed, loss);
+    }
 }
 
 #[test]

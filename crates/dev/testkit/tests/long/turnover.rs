@@ -1,19 +1,15 @@
 //! Nodes that join, leave and are replaced in simulated clusters.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_testkit::sim::{FaultKind, Options, Report, run_with};
 
-use crate::runs::{assert_good, for_each};
+use crate::runs::{assert_good, test_seeds};
 
 /// Seeds of runs with faults; `make campaign` has more.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
 /// Later seeds run only until a joint membership has lost a voter.
 const SEEDS_MIN: u64 = 2;
-
-/// Seeds of kills in moves, one for each step; `make steps` has more.
-const STEP_SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
 
 /// Runs a cluster that begins with `nodes` nodes and gets `spares` more.
 fn run(seed: u64, nodes: usize, spares: usize, faults: &[FaultKind]) -> Report {
@@ -27,8 +23,7 @@ fn run(seed: u64, nodes: usize, spares: usize, faults: &[FaultKind]) -> Report {
         storm: Duration::from_secs(30),
         // Minutes pass until nothing moves any more.
         pause_max: Duration::from_millis(500),
-        tick: Duration::from_millis(4),
-        ..Options::calm(seed)
+        ..Options::coarse(seed)
     };
     let report = run_with(seed, options);
     assert_good(&report);
@@ -43,24 +38,29 @@ fn a_single_node_grows_to_three_while_it_is_in_use() {
 
 #[test]
 fn nodes_come_and_go_while_those_who_take_part_are_killed() {
-    let was_lost = AtomicBool::new(false);
-    for_each(SEEDS, |seed| {
-        if seed > SEEDS_MIN && was_lost.load(Ordering::Relaxed) {
-            return;
+    let mut was_lost = false;
+    for seed in SEEDS {
+        if seed > SEEDS_MIN && was_lost {
+            break;
         }
         let report = run(seed, 3, 2, &[FaultKind::Kill, FaultKind::Isolate]);
         let passed = |mark: &str| report.marks.iter().any(|(name, n)| *name == mark && *n > 0);
         assert!(passed("voters changed"), "no replica moved with seed {seed}");
         assert!(passed("removed node refused"), "no node was removed with seed {seed}");
         let is_loss = |line: &String| line.contains("is lost while the voters");
-        was_lost.fetch_or(report.trace.lines().iter().any(is_loss), Ordering::Relaxed);
-    });
-    assert!(was_lost.into_inner(), "no joint membership lost a voter");
+        was_lost |= report.trace.lines().iter().any(is_loss);
+    }
+    assert!(was_lost, "no joint membership lost a voter");
 }
 
-#[test]
-fn a_move_ends_alike_if_one_of_its_parties_is_killed_at_any_step() {
-    for_each(STEP_SEEDS, |seed| assert_good(&run_with(seed, Options::with_kill_in_move(seed))));
+test_seeds! {
+    a_move_ends_alike_if_one_of_its_parties_is_killed_at_any_step, kill_in_move:
+    seed_1 seed_2 seed_3 seed_4 seed_5 seed_6 seed_7 seed_8 seed_9 seed_10 seed_11 seed_12
+}
+
+/// Twelve seeds cover every step; `make steps` runs more.
+fn kill_in_move(seed: u64) {
+    assert_good(&run_with(seed, Options::with_kill_in_move(seed)));
 }
 
 #[test]

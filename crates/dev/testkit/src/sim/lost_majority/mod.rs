@@ -30,7 +30,7 @@ use super::invariants::Invariants;
 use super::load::KEYSPACE;
 use super::machine::MachineState;
 use super::options::{COARSE_TICK, Options};
-use super::run::found_with;
+use super::run::found;
 use super::scheduled::scheduled;
 use super::splits::{self, SplitStep};
 use super::system::System;
@@ -102,7 +102,7 @@ pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, T
         let mut random = Random::new(seed ^ 0x10_57ed);
         let _marks = loss.in_split.map(|_| marks::listen());
         let splits = if loss.in_split.is_some() { Splits::Manual } else { Splits::Never };
-        found_with(cluster, &Trace::default(), RANGES, splits)?;
+        found(cluster, RANGES, splits)?;
         settle(cluster, true)?;
         let clients = Clients::start(cluster);
         cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;

@@ -361,19 +361,24 @@ fn leftover(cluster: &Cluster, out: &[bool], is_whole: bool) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_model::RangeEpoch;
+    use holdfast_model::{RangeEpoch, Splits};
 
     use super::*;
+    use crate::sim::invariants::Invariants;
     use crate::sim::load::KEYSPACE;
     use crate::sim::options::Options;
-    use crate::sim::run::run_scripted;
-    use crate::sim::splits::SplitStep;
+    use crate::sim::run::found;
+    use crate::sim::scheduled::scheduled;
+    use crate::sim::splits::{SplitStep, Stage, newest_map};
 
     #[test]
     fn hole_in_a_map_and_an_unfinished_split_are_noticed() {
-        let options =
-            Options { workloads: vec![crate::workload::Kind::Registers], ..Options::scripted(1) };
-        let report = run_scripted(1, options, |stage| {
+        let (verdict, _) = scheduled(1, Options::scripted(1), |cluster| {
+            found(cluster, 1, Splits::Manual)?;
+            let mut invariants = Invariants::default();
+            let mut stage = Stage { cluster, invariants: &mut invariants, ledgers: None };
+            stage
+                .until("the keyspace is in a map", |c| newest_map(c).keyspace(KEYSPACE).is_ok())?;
             let parent = stage.request_split(KEYSPACE, 0)?;
             stage.reach(SplitStep::ChildrenCreated, parent)?;
             assert!(leftover(stage.cluster, &[false; 3], true).is_some());
@@ -386,6 +391,6 @@ mod tests {
             assert!(check_spans(&map, KEYSPACE).is_err());
             Ok(())
         });
-        assert_eq!(report.violation, None);
+        assert_eq!(verdict, Ok(()));
     }
 }

@@ -17,6 +17,9 @@ use holdfast_node::Node;
 use holdfast_node::versions::{NEWEST, OLDEST};
 use holdfast_replica::{Hosted, Replica, ReplicationState};
 use holdfast_runtime::{Deadline, net, sleep};
+use holdfast_testkit::sim::{
+    Cluster, Companion, KEYSPACE, LinkState, MachineState, Options, Process, Violation,
+};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::{self, ErrorCode, FinalizeUpgradeRequest};
@@ -24,14 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::transport::Endpoint;
 
-use super::cluster::{Cluster, LinkState, Violation};
-use super::load::KEYSPACE;
-use super::machine::{Companion, MachineState, Process};
-use super::options::Options;
-use super::process::Seeded;
-use super::run::{found, on_thread};
-use super::scheduled::scheduled;
-use super::trace::Trace;
+use crate::runs::assert_holds;
 
 /// Longest wait for any condition.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -43,7 +39,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 const LATE: &str = "late";
 
 /// Runs `script` on a cluster of three nodes.
-pub(super) fn play(script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
+pub fn play(script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
     play_on(NEWEST, script);
 }
 
@@ -61,13 +57,10 @@ fn play_seed(
     newest: u32,
     script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
 ) {
-    on_thread(move || {
-        let trace = Trace::default();
-        let options = Options { ranges: 1, ..Options::calm(seed) };
-        let mut cluster = Cluster::new(seed, &options, trace.clone(), Seeded::new(seed));
+    assert_holds(seed, Options::calm(seed), move |cluster| {
         (0..cluster.nodes()).for_each(|machine| cluster.set_newest_version(machine, newest));
-        let played = found(&mut cluster, &trace, 1).and_then(|()| script(&mut cluster));
-        assert_eq!(played.and(cluster.end()), Ok(()), "{:#?}", trace.lines());
+        cluster.bootstrap(1)?;
+        script(cluster)
     });
 }
 
@@ -181,13 +174,12 @@ fn a_keyspace_has_all_replicas_although_it_was_requested_at_a_node_that_was_cut_
 #[test]
 fn a_keyspace_has_all_replicas_although_its_node_reached_only_the_leader_of_range_0() {
     let options = Options { nodes: 5, spares: 0, is_buggified: false, ..Options::calm(1) };
-    let (outcome, _) = scheduled(1, options, |cluster| {
-        found(cluster, &Trace::default(), 1)?;
+    assert_holds(1, options, |cluster| {
+        cluster.bootstrap(1)?;
         cluster.run_for(2 * ANSWER_MAX)?;
         let followers: Vec<usize> = (0..5).filter(|m| !leads_system(cluster, *m)).collect();
         assert_keyspace_has_all_replicas(cluster, followers[0], &followers[1..])
     });
-    assert_eq!(outcome, Ok(()));
 }
 
 #[test]
@@ -496,7 +488,7 @@ fn a_voter_cut_off_from_its_leader_serves_follower_reads_and_plain_watches_itsel
         restart_last_beside(cluster, &companion)?;
         let leader = followed(cluster).expect("it was there a moment ago");
         // The third node hears both, and would become the leader if its disk were not full.
-        super::unfit::fill_disk(cluster, 1 - leader);
+        crate::unfit::fill_disk(cluster, 1 - leader);
         cluster.set_link(last, leader, LinkState::Cut);
         cluster.run_until("it hears no leader", PATIENCE, |c| {
             replica(c, last).is_some_and(|r| r.replication_state() == ReplicationState::CutOff)
@@ -806,9 +798,7 @@ fn begin_late(cluster: &mut Cluster) -> Result<Arc<Mutex<Late>>, Violation> {
 
 /// Returns a machine's replica of the late keyspace.
 fn late_replica(cluster: &Cluster, machine: usize) -> Option<Replica> {
-    let hosted = cluster.node(machine)?.registry().hosted();
-    let late = hosted.values().find(|hosted| hosted.descriptor.keyspace == LATE);
-    late.map(|hosted| hosted.replica.clone())
+    cluster.replica(machine, LATE).map(|hosted| hosted.replica.clone())
 }
 
 /// Returns the machine whose node leads the range of the late keyspace.
@@ -897,13 +887,13 @@ fn a_watch_that_was_open_before_a_disk_hung_does_not_wait_for_history_on_it() {
 type Checked = Arc<Mutex<Vec<v1::CheckResult>>>;
 
 /// Returns a node's replica of the keyspace's only range.
-pub(super) fn hosted(node: &Node) -> Option<Arc<Hosted>> {
+pub fn hosted(node: &Node) -> Option<Arc<Hosted>> {
     let hosted = node.registry().hosted();
     hosted.values().find(|hosted| hosted.descriptor.keyspace == KEYSPACE).cloned()
 }
 
 /// Returns the value of the gauge `holdfast_{name}` of a machine's node.
-pub(super) fn gauge(cluster: &Cluster, machine: usize, name: &str) -> u64 {
+pub fn gauge(cluster: &Cluster, machine: usize, name: &str) -> u64 {
     let page = cluster.node(machine).expect("it is up").metrics().render().expect("it renders");
     let prefix = format!("holdfast_{name} ");
     let value = page.lines().find_map(|line| line.strip_prefix(&prefix));

@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use holdfast_client::{Client, Error, KeyspaceOptions, ReadLevel};
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_testkit::sim::{Cluster, KEYSPACE};
 use parking_lot::Mutex;
 
-use super::cluster::Cluster;
-use super::load::KEYSPACE;
-use super::scenes::play;
+use crate::scenes::play;
 
 /// Deadline of every call, and the time for which the nodes are down.
 const DEADLINE: Duration = Duration::from_secs(2);

@@ -8,39 +8,27 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use holdfast_client::Error;
-use holdfast_env::Disk;
 use holdfast_env::sim::{Effect, Fault, Operation};
 use holdfast_gateway::api::{Call, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_model::NodeId;
-use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_testkit::sim::{Cluster, Companion, KEYSPACE, Options, Process, Violation};
 use holdfast_wire::peer::v1::Room;
 use parking_lot::Mutex;
 
-use super::cluster::{Cluster, Violation};
-use super::disks::DATA;
-use super::load::KEYSPACE;
-use super::machine::{Companion, Process};
-use super::options::Options;
-use super::run::found;
-use super::scenes::{hosted, play};
-use super::scheduled::scheduled;
-use super::trace::Trace;
+use crate::runs::assert_holds;
+use crate::scenes::{hosted, play};
 
 /// Longest wait for any condition.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The default of `cluster.dead_after_ms`.
 const DEAD_AFTER: Duration = Duration::from_secs(300);
 
-fn replica(cluster: &Cluster, machine: usize) -> Option<Arc<Hosted>> {
-    hosted(&*cluster.node(machine)?)
-}
-
 /// Waits until leaders are balanced; returns the machines that follow in the keyspace's range.
 fn followers(cluster: &mut Cluster) -> Result<Vec<usize>, Violation> {
     cluster.run_for(Duration::from_secs(10))?;
-    let follows = |machine: &usize| replica(cluster, *machine).is_some_and(|h| !h.leads());
+    let follows = |machine: &usize| cluster.replica(*machine, KEYSPACE).is_some_and(|h| !h.leads());
     Ok((0..cluster.nodes()).filter(follows).collect())
 }
 
@@ -64,14 +52,8 @@ fn write(
 }
 
 /// Leaves so little space on a disk that its node counts it as full.
-pub(super) fn fill_disk(cluster: &Cluster, machine: usize) {
-    leave_space(cluster, machine, 256 << 10);
-}
-
-fn leave_space(cluster: &Cluster, machine: usize, bytes: u64) {
-    let disk = cluster.disk(machine);
-    let space = disk.space(Path::new(DATA)).expect("a disk knows its size");
-    disk.set_capacity(Some(space.total_bytes - space.available_bytes + bytes));
+pub fn fill_disk(cluster: &Cluster, machine: usize) {
+    cluster.leave_space(machine, 256 << 10);
 }
 
 fn node_id(cluster: &Cluster, machine: usize) -> NodeId {
@@ -97,8 +79,8 @@ fn a_write_that_needs_the_full_disk_of_a_follower_names_that_node() {
 #[test]
 fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
     let options = Options { nodes: 4, tick: Duration::from_millis(10), ..Options::calm(1) };
-    let (outcome, _) = scheduled(1, options, |cluster| {
-        found(cluster, &Trace::default(), 1)?;
+    assert_holds(1, options, |cluster| {
+        cluster.bootstrap(1)?;
         let followers = followers(cluster)?;
         let (full, other) = (followers[0], followers[1]);
         fill_disk(cluster, full);
@@ -110,7 +92,7 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
         *is_writing.lock() = false;
         let id = node_id(cluster, full);
         let is_member = |cluster: &Cluster| {
-            let members = replica(cluster, other).map(|h| h.replica.membership().members);
+            let members = cluster.replica(other, KEYSPACE).map(|h| h.replica.membership().members);
             members.is_none_or(|members| members.values().any(|node| *node == id))
         };
         cluster.run_for(DEAD_AFTER - PATIENCE / 2)?;
@@ -119,7 +101,6 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
         }
         cluster.run_until("it is replaced", 2 * PATIENCE, |cluster| !is_member(cluster))
     });
-    assert_eq!(outcome, Ok(()));
 }
 
 /// Makes the flushes of a leader fail with `fault` for a while, on disks that all have `room`.
@@ -132,7 +113,7 @@ fn fail_flushes(cluster: &mut Cluster, fault: Fault, room: Room) -> Result<(), V
     *is_on.lock() = false;
     let is_table = |path: &Path| path.extension().is_some_and(|e| e == "tbl");
     let fault = cluster.disk(leader).inject(fault.on(is_table).forever());
-    replica(cluster, leader).expect("it has a replica").engine.seal();
+    cluster.replica(leader, KEYSPACE).expect("it has a replica").engine.seal();
     let node = cluster.node(leader).expect("it is up");
     let leads = || node.registry().hosted().values().any(|hosted| hosted.leads());
     cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
@@ -154,7 +135,7 @@ fn a_node_whose_flushes_fail_leads_no_range_until_they_have_succeeded_for_a_whil
 #[test]
 fn a_node_without_descriptors_for_flushes_leaves_its_ranges_to_nodes_that_are_low_on_space() {
     play(|cluster| {
-        (0..cluster.nodes()).for_each(|machine| leave_space(cluster, machine, 600 << 20));
+        (0..cluster.nodes()).for_each(|machine| cluster.leave_space(machine, 600 << 20));
         fail_flushes(cluster, Fault::new(Operation::Create, Effect::Emfile), Room::Scarce)
     });
 }
@@ -169,7 +150,7 @@ fn a_bad_sector_costs_one_replica_and_the_node_keeps_running() {
         *is_writing.lock() = false;
         let (disk, node) = (cluster.disk(machine), cluster.node(machine).expect("it is up"));
         let tables = || {
-            let files = disk.files(Path::new(DATA)).expect("the disk works").into_keys();
+            let files = disk.files(Path::new("/data")).expect("the disk works").into_keys();
             files.filter(|path| path.extension().is_some_and(|e| e == "tbl")).collect::<Vec<_>>()
         };
         let (before, damaged) = (tables(), hosted(&node).expect("it has a replica"));
@@ -187,7 +168,7 @@ fn a_bad_sector_costs_one_replica_and_the_node_keeps_running() {
         assert!(read.as_ref().is_err_and(holdfast_kv::Error::is_corruption), "{read:?}");
         drop(damaged);
         cluster.run_until("it is replaced", PATIENCE, |cluster| {
-            replica(cluster, machine).is_some_and(|hosted| hosted.group != group)
+            cluster.replica(machine, KEYSPACE).is_some_and(|hosted| hosted.group != group)
         })?;
         assert!(others.iter().all(|other| groups().contains(other)), "another one was retired");
         assert_eq!(cluster.boots(machine), 1);
@@ -233,7 +214,7 @@ fn an_open_watch_leaves_a_distrusted_replica_without_losing_an_event() {
         cluster.run_until("events arrive", PATIENCE, |_| delivered.lock().len() >= 3)?;
         let (id, trusted) = (node_id(cluster, machine), delivered.lock().len());
         cluster.run_until("more events arrive", PATIENCE, |cluster| {
-            replica(cluster, machine).inspect(|hosted| hosted.replica.distrust(true));
+            cluster.replica(machine, KEYSPACE).inspect(|hosted| hosted.replica.distrust(true));
             delivered.lock().len() >= trusted + 5
         })?;
         let delivered = delivered.lock();

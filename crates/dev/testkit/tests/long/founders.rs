@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::bootstrap::{disturb, recover};
-use super::cluster::{Cluster, Violation};
-use super::options::Options;
-use super::scheduled::scheduled;
-use super::system::System;
-use super::turnover::id_of;
+use holdfast_testkit::sim::bootstrap::{disturb, recover};
+use holdfast_testkit::sim::{Cluster, Options, System, Violation, id_of};
+
+use crate::runs::assert_holds;
 
 /// Time from the start of the last founder until all are ready.
 const READY_MAX: Duration = Duration::from_secs(10);
@@ -21,17 +19,14 @@ const DELAY: Duration = Duration::from_millis(100);
 
 /// Runs `script` on three machines that are down, empty and configured as founders.
 fn play(seed: u64, script: fn(&mut Cluster, u64) -> Result<(), Violation>) {
-    let calm = Options::calm(seed);
-    let options = Options { spares: 0, is_buggified: false, dead_after: None, ..calm };
-    let (outcome, trace) = scheduled(seed, options, move |cluster| {
+    assert_holds(seed, Options::calm(seed), move |cluster| {
         cluster.run_for(Duration::from_secs(1))?;
         for machine in 0..cluster.nodes() {
             cluster.kill(machine);
-            cluster.machine(machine).set_founders(cluster.peer_addresses());
+            cluster.set_founders(machine);
         }
         script(cluster, seed)
     });
-    assert_eq!(outcome, Ok(()), "seed {seed}: {:#?}", trace.lines());
 }
 
 fn are_ready(cluster: &Cluster) -> bool {
@@ -52,7 +47,7 @@ fn founders_are_ready_soon_after_the_last_one_starts() {
             (0..3).filter(|machine| *machine != last).for_each(|machine| cluster.start(machine));
             cluster.run_for(ATTEMPTS)?;
             let problem = cluster.node((last + 1) % 3).unwrap().readiness().unwrap_err();
-            assert!(problem.contains(&cluster.machine(last).peer_address()), "{problem}");
+            assert!(problem.contains(&cluster.peer_addresses()[last]), "{problem}");
             cluster.start(last);
             cluster.run_until("all are ready", READY_MAX, are_ready)?;
             assert_one_cluster(cluster);

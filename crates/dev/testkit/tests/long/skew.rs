@@ -4,14 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_client::{Client, KeyspaceOptions};
+use holdfast_testkit::sim::{Cluster, KEYSPACE, Options, Violation};
 use parking_lot::Mutex;
 
-use super::cluster::{Cluster, Violation};
-use super::load::KEYSPACE;
-use super::options::Options;
-use super::process::Seeded;
-use super::run::{found, on_thread};
-use super::trace::Trace;
+use crate::runs::assert_holds;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const HOUR_S: i64 = 3_600;
@@ -88,9 +84,9 @@ fn reports_skew(cluster: &Cluster) -> Vec<bool> {
 
 /// Bootstraps with a clock that is `offset_s` ahead. All nodes restart twice, and the clock is
 /// corrected while they are down for the second time.
-fn script(cluster: &mut Cluster, trace: &Trace, offset_s: i64) -> Result<(), Violation> {
+fn script(cluster: &mut Cluster, offset_s: i64) -> Result<(), Violation> {
     step(cluster, offset_s);
-    found(cluster, trace, 4)?;
+    cluster.bootstrap(4)?;
     with_clients(cluster, "writer", write)?;
     assert_eq!(reports_skew(cluster), [false, true, false]);
     for (name, correction_s) in [("first-check", 0), ("second-check", -offset_s)] {
@@ -108,11 +104,6 @@ fn script(cluster: &mut Cluster, trace: &Trace, offset_s: i64) -> Result<(), Vio
 #[test]
 fn one_wrong_clock_expires_nothing_early_and_is_reported() {
     for (seed, offset_s) in (1..).zip([1, -1, HOUR_S, -HOUR_S, YEAR_S, -YEAR_S]) {
-        on_thread(move || {
-            let (trace, options) = (Trace::default(), Options::calm(seed));
-            let mut cluster = Cluster::new(seed, &options, trace.clone(), Seeded::new(seed));
-            let played = script(&mut cluster, &trace, offset_s);
-            assert_eq!(played.and(cluster.end()), Ok(()), "{offset_s} s: {:#?}", trace.lines());
-        });
+        assert_holds(seed, Options::coarse(seed), move |cluster| script(cluster, offset_s));
     }
 }

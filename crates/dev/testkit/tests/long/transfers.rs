@@ -8,13 +8,9 @@ use holdfast_client::Error;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_runtime::sleep;
+use holdfast_testkit::sim::{Cluster, KEYSPACE, LinkState, Options, Violation};
 
-use super::cluster::{Cluster, LinkState, Violation};
-use super::load::KEYSPACE;
-use super::options::Options;
-use super::run::found;
-use super::scheduled::scheduled;
-use super::trace::Trace;
+use crate::runs::assert_holds;
 
 /// Deadline of a transfer.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -25,9 +21,8 @@ const LEADER: usize = 0;
 
 #[test]
 fn a_transfer_succeeds_whenever_the_nodes_hand_the_range_back() {
-    let options = Options { ranges: 4, ..Options::calm(1) };
-    let (verdict, _) = scheduled(1, options, |cluster| {
-        found(cluster, &Trace::default(), 4)?;
+    assert_holds(1, Options::calm(1), |cluster| {
+        cluster.bootstrap(4)?;
         let outcome = Arc::new(Mutex::new(None));
         let told = outcome.clone();
         cluster.run_client("operator", DEADLINE, |client| async move {
@@ -51,7 +46,6 @@ fn a_transfer_succeeds_whenever_the_nodes_hand_the_range_back() {
             failed => Err(Violation(failed.join("\n"))),
         }
     });
-    assert_eq!(verdict, Ok(()));
 }
 
 #[test]
@@ -100,8 +94,8 @@ fn transfer_after(
 ) -> Result<(), Error> {
     let outcome = Arc::new(Mutex::new(None));
     let told = outcome.clone();
-    let (verdict, _) = scheduled(1, Options { ranges: 4, ..Options::calm(1) }, move |cluster| {
-        found(cluster, &Trace::default(), 4)?;
+    assert_holds(1, Options { ranges: 4, ..Options::calm(1) }, move |cluster| {
+        cluster.bootstrap(4)?;
         // Leaders are balanced by then.
         cluster.run_for(DEADLINE)?;
         let status = cluster.node(LEADER).unwrap().status();
@@ -115,6 +109,5 @@ fn transfer_after(
         });
         cluster.run_until("the transfer ends", 10 * DEADLINE, |_| ended.lock().is_some())
     });
-    assert_eq!(verdict, Ok(()));
     outcome.lock().take().unwrap()
 }

@@ -1,7 +1,7 @@
 //! A range that shrinks from three voters to one while its leader is cut off or paused.
 //!
 //! An only voter campaigns at once, whatever lease it has granted, so the old leader must have
-//! stopped answering lease reads by then. Every node is read from as in [`leases`](super::leases),
+//! stopped answering lease reads by then. Every node is read from as in `run_leases`,
 //! and a client writes keys that must all be there in the end.
 
 use std::sync::Arc;
@@ -13,16 +13,13 @@ use holdfast_env::sim::Random;
 use holdfast_kv::ScanRequest;
 use holdfast_replica::Replica;
 use holdfast_runtime::sleep;
+use holdfast_testkit::sim::{
+    Cluster, KEYSPACE, Ledger, LinkState, Options, Violation, use_every_node,
+};
 use parking_lot::Mutex;
 
-use super::cluster::{Cluster, LinkState, Violation};
-use super::leases::{Ledger, use_every_node};
-use super::load::KEYSPACE;
-use super::options::Options;
-use super::run::found;
-use super::scenes::{gauge, hosted};
-use super::scheduled::scheduled;
-use super::trace::Trace;
+use crate::runs::assert_holds;
+use crate::scenes::{gauge, hosted};
 
 const MACHINES: [usize; 3] = [0, 1, 2];
 /// Longest wait for any condition.
@@ -69,7 +66,7 @@ fn no_lease_read_is_stale_and_no_write_is_lost_while_three_voters_become_one() {
 #[test]
 fn the_age_of_a_joint_membership_is_shown_as_long_as_it_cannot_end() {
     play(1, |cluster| {
-        found(cluster, &Trace::default(), 1)?;
+        cluster.bootstrap(1)?;
         let age = |cluster: &Cluster, machine| gauge(cluster, machine, "joint_membership_seconds");
         order_one_voter(cluster);
         let proposer = |cluster: &Cluster| {
@@ -91,9 +88,7 @@ fn the_age_of_a_joint_membership_is_shown_as_long_as_it_cannot_end() {
 }
 
 fn play(seed: u64, script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
-    let options = Options { ranges: 1, ..Options::calm(seed) };
-    let (verdict, trace) = scheduled(seed, options, script);
-    assert_eq!(verdict, Ok(()), "seed {seed}: {:#?}", trace.lines());
+    assert_holds(seed, Options::calm(seed), script);
 }
 
 /// Shrinks the range, with an outage of its leader soon after `moment`: a cut for even seeds, a
@@ -101,7 +96,7 @@ fn play(seed: u64, script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + 
 fn shrink(cluster: &mut Cluster, seed: u64, moment: Moment) -> Result<bool, Violation> {
     let ledger = Ledger::default();
     use_every_node(cluster, &ledger);
-    found(cluster, &Trace::default(), 1)?;
+    cluster.bootstrap(1)?;
     let written = write_keys(cluster);
     cluster.run_for(Duration::from_secs(2))?;
     cluster.run_until("it is led", PATIENCE, |c| find(c, Replica::is_leader).is_some())?;

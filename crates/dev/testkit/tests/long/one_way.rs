@@ -15,16 +15,11 @@ use holdfast_kv::command::Put;
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE, Term};
 use holdfast_node::Node;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_testkit::sim::{Cluster, Companion, KEYSPACE, LinkState, Options, Process, Violation};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::cluster::{Cluster, LinkState, Violation};
-use super::load::KEYSPACE;
-use super::machine::{Companion, Process};
-use super::options::Options;
-use super::run::found;
-use super::scheduled::scheduled;
-use super::trace::Trace;
+use crate::runs::assert_holds;
 
 /// Time after the fault within which the other nodes have to serve every range.
 const SERVED_WITHIN: Duration = Duration::from_secs(5);
@@ -194,7 +189,7 @@ fn prepare(
         Box::pin(serve(process, phases.clone(), told.clone()))
     });
     cluster.set_companion(&companion);
-    found(cluster, &Trace::default(), RANGES)?;
+    cluster.bootstrap(RANGES)?;
     if is_awake {
         cluster.run_client("awake", PATIENCE, |client| keep_awake(client.keyspace(KEYSPACE)));
     }
@@ -264,8 +259,7 @@ fn survive(cluster: &mut Cluster, fault: Fault, is_awake: bool) -> Result<(), Vi
 
 fn play(nodes: usize, fault: Fault, is_awake: bool) {
     let options = Options { nodes, tick: Duration::from_millis(5), ..Options::calm(1) };
-    let (outcome, _) = scheduled(1, options, move |cluster| survive(cluster, fault, is_awake));
-    assert_eq!(outcome, Ok(()));
+    assert_holds(1, options, move |cluster| survive(cluster, fault, is_awake));
 }
 
 #[test]
