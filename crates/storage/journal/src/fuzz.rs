@@ -154,7 +154,7 @@ fn corpus() -> Corpus {
 #[test]
 fn every_decoder_takes_its_corpus_and_what_is_near_to_it_without_harm() {
     let tried = corpus().try_all(TARGETS);
-    println!("\n{tried} decoders tried");
+    assert!(tried >= 7, "only {tried} decoders were tried");
 }
 
 #[test]

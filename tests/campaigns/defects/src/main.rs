@@ -6,8 +6,7 @@
 //! * `defects --random FIRST SEEDS SECONDS [NAME...]` instead tries each defect with undirected
 //!   seeds of the simulation, at most SEEDS and for SECONDS of CPU time, and reports which they
 //!   find.
-//! * `defects storage CAMPAIGN SEED` and `defects simulation SEED` run one scenario in the current
-//!   process.
+//! * `defects simulation SEED` runs one scenario in the current process.
 //!
 //! Owns: the scenarios that must catch each defect (`table.rs`), running them separately
 //! (`process.rs`).
@@ -16,9 +15,9 @@
 //! * Every run is a separate process with a time limit, and has at most one defect.
 //! * A defect counts as caught if a scenario fails with it and passes without it. A scenario that
 //!   hangs or does not exist catches nothing.
+#![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr)]
 
 mod process;
-#[path = "../../../../crates/dev/testkit/examples/search/mod.rs"]
 mod search;
 mod table;
 
@@ -29,7 +28,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_env::defects::{self, Defect};
-use holdfast_storm_storage::campaign;
 use holdfast_testkit::sim;
 
 use process::{Ended, Programs};
@@ -41,7 +39,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "defects PROGRAMS [NAME...] | \
                      defects --random FIRST SEEDS SECONDS [NAME...] | \
-                     defects storage CAMPAIGN SEED | defects simulation SEED";
+                     defects simulation SEED";
 /// Exit code of a process that has shown nothing.
 const NOTHING: u8 = 2;
 /// Upper limit for concurrent scenarios; otherwise their number is that of the cores.
@@ -50,10 +48,13 @@ const WORKERS_MAX: usize = 8;
 const MESSAGE_CHARS_MAX: usize = 110;
 
 fn main() -> ExitCode {
+    if !defects::COMPILED_IN {
+        eprintln!("this build has no seeded defects; run `make defects`");
+        return ExitCode::from(NOTHING);
+    }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["storage", name, seed] => storage(name, seed),
         ["simulation", seed] => simulation(seed),
         ["--random", first, seeds, seconds, names @ ..] => {
             search::search(first, seeds, seconds, names)
@@ -66,21 +67,6 @@ fn main() -> ExitCode {
         [] => {
             eprintln!("{USAGE}");
             ExitCode::from(NOTHING)
-        }
-    }
-}
-
-/// Runs one seed of a storage campaign.
-fn storage(name: &str, seed: &str) -> ExitCode {
-    let (Some(campaign), Ok(seed)) = (campaign::named(name), seed.parse()) else {
-        eprintln!("there is no {name} {seed}");
-        return ExitCode::from(NOTHING);
-    };
-    match campaign::run_seed(campaign, seed) {
-        Ok(_) => ExitCode::SUCCESS,
-        Err(message) => {
-            println!("{message}");
-            ExitCode::FAILURE
         }
     }
 }
@@ -129,7 +115,19 @@ fn all(programs: &Programs, names: &[&str]) -> ExitCode {
         began.elapsed().as_secs(),
         if problems.is_empty() { "" } else { ": FAILED" },
     );
+    write_counts(&[
+        ("seeded defects", wanted.len() as u64),
+        ("defects not caught", (wanted.len() - caught) as u64),
+        ("scenarios that fail without a defect", alarms as u64),
+    ]);
     if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Writes `counts` for the runner `campaign` to the file in `HOLDFAST_COUNTS`, if that is set.
+fn write_counts(counts: &[(&str, u64)]) {
+    let Some(path) = std::env::var_os("HOLDFAST_COUNTS") else { return };
+    let json = serde_json::json!(counts).to_string();
+    std::fs::write(path, json).expect("the runner created the file");
 }
 
 fn scenarios_of(defect: Defect) -> impl Iterator<Item = Scenario> {

@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Exit codes of a failed test and of the other programs.
 const FAILED: [i32; 2] = [101, 1];
 
-/// The programs of the scenarios, by the name of their target.
+/// The programs of the scenarios, by their target; integration tests as `crate:target`.
 pub struct Programs(BTreeMap<String, PathBuf>);
 
 impl Programs {
@@ -33,7 +33,11 @@ impl Programs {
         let text = std::fs::read_to_string(path)?;
         let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let program = |message: Value| {
-            let name = message["target"]["name"].as_str()?.to_owned();
+            let mut name = message["target"]["name"].as_str()?.to_owned();
+            if message["target"]["kind"][0] == "test" {
+                let directory = message["manifest_path"].as_str()?.rsplit('/').nth(1)?;
+                name = format!("{directory}:{name}");
+            }
             Some((name, PathBuf::from(message["executable"].as_str()?)))
         };
         Ok(Self(messages.filter_map(program).collect()))
@@ -52,10 +56,10 @@ impl Programs {
             }
             Scenario::Disasters { seed } => {
                 let arguments = ["disasters", "--runs", "1", "--seed", &seed.to_string()];
-                ("torture", arguments.map(str::to_owned).into())
+                ("campaign", arguments.map(str::to_owned).into())
             }
             Scenario::Storage { campaign, first, .. } => {
-                ("defects", vec!["storage".to_owned(), campaign.to_owned(), first.to_string()])
+                ("storm-storage", vec!["replay".to_owned(), campaign.to_owned(), first.to_string()])
             }
         };
         let program = match name {
@@ -103,6 +107,8 @@ pub fn run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> E
 fn try_run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> io::Result<Ended> {
     let mut command = programs.command(scenario)?;
     command.env(VARIABLE, defect.map_or("", |defect| defect.name));
+    // Another build would replace the binaries by ones without defects.
+    command.env("HOLDFAST_TEST_BUILT", "1");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     // Read by separate threads, so that a process with much output does not block on a full pipe.

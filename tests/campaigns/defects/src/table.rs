@@ -13,7 +13,7 @@ use holdfast_env::defects::Defect;
 pub enum Scenario {
     /// A test of a crate.
     Test {
-        /// The name of the test program. That of unit tests is the name of their library.
+        /// The test program, as `crate:target`. That of unit tests is the name of their library.
         suite: &'static str,
         /// The module of the test.
         module: &'static str,
@@ -90,39 +90,39 @@ const fn disasters(seed: u64) -> Scenario {
 }
 
 const fn kv(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "kv", module, name }
+    Scenario::Test { suite: "kv:all", module, name }
 }
 
 const fn replica(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "replica", module, name }
+    Scenario::Test { suite: "replica:long", module, name }
 }
 
 const fn node(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "node", module, name }
+    Scenario::Test { suite: "node:all", module, name }
 }
 
 const fn node_long(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "node_long", module, name }
+    Scenario::Test { suite: "node:long", module, name }
 }
 
 const fn placement(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "placement", module, name }
+    Scenario::Test { suite: "placement:all", module, name }
 }
 
 const fn client(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "client", module, name }
+    Scenario::Test { suite: "client:all", module, name }
 }
 
 const fn journal(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "journal", module, name }
+    Scenario::Test { suite: "journal:all", module, name }
 }
 
 const fn testkit(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "testkit", module, name }
+    Scenario::Test { suite: "testkit:long", module, name }
 }
 
 const fn lsm(module: &'static str, name: &'static str) -> Scenario {
-    Scenario::Test { suite: "lsm", module, name }
+    Scenario::Test { suite: "lsm:long", module, name }
 }
 
 const fn gateway(module: &'static str, name: &'static str) -> Scenario {

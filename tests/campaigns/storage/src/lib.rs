@@ -13,6 +13,7 @@
 pub mod camera;
 pub mod campaign;
 pub mod command;
+pub mod counts;
 #[cfg(feature = "fjall")]
 pub mod differential;
 pub mod engine;

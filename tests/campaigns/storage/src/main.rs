@@ -65,17 +65,17 @@ struct Effort {
 
 impl Effort {
     fn from_environment() -> Self {
-        let number = |name: &str, default: u64| {
-            let value = std::env::var(name).ok().filter(|value| !value.is_empty());
-            value.map_or(default, |value| value.parse().expect("a number"))
+        let number = |name: &str| {
+            let value = std::env::var(name).expect("`make storm-storage` sets the sizes");
+            value.parse::<u64>().expect("a number")
         };
         Self {
-            images: number("IMAGES", 200_000),
-            faults: number("FAULTS", 20_000),
-            kills: number("KILLS", 300),
+            images: number("IMAGES"),
+            faults: number("FAULTS"),
+            kills: number("KILLS"),
             #[cfg(feature = "fjall")]
-            peers: number("PEERS", 20),
-            seed: number("SEED", 1),
+            peers: number("PEERS"),
+            seed: number("SEED"),
         }
     }
 }
@@ -134,6 +134,13 @@ fn storm(effort: &Effort) -> ExitCode {
         start.elapsed().as_secs(),
         if failed == 0 { "" } else { ": FAILED" },
     );
+    holdfast_storm_storage::counts::write(&[
+        ("crash points", sums.points),
+        ("disk images", sums.images),
+        ("bad images", bad("image") as u64),
+        ("corruptions", sums.faults),
+        ("corruptions neither detected nor harmless", bad("fault") as u64),
+    ]);
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
