@@ -1,17 +1,12 @@
 //! A node with a directory and an address of its own, and clients of the etcd API.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use holdfast_env::real::{RealClock, RealDisk, RealEntropy};
 use holdfast_etcd::Options;
 use holdfast_node::config::{Config, Sources};
-use holdfast_node::registry::Environment;
-use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, World};
-use holdfast_runtime::net::RealNet;
-use holdfast_runtime::{Deadline, Workers, sleep, timeout};
+use holdfast_node::{Node, World};
+pub use holdfast_testnode::{CLIENT_PORT, PATIENCE, soon};
+use holdfast_testnode::{PEER_PORT, Site, ready, world};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
@@ -20,19 +15,18 @@ use holdfast_wire::etcd::etcdserverpb::{
 };
 use holdfast_wire::v1::InitRequest;
 use holdfast_wire::v1::cluster_client::ClusterClient;
-use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
-
-/// Time limit of every step; after that the test fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-pub const CLIENT_PORT: u16 = 17_501;
-const PEER_PORT: u16 = 17_511;
 
 /// A node that ends with the test.
 pub struct Running {
     pub node: Node,
-    host: String,
-    _dir: TempDir,
+    site: Site,
+}
+
+impl AsRef<Node> for Running {
+    fn as_ref(&self) -> &Node {
+        &self.node
+    }
 }
 
 impl Running {
@@ -44,7 +38,7 @@ impl Running {
     /// Starts a single node with settings of its own.
     pub async fn start_with(sets: &[&str]) -> Self {
         let running = Self::begin(sets, true).await;
-        running.ready().await;
+        ready(&running.node).await;
         running
     }
 
@@ -54,61 +48,35 @@ impl Running {
         for sets in sets {
             nodes.push(Self::begin(sets, false).await);
         }
-        let peer_addresses = nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.host));
+        let peer_addresses = nodes.iter().map(|node| node.address(PEER_PORT));
         let request =
             InitRequest { peer_addresses: peer_addresses.collect(), ..Default::default() };
         let mut cluster = ClusterClient::new(nodes[0].channel().await);
         soon(cluster.init(request)).await.unwrap();
         for node in &nodes {
-            node.ready().await;
+            ready(&node.node).await;
         }
         nodes
     }
 
-    async fn ready(&self) {
-        let deadline = Deadline::after(PATIENCE);
-        while let Err(missing) = self.node.readiness() {
-            assert!(!deadline.has_passed(), "{missing}");
-            sleep(Duration::from_millis(20)).await;
-        }
-    }
-
     async fn begin(sets: &[&str], single: bool) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let host = next_host();
-        let mut all = vec![
-            format!("node.data_dir={}", dir.path().join("data").display()),
-            format!("listen.client={host}:{CLIENT_PORT}"),
-            format!("listen.peer={host}:{PEER_PORT}"),
-            "listen.http=".to_owned(),
-            "runtime.reactors=1".to_owned(),
-        ];
-        all.extend(sets.iter().map(|set| set.replace("HOST", &host)));
+        let site = Site::reserve();
         let others = Options::defaults();
-        let config = Config::load(&Sources { sets: all, others, ..Sources::default() }).unwrap();
+        let config = Config::load(&Sources { others, ..site.sources(sets) }).unwrap();
         let options = Options::of(&config.others).unwrap();
         let world = World {
-            environment: Environment {
-                disk: Arc::new(RealDisk),
-                clock: Arc::new(RealClock),
-                entropy: Arc::new(RealEntropy),
-            },
-            net: Arc::new(RealNet),
-            encryption: Encryption::default(),
-            workers: Workers::Threads,
-            fatal: Arc::new(|reason: &str| panic!("fatal: {reason}")),
             adapters: vec![holdfast_etcd::adapter(&options)],
             more_ports: options.client_ports(),
             users: options.users(),
-            newest_version: NEWEST,
+            ..world()
         };
         let node = Node::start(config, world, single).await.unwrap();
-        Self { node, host, _dir: dir }
+        Self { node, site }
     }
 
     /// Returns the address of a port of the node.
     pub fn address(&self, port: u16) -> String {
-        format!("{}:{port}", self.host)
+        self.site.address(port)
     }
 
     pub async fn channel(&self) -> Channel {
@@ -116,7 +84,7 @@ impl Running {
     }
 
     pub async fn channel_at(&self, port: u16) -> Channel {
-        let address = format!("http://{}:{port}", self.host);
+        let address = format!("http://{}", self.address(port));
         Endpoint::from_shared(address).unwrap().connect().await.unwrap()
     }
 
@@ -146,18 +114,6 @@ impl Running {
 
 /// A client of the service `KV`.
 pub type Kv = KvClient<Channel>;
-
-/// A loopback address that no other node of this or another test process uses.
-fn next_host() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    let process = std::process::id() % 250 + 1;
-    format!("127.45.{process}.{}", NEXT.fetch_add(1, Ordering::Relaxed))
-}
-
-/// Returns the result of `future`, which must not take longer than [`PATIENCE`].
-pub async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it took too long")
-}
 
 pub fn put_request(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }

@@ -8,6 +8,7 @@ use holdfast_gateway::api::{Call, Lease as _, LeaseGrant};
 use holdfast_model::LeaseId;
 use holdfast_model::limits::LEASES_LISTED_MAX;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_testnode::race;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -155,45 +156,55 @@ async fn what_is_left_of_a_lease_or_a_lock_shrinks_while_nobody_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_of_a_lease_that_nobody_renews_go_together() {
-    let running = Running::start().await;
-    let (mut leases, mut kv) = (running.leases().await, running.kv().await);
-    soon(leases.lease_grant(grant(2, 7))).await.unwrap();
-    let mut watching = Watching::begin(&running).await;
-    watching.create(super::watches::everything()).await;
-    for key in ["a", "b"] {
-        soon(kv.put(bound(key, 7))).await.unwrap();
-    }
-    let puts = watching.events(2).await;
-    let removals = watching.events(2).await;
-    let at = |events: &[super::watches::Seen]| -> Vec<_> {
-        events.iter().map(|event| (event.key.clone(), event.is_put, event.revision)).collect()
-    };
-    assert_eq!(at(&puts), [("a".to_owned(), true, 2), ("b".to_owned(), true, 3)]);
-    assert_eq!(at(&removals), [("a".to_owned(), false, 4), ("b".to_owned(), false, 4)]);
-    running.stop().await;
+    race(Running::start, async |running, scale| {
+        let (mut leases, mut kv) = (running.leases().await, running.kv().await);
+        soon(leases.lease_grant(grant(2 * scale as i64, 7))).await.unwrap();
+        let mut watching = Watching::begin(running).await;
+        watching.create(super::watches::everything()).await;
+        for key in ["a", "b"] {
+            soon(kv.put(bound(key, 7))).await.ok()?;
+        }
+        let puts = watching.events(2).await;
+        let removals = watching.events(2).await;
+        let at = |events: &[super::watches::Seen]| -> Vec<_> {
+            events.iter().map(|event| (event.key.clone(), event.is_put, event.revision)).collect()
+        };
+        assert_eq!(at(&puts), [("a".to_owned(), true, 2), ("b".to_owned(), true, 3)]);
+        assert_eq!(at(&removals), [("a".to_owned(), false, 4), ("b".to_owned(), false, 4)]);
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_lease_ends_in_one_revision_and_one_message() {
     const KEYS: usize = 1_000;
-    let running = Running::start().await;
-    let (mut leases, mut kv) = (running.leases().await, running.kv().await);
-    soon(leases.lease_grant(grant(5, 7))).await.unwrap();
-    let names: Vec<String> = (0..KEYS).map(|n| format!("k{n:04}")).collect();
-    for part in names.chunks(100) {
-        let puts = part.iter().map(|key| super::keys::step(Step::RequestPut(bound(key, 7))));
-        soon(kv.txn(TxnRequest { success: puts.collect(), ..Default::default() })).await.unwrap();
-    }
-    let mut watching = Watching::begin(&running).await;
-    watching.create(super::watches::everything()).await;
-    let ended = watching.answer().await;
-    assert_eq!((ended.events.len(), ended.fragment), (KEYS, false));
-    let mut gone: Vec<_> = ended.events.into_iter().map(|event| event.kv.unwrap()).collect();
-    gone.sort_by(|a, b| a.key.cmp(&b.key));
-    for (kv, name) in gone.iter().zip(&names) {
-        assert_eq!((kv.key.as_ref(), kv.mod_revision), (name.as_bytes(), 12));
-    }
-    running.stop().await;
+    race(Running::start, async |running, scale| {
+        let (mut leases, mut kv) = (running.leases().await, running.kv().await);
+        soon(leases.lease_grant(grant(2 * scale as i64, 7))).await.unwrap();
+        let names: Vec<String> = (0..KEYS).map(|n| format!("k{n:04}")).collect();
+        for part in names.chunks(100) {
+            let puts = part.iter().map(|key| super::keys::step(Step::RequestPut(bound(key, 7))));
+            soon(kv.txn(TxnRequest { success: puts.collect(), ..Default::default() }))
+                .await
+                .ok()?;
+        }
+        let mut watching = Watching::begin(running).await;
+        watching.create(super::watches::everything()).await;
+        // The watch has missed nothing if the lease still exists.
+        let look = LeaseTimeToLiveRequest { id: 7, keys: false };
+        let lease = soon(leases.lease_time_to_live(look)).await.unwrap().into_inner();
+        (lease.ttl >= 0).then_some(())?;
+        let ended = watching.answer().await;
+        assert_eq!((ended.events.len(), ended.fragment), (KEYS, false));
+        let mut gone: Vec<_> = ended.events.into_iter().map(|event| event.kv.unwrap()).collect();
+        gone.sort_by(|a, b| a.key.cmp(&b.key));
+        for (kv, name) in gone.iter().zip(&names) {
+            assert_eq!((kv.key.as_ref(), kv.mod_revision), (name.as_bytes(), 12));
+        }
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

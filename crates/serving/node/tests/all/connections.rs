@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_runtime::net::{Net, RealNet, Stream};
 use holdfast_runtime::{Deadline, timeout};
+use holdfast_testnode::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use super::harness::{Running, eventually, get, raw_call};
+use super::harness::{Running, get, raw_call};
 
 const LIMIT: Duration = Duration::from_secs(30);
 

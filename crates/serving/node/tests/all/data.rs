@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use holdfast_testnode::race;
 use holdfast_wire::v1::{self, condition::Kind};
 
 use super::harness::{Running, get, level, put};
@@ -179,17 +180,19 @@ async fn a_batch_over_all_ranges_answers_every_item_in_its_place() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_with_a_ttl_is_gone_after_its_time_at_every_strong_level() {
-    let running = Running::single().await;
-    let mut kv = running.kv().await;
-    let short = v1::PutRequest { ttl_ms: Some(1_000), ..put("s", "x") };
-    kv.put(short).await.unwrap();
-    assert!(kv.get(get("s")).await.unwrap().into_inner().found);
-    holdfast_runtime::sleep(Duration::from_millis(1_200)).await;
-    for read_level in [v1::ReadLevel::Linearizable, v1::ReadLevel::Lease] {
-        let request = v1::GetRequest { read: level(read_level), ..get("s") };
-        assert!(!kv.get(request).await.unwrap().into_inner().found, "{read_level:?}");
-    }
-    running.stop().await;
+    race(Running::single, async |running, scale| {
+        let mut kv = running.kv().await;
+        let short = v1::PutRequest { ttl_ms: Some(1_000 * scale), ..put("s", "x") };
+        kv.put(short).await.unwrap();
+        kv.get(get("s")).await.unwrap().into_inner().found.then_some(())?;
+        holdfast_runtime::sleep(Duration::from_millis(1_200 * scale)).await;
+        for read_level in [v1::ReadLevel::Linearizable, v1::ReadLevel::Lease] {
+            let request = v1::GetRequest { read: level(read_level), ..get("s") };
+            assert!(!kv.get(request).await.unwrap().into_inner().found, "{read_level:?}");
+        }
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

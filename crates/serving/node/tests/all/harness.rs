@@ -1,40 +1,33 @@
 //! Nodes in this process, each with its own directory and ports, and gRPC clients for them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_env::Clock;
-use holdfast_env::real::{RealClock, RealDisk, RealEntropy};
-use holdfast_gateway::users::Settings;
+use holdfast_env::real::RealDisk;
 use holdfast_grpc::ClientPort;
-use holdfast_node::config::{Config, Sources};
-use holdfast_node::registry::Environment;
+use holdfast_node::config::Config;
 use holdfast_node::sealed::{self, Kind};
-use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, StartError, World};
-use holdfast_runtime::net::RealNet;
-use holdfast_runtime::{Deadline, Workers, sleep};
+use holdfast_node::{Node, StartError, World};
+use holdfast_testnode::{PEER_PORT, Site, ready, reserve_host, world};
 use holdfast_wire::v1;
 use prost::Message;
-use tempfile::TempDir;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// Longest wait for a condition before the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
-const CLIENT_PORT: u16 = 17_401;
-const PEER_PORT: u16 = 17_411;
-
 /// A node that ends with the test.
 pub struct Running {
     pub node: Node,
-    host: String,
-    seeds: Vec<String>,
-    _dir: TempDir,
+    machine: Stopped,
+}
+
+impl AsRef<Node> for Running {
+    fn as_ref(&self) -> &Node {
+        &self.node
+    }
 }
 
 impl Running {
@@ -86,28 +79,24 @@ impl Running {
 
     /// Starts nodes that belong to no cluster and have each other as seeds.
     pub async fn seeded(count: usize) -> Vec<Self> {
-        let hosts: Vec<String> = (0..count).map(|_| next_host()).collect();
-        let seeds: Vec<String> = hosts.iter().map(|host| format!("{host}:{PEER_PORT}")).collect();
+        let sites: Vec<Site> = (0..count).map(|_| Site::reserve()).collect();
+        let seeds: Vec<String> = sites.iter().map(|site| site.address(PEER_PORT)).collect();
         let mut nodes = Vec::new();
-        for host in hosts {
-            let dir = tempfile::tempdir().unwrap();
-            let node = start(dir.path(), &host, &seeds, false, &[], Vec::new()).await;
-            nodes.push(Self { node, host, seeds: seeds.clone(), _dir: dir });
+        for site in sites {
+            nodes.push(Stopped { site, seeds: seeds.clone() }.start(false).await);
         }
         nodes
     }
 
     /// Starts an empty node that has this one as its seed.
     pub async fn joined(&self) -> Self {
-        let (dir, host, seeds) = (tempfile::tempdir().unwrap(), next_host(), [self.peer_address()]);
-        let node = start(dir.path(), &host, &seeds, false, &[], Vec::new()).await;
-        Self { node, host, seeds: seeds.into(), _dir: dir }
+        Stopped { site: Site::reserve(), seeds: vec![self.peer_address()] }.start(false).await
     }
 
     /// Starts a single node with `count` further ports; returns their addresses too.
     pub async fn with_ports(count: u16) -> (Self, Vec<String>) {
-        let (dir, host) = (tempfile::tempdir().unwrap(), next_host());
-        let ports = (1..=count).map(|number| format!("{host}:{}", PEER_PORT + number));
+        let machine = Stopped::empty();
+        let ports = (1..=count).map(|number| machine.site.address(PEER_PORT + number));
         let ports: Vec<String> = ports.collect();
         let port = |address: &String| ClientPort {
             key: "test.listen",
@@ -116,33 +105,30 @@ impl Running {
             adapters: Vec::new(),
         };
         let more_ports = ports.iter().map(port).collect();
-        let node = start(dir.path(), &host, &[], true, &[], more_ports).await;
-        (Self { node, host, seeds: Vec::new(), _dir: dir }, ports)
+        let node = machine.try_start(World { more_ports, ..world() }, true, &[]).await.unwrap();
+        (Self { node, machine }, ports)
     }
 
     /// Starts a node with two reactors that belongs to no cluster and reads `clock`.
     pub async fn on_clock(clock: Arc<dyn Clock>) -> Self {
-        let (dir, host) = (tempfile::tempdir().unwrap(), next_host());
-        let sets = ["runtime.reactors=2"];
-        let node = start_on(clock, dir.path(), &host, &[], false, &sets, Vec::new()).await;
-        Self { node: node.unwrap(), host, seeds: Vec::new(), _dir: dir }
+        let (machine, mut world) = (Stopped::empty(), world());
+        world.environment.clock = clock;
+        let node = machine.try_start(world, false, &["runtime.reactors=2"]).await.unwrap();
+        Self { node, machine }
     }
 
     async fn start(single: bool, sets: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let host = next_host();
-        let node = start(dir.path(), &host, &[], single, sets, Vec::new()).await;
-        Self { node, host, seeds: Vec::new(), _dir: dir }
+        Stopped::empty().start_with(single, sets).await
     }
 
     /// Returns its peer address.
     pub fn peer_address(&self) -> String {
-        format!("{}:{PEER_PORT}", self.host)
+        self.machine.site.address(PEER_PORT)
     }
 
     /// Waits until every range here has a leader.
     pub async fn ready(&self) {
-        eventually("the node is ready", || async { self.node.readiness().is_ok() }).await;
+        ready(&self.node).await;
     }
 
     pub async fn channel(&self) -> Channel {
@@ -165,15 +151,15 @@ impl Running {
 
     /// Stops the node and keeps its directory for another start.
     pub async fn stopped(self) -> Stopped {
-        let Self { node, host, seeds, _dir: dir } = self;
-        node.shutdown(Duration::from_secs(2)).await;
-        Stopped { host, seeds, dir }
+        self.node.shutdown(Duration::from_secs(2)).await;
+        self.machine
     }
 
     /// Starts the node again on the same addresses, with its data lost.
     pub async fn wiped(self) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        Stopped { dir, ..self.stopped().await }.start(false).await
+        let mut machine = self.stopped().await;
+        machine.site.dir = tempfile::tempdir().unwrap();
+        machine.start(false).await
     }
 
     pub async fn stop(self) {
@@ -183,12 +169,15 @@ impl Running {
 
 /// A node that was stopped and may come back.
 pub struct Stopped {
-    host: String,
+    site: Site,
     seeds: Vec<String>,
-    dir: TempDir,
 }
 
 impl Stopped {
+    fn empty() -> Self {
+        Self { site: Site::reserve(), seeds: Vec::new() }
+    }
+
     /// Starts the node without waiting until it is ready; `single` if it is a cluster by itself.
     pub async fn start(self, single: bool) -> Running {
         self.start_with(single, &[]).await
@@ -196,19 +185,29 @@ impl Stopped {
 
     /// Starts the node with further settings.
     pub async fn start_with(self, single: bool, sets: &[&str]) -> Running {
-        let Self { host, seeds, dir } = self;
-        let node = start(dir.path(), &host, &seeds, single, sets, Vec::new()).await;
-        Running { node, host, seeds, _dir: dir }
+        Running { node: self.try_start(world(), single, sets).await.unwrap(), machine: self }
+    }
+
+    async fn try_start(
+        &self,
+        world: World,
+        single: bool,
+        sets: &[&str],
+    ) -> Result<Node, StartError> {
+        let seeds = format!("cluster.seeds={:?}", self.seeds);
+        let sources = self.site.sources(&[&[seeds.as_str()], sets].concat());
+        Node::start(Config::load(&sources).unwrap(), world, single).await
     }
 
     /// Gives the node other addresses.
-    pub fn moved(self) -> Self {
-        Self { host: next_host(), ..self }
+    pub fn moved(mut self) -> Self {
+        self.site.host = reserve_host();
+        self
     }
 
     /// Its data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
+        self.site.data_dir()
     }
 
     /// Returns the message in one of its small files.
@@ -223,87 +222,12 @@ impl Stopped {
 
     /// Returns why the node does not start again.
     pub async fn refusal(&self) -> String {
-        let start = try_start(self.dir.path(), &self.host, &self.seeds, false, &[], Vec::new());
-        start.await.expect_err("it must not start").to_string()
+        self.try_start(world(), false, &[]).await.expect_err("it must not start").to_string()
     }
 }
 
 /// A client of the service `Kv`.
 pub type Kv = v1::kv_client::KvClient<Channel>;
-
-/// Returns a loopback address that no other node of this or another test process uses.
-fn next_host() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    let process = std::process::id() % 250 + 1;
-    format!("127.43.{process}.{}", NEXT.fetch_add(1, Ordering::Relaxed))
-}
-
-async fn start(
-    dir: &Path,
-    host: &str,
-    seeds: &[String],
-    single: bool,
-    more: &[&str],
-    more_ports: Vec<ClientPort>,
-) -> Node {
-    try_start(dir, host, seeds, single, more, more_ports).await.unwrap()
-}
-
-async fn try_start(
-    dir: &Path,
-    host: &str,
-    seeds: &[String],
-    single: bool,
-    more: &[&str],
-    more_ports: Vec<ClientPort>,
-) -> Result<Node, StartError> {
-    start_on(Arc::new(RealClock), dir, host, seeds, single, more, more_ports).await
-}
-
-async fn start_on(
-    clock: Arc<dyn Clock>,
-    dir: &Path,
-    host: &str,
-    seeds: &[String],
-    single: bool,
-    more: &[&str],
-    more_ports: Vec<ClientPort>,
-) -> Result<Node, StartError> {
-    let mut sets = vec![
-        format!("node.data_dir={}", dir.join("data").display()),
-        format!("listen.client={host}:{CLIENT_PORT}"),
-        format!("listen.peer={host}:{PEER_PORT}"),
-        "listen.http=".to_owned(),
-        format!("cluster.seeds={seeds:?}"),
-        "runtime.reactors=1".to_owned(),
-    ];
-    sets.extend(more.iter().map(|set| (*set).to_owned()));
-    let config = Config::load(&Sources { sets, ..Sources::default() }).unwrap();
-    let environment =
-        Environment { disk: Arc::new(RealDisk), clock, entropy: Arc::new(RealEntropy) };
-    let fatal = Arc::new(|reason: &str| panic!("fatal: {reason}"));
-    let world = World {
-        environment,
-        net: Arc::new(RealNet),
-        encryption: Encryption::default(),
-        workers: Workers::Threads,
-        fatal,
-        adapters: Vec::new(),
-        more_ports,
-        users: Settings { bcrypt_cost: 4, ..Settings::default() },
-        newest_version: NEWEST,
-    };
-    Node::start(config, world, single).await
-}
-
-/// Waits until `holds` returns true.
-pub async fn eventually<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) {
-    let deadline = Deadline::after(PATIENCE);
-    while !holds().await {
-        assert!(!deadline.has_passed(), "it never came true that {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
 
 /// A put of `value` under `key`.
 pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> v1::PutRequest {

@@ -7,12 +7,13 @@ use futures_util::StreamExt;
 use holdfast_gateway::api::{Call, Scan};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::Deadline;
+use holdfast_testnode::eventually;
 use holdfast_wire::v1::{self, ErrorCode};
 use prost::Message;
 use tonic::Code;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::harness::{Kv, Running, eventually, put, refused};
+use super::harness::{Kv, Running, put, refused};
 
 async fn pages(kv: &mut Kv, request: v1::ScanRequest) -> Vec<v1::ScanResponse> {
     let mut stream = kv.scan(request).await.unwrap().into_inner();

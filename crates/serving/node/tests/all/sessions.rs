@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use futures_util::stream;
+use holdfast_testnode::eventually;
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::lease_client::LeaseClient;
 use holdfast_wire::v1::session_client::SessionClient;
 use holdfast_wire::v1::{self, ErrorCode};
 use tonic::Code;
 
-use super::harness::{Running, eventually, put, refused};
+use super::harness::{Running, put, refused};
 
 fn client_id(client: u8) -> Bytes {
     vec![client; 16].into()

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_testnode::eventually;
 use holdfast_wire::v1;
 use holdfast_wire::v1::cluster_client::ClusterClient;
 
-use super::harness::{Running, eventually, put};
+use super::harness::{Running, put};
 
 const KEYSPACE: &str = "gone";
 

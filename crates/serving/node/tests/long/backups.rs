@@ -1,7 +1,5 @@
 //! The service `Backup`: pages from any node, suspension, imports and advances.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
@@ -14,16 +12,16 @@ use holdfast_kv::command::{Advance, Compact, Mark, Put};
 use holdfast_kv::{Operation, Outcome};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_runtime::{Deadline, timeout};
+use holdfast_testnode::{PATIENCE, eventually};
 use holdfast_wire::v1::backup_client::BackupClient;
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, BackupReadRequest, ErrorCode};
 use tonic::Code;
 
 use super::cluster::{cluster_with_full_disk, three};
-use super::harness::{Running, eventually, refused};
+use super::harness::{Running, refused};
 use super::{roles, users};
 
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Less than the wall time in microseconds in any year since 2020.
 const FLOOR_MIN: u64 = 1_500_000_000_000_000;
 

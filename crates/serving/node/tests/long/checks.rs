@@ -3,11 +3,12 @@
 use holdfast_gateway::api::Write;
 use holdfast_kv::command::{Operation, Put};
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
+use holdfast_testnode::eventually;
 use holdfast_wire::system::v1::DivergenceRecord;
 use holdfast_wire::v1::{self, cluster_client::ClusterClient};
 use prost::Message;
 
-use super::harness::{Running, eventually};
+use super::harness::Running;
 use super::moves::{call, read};
 
 /// Has the node that leads a range compare its replicas; `None` if none leads it just now.

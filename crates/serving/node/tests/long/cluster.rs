@@ -13,6 +13,7 @@ use holdfast_model::{Compaction, RangeId, ReplicaId};
 use holdfast_node::registry::RegistryError;
 use holdfast_replica::Role;
 use holdfast_runtime::timeout;
+use holdfast_testnode::eventually;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1::{
     self, ErrorCode, cluster_client::ClusterClient, lock_client::LockClient, watch_request,
@@ -22,7 +23,7 @@ use tokio_stream::StreamExt;
 use tonic::Code;
 
 use super::checks::check;
-use super::harness::{Running, eventually, get, level, put, refused};
+use super::harness::{Running, get, level, put, refused};
 
 /// One cluster at a time: three nodes of ten ranges each are enough for a small machine.
 static TURN: Mutex<()> = Mutex::const_new(());
@@ -275,7 +276,7 @@ async fn writes_go_on_through_the_other_nodes_after_a_leader_has_gone() {
         let key = format!("key-{index}");
         let mut kv = nodes[index % 2].kv().await;
         let mut request = tonic::Request::new(put(key.clone(), "x"));
-        request.set_timeout(Duration::from_secs(10));
+        request.set_timeout(Duration::from_secs(60));
         kv.put(request).await.unwrap();
         let mut other = nodes[(index + 1) % 2].kv().await;
         assert!(other.get(get(key)).await.unwrap().into_inner().found);

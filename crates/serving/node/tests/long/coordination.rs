@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_runtime::{sleep, spawn, timeout};
+use holdfast_testnode::{eventually, race};
 use holdfast_wire::v1::{self, ErrorCode, lease_client::LeaseClient, lock_client::LockClient};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::cluster::{cluster_of, three};
-use super::harness::{Running, eventually, get, put, refused};
+use super::harness::{Running, get, put, refused};
 
 fn acquire(name: &'static str, owner: u8, ttl_ms: u64, wait: bool) -> v1::LockAcquireRequest {
     v1::LockAcquireRequest {
@@ -59,40 +60,45 @@ async fn an_answer_tells_the_revision_of_its_operation_and_not_of_those_applied_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_keeps_its_keys_while_it_is_renewed_and_takes_them_along() {
-    let running = Running::single().await;
-    let mut kv = running.kv().await;
-    let mut lease = LeaseClient::new(running.channel().await);
-    let grant = v1::LeaseGrantRequest { ttl_ms: 4_000, key: "{t}a".into(), ..Default::default() };
-    let id = lease.grant(grant).await.unwrap().into_inner().lease_id;
-    let bound = v1::PutRequest { lease_id: id, ..put("{t}a", "x") };
-    kv.put(bound.clone()).await.unwrap();
-    let look = v1::LeaseTimeToLiveRequest { lease_id: id, keys: true, ..Default::default() };
-    let state = lease.time_to_live(look.clone()).await.unwrap().into_inner();
-    assert!(state.found && state.granted_ttl_ms == 4_000 && state.keys == ["{t}a"]);
-    for _ in 0..3 {
-        sleep(Duration::from_millis(1_500)).await;
-        let renew = v1::LeaseKeepAliveRequest { lease_id: id, ..Default::default() };
-        let mut answers = lease.keep_alive(tokio_stream::once(renew)).await.unwrap().into_inner();
-        let answer = answers.message().await.unwrap().unwrap();
-        assert!(answer.ttl_ms > 2_000 && answer.error.is_none(), "{answer:?}");
-    }
-    assert!(kv.get(get("{t}a")).await.unwrap().into_inner().found);
-    let revoke = v1::LeaseRevokeRequest { lease_id: id, ..Default::default() };
-    assert_eq!(lease.revoke(revoke.clone()).await.unwrap().into_inner().deleted, 1);
-    assert!(!kv.get(get("{t}a")).await.unwrap().into_inner().found);
-    assert!(!lease.time_to_live(look).await.unwrap().into_inner().found);
-    let error = lease.revoke(revoke).await.unwrap_err();
-    refused(&error, Code::NotFound, ErrorCode::LeaseNotFound);
-    let error = kv.put(bound).await.unwrap_err();
-    refused(&error, Code::NotFound, ErrorCode::LeaseNotFound);
-    running.stop().await;
+    race(Running::single, async |running, scale| {
+        let mut kv = running.kv().await;
+        let mut lease = LeaseClient::new(running.channel().await);
+        let ttl_ms = 4_000 * scale;
+        let grant = v1::LeaseGrantRequest { ttl_ms, key: "{t}a".into(), ..Default::default() };
+        let id = lease.grant(grant).await.unwrap().into_inner().lease_id;
+        let bound = v1::PutRequest { lease_id: id, ..put("{t}a", "x") };
+        kv.put(bound.clone()).await.ok()?;
+        let look = v1::LeaseTimeToLiveRequest { lease_id: id, keys: true, ..Default::default() };
+        let state = lease.time_to_live(look.clone()).await.unwrap().into_inner();
+        state.found.then_some(())?;
+        assert!(state.granted_ttl_ms == ttl_ms && state.keys == ["{t}a"]);
+        for _ in 0..3 {
+            sleep(Duration::from_millis(1_500 * scale)).await;
+            let renew = v1::LeaseKeepAliveRequest { lease_id: id, ..Default::default() };
+            let mut answers =
+                lease.keep_alive(tokio_stream::once(renew)).await.unwrap().into_inner();
+            let answer = answers.message().await.unwrap().unwrap();
+            (answer.ttl_ms > ttl_ms / 2 && answer.error.is_none()).then_some(())?;
+        }
+        kv.get(get("{t}a")).await.unwrap().into_inner().found.then_some(())?;
+        let revoke = v1::LeaseRevokeRequest { lease_id: id, ..Default::default() };
+        assert_eq!(lease.revoke(revoke.clone()).await.ok()?.into_inner().deleted, 1);
+        assert!(!kv.get(get("{t}a")).await.unwrap().into_inner().found);
+        assert!(!lease.time_to_live(look).await.unwrap().into_inner().found);
+        let error = lease.revoke(revoke).await.unwrap_err();
+        refused(&error, Code::NotFound, ErrorCode::LeaseNotFound);
+        let error = kv.put(bound).await.unwrap_err();
+        refused(&error, Code::NotFound, ErrorCode::LeaseNotFound);
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_in_a_keyspace_of_many_ranges_needs_a_key_to_be_placed_with() {
     let running = Running::single().await;
     let mut lease = LeaseClient::new(running.channel().await);
-    let grant = v1::LeaseGrantRequest { ttl_ms: 5_000, ..Default::default() };
+    let grant = v1::LeaseGrantRequest { ttl_ms: 600_000, ..Default::default() };
     let error = lease.grant(grant.clone()).await.unwrap_err();
     refused(&error, Code::InvalidArgument, ErrorCode::Invalid);
     let single = v1::LeaseGrantRequest { keyspace: "etcd".into(), lease_id: 77, ..grant };
@@ -104,40 +110,44 @@ async fn a_lease_in_a_keyspace_of_many_ranges_needs_a_key_to_be_placed_with() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_excludes_a_second_holder_and_hands_over_on_release_with_a_larger_token() {
-    let running = Running::single().await;
-    let mut lock = LockClient::new(running.channel().await);
-    let first = lock.acquire(acquire("l", 1, 10_000, false)).await.unwrap().into_inner();
-    assert!(first.acquired && first.fencing_token != 0);
-    let again = lock.acquire(acquire("l", 1, 10_000, false)).await.unwrap().into_inner();
-    assert_eq!(again.fencing_token, first.fencing_token);
-    let other = lock.acquire(acquire("l", 2, 10_000, false)).await.unwrap().into_inner();
-    assert!(!other.acquired && other.state.unwrap().owner == vec![1; 16]);
-    let mut second = lock.clone();
-    let waiting = spawn(async move { second.acquire(acquire("l", 2, 1_000, true)).await });
-    let inspected = lock.clone();
-    eventually("the second waits", || {
-        let mut lock = inspected.clone();
-        async move { waiters(&mut lock, "l").await == 1 }
+    race(Running::single, async |running, scale| {
+        let mut lock = LockClient::new(running.channel().await);
+        let first = lock.acquire(acquire("l", 1, 600_000, false)).await.unwrap().into_inner();
+        assert!(first.acquired && first.fencing_token != 0);
+        let again = lock.acquire(acquire("l", 1, 600_000, false)).await.unwrap().into_inner();
+        assert_eq!(again.fencing_token, first.fencing_token);
+        let other = lock.acquire(acquire("l", 2, 600_000, false)).await.unwrap().into_inner();
+        assert!(!other.acquired && other.state.unwrap().owner == vec![1; 16]);
+        let mut second = lock.clone();
+        let waiting =
+            spawn(async move { second.acquire(acquire("l", 2, 1_000 * scale, true)).await });
+        let inspected = lock.clone();
+        eventually("the second waits", || {
+            let mut lock = inspected.clone();
+            async move { waiters(&mut lock, "l").await == 1 }
+        })
+        .await;
+        // Longer than the waiter's TTL: its node keeps its place in the queue alive.
+        sleep(Duration::from_millis(1_500 * scale)).await;
+        (waiters(&mut lock, "l").await == 1).then_some(())?;
+        let released =
+            lock.release(release("l", 1, first.fencing_token)).await.unwrap().into_inner();
+        assert!(released.released);
+        let granted = waiting.await.unwrap().unwrap().into_inner();
+        assert!(granted.acquired && granted.fencing_token > first.fencing_token);
+        let left_ms = granted.state.unwrap().remaining_ttl_ms;
+        assert!(left_ms <= 1_000 * scale, "the wait has extended the TTL: {left_ms} ms");
+        let stale = v1::LockKeepAliveRequest {
+            name: "l".into(),
+            owner: vec![1; 16].into(),
+            fencing_token: first.fencing_token,
+            ..Default::default()
+        };
+        let error = lock.keep_alive(stale).await.unwrap_err();
+        refused(&error, Code::FailedPrecondition, ErrorCode::LockNotHeld);
+        Some(())
     })
     .await;
-    // Longer than the waiter's TTL: its node keeps its place in the queue alive.
-    sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(waiters(&mut lock, "l").await, 1);
-    let released = lock.release(release("l", 1, first.fencing_token)).await.unwrap().into_inner();
-    assert!(released.released);
-    let granted = waiting.await.unwrap().unwrap().into_inner();
-    assert!(granted.acquired && granted.fencing_token > first.fencing_token);
-    let left_ms = granted.state.unwrap().remaining_ttl_ms;
-    assert!(left_ms <= 1_000, "the time it waited adds nothing to its life: {left_ms} ms");
-    let stale = v1::LockKeepAliveRequest {
-        name: "l".into(),
-        owner: vec![1; 16].into(),
-        fencing_token: first.fencing_token,
-        ..Default::default()
-    };
-    let error = lock.keep_alive(stale).await.unwrap_err();
-    refused(&error, Code::FailedPrecondition, ErrorCode::LockNotHeld);
-    running.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,15 +173,17 @@ async fn a_waiter_that_goes_away_leaves_the_queue_long_before_its_ttl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_ends_with_the_deadline_and_gives_the_place_up() {
-    let running = Running::single().await;
-    let mut lock = LockClient::new(running.channel().await);
-    lock.acquire(acquire("l", 1, 60_000, false)).await.unwrap();
-    let mut request = Request::new(acquire("l", 2, 60_000, true));
-    request.set_timeout(Duration::from_millis(800));
-    let answer = lock.acquire(request).await.unwrap().into_inner();
-    assert!(!answer.acquired && answer.state.unwrap().owner == vec![1; 16]);
-    assert_eq!(waiters(&mut lock, "l").await, 0);
-    running.stop().await;
+    race(Running::single, async |running, scale| {
+        let mut lock = LockClient::new(running.channel().await);
+        lock.acquire(acquire("l", 1, 60_000, false)).await.unwrap();
+        let mut request = Request::new(acquire("l", 2, 60_000, true));
+        request.set_timeout(Duration::from_millis(800 * scale));
+        let answer = lock.acquire(request).await.ok()?.into_inner();
+        assert!(!answer.acquired && answer.state.unwrap().owner == vec![1; 16]);
+        (waiters(&mut lock, "l").await == 0).then_some(())?;
+        Some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,6 +10,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_env::real::RealClock;
 use holdfast_model::RangeId;
 use holdfast_runtime::{JoinHandle, sleep, spawn};
+use holdfast_testnode::{PATIENCE, eventually};
 use holdfast_wire::peer::v1::cut_step_request::Step;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::{CutClose, CutOpen, CutStepRequest};
@@ -19,14 +20,12 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
 use super::cluster::{cluster_on, three};
-use super::harness::{Kv, Running, eventually, put, refused};
+use super::harness::{Kv, Running, put, refused};
 
 /// Number of clients that each write one chain.
 const CHAINS: usize = 4;
 /// Number of cuts in each phase of a test.
 const CUTS: usize = 12;
-/// The deadline of a cut that must succeed, also on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(50);
 
 /// The range and revision of the acknowledged writes of one client. Each write began after the one
 /// before it was acknowledged.

@@ -10,9 +10,10 @@ use holdfast_env::real::RealClock;
 use holdfast_model::RangeId;
 use holdfast_replica::Hosted;
 use holdfast_runtime::spawn;
+use holdfast_testnode::eventually;
 
 use super::cluster::{cluster_on, three};
-use super::harness::{Running, eventually, get, put};
+use super::harness::{Running, get, put};
 
 /// Returns a node's replicas, without that of range 0, which the nodes themselves use.
 fn hosted(node: &Running) -> Vec<Arc<Hosted>> {

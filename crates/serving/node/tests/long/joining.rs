@@ -1,8 +1,9 @@
 //! Empty nodes that know a member of a cluster.
 
 use holdfast_model::NodeId;
+use holdfast_testnode::eventually;
 
-use super::harness::{Running, eventually, get, put};
+use super::harness::{Running, get, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_joins_the_cluster_of_its_seed_once_and_as_a_new_one_if_its_data_is_lost() {

@@ -8,12 +8,13 @@ use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{Operation, Put, Txn, TxnOperation, TxnStep};
 use holdfast_model::{ReplicaRole, SYSTEM_KEYSPACE};
 use holdfast_runtime::Deadline;
+use holdfast_testnode::eventually;
 use holdfast_wire::system::v1::{MoveRecord, ReplicaRecord, move_record, replica_record};
 use holdfast_wire::v1::{self, cluster_client::ClusterClient};
 use prost::Message;
 
 use super::cluster::cluster_of;
-use super::harness::{Running, eventually, get, put};
+use super::harness::{Running, get, put};
 
 const NEWCOMER: u64 = 5_000;
 

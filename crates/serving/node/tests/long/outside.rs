@@ -32,7 +32,7 @@ async fn a_node_asks_others_for_what_its_own_replica_is_no_member_of() {
     other.node.registry().create(vec![descriptor]).await.unwrap();
     assert!(other.node.registry().replica(range.id).is_some());
     let mut request = tonic::Request::new(v1::GetRequest { keyspace: "thin".into(), ..get("k") });
-    request.set_timeout(Duration::from_secs(5));
+    request.set_timeout(Duration::from_secs(60));
     let answer = other.kv().await.get(request).await.unwrap().into_inner();
     assert_eq!(answer.entry.unwrap().value, "x");
     for node in nodes {

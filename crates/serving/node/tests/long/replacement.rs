@@ -9,15 +9,13 @@ use holdfast_gateway::roles::exported;
 use holdfast_kv::command::Put;
 use holdfast_model::{ClusterMap, Revision};
 use holdfast_runtime::{Deadline, timeout};
+use holdfast_testnode::{PATIENCE, eventually};
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ErrorCode};
 
 use super::cluster::three;
-use super::harness::{Running, eventually};
-
-/// Longest wait for something that has to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::harness::Running;
 
 fn call(identity: Identity) -> Call {
     Call { identity, deadline: Deadline::after(PATIENCE), direct: false }

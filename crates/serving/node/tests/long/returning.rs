@@ -5,11 +5,12 @@ use holdfast_env::real::RealDisk;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_node::clear_refusal;
 use holdfast_node::sealed::Kind;
+use holdfast_testnode::eventually;
 use holdfast_wire::system::v1::{FoundingPlan, Identity};
 use holdfast_wire::v1;
 
 use super::cluster::{cluster_of, three};
-use super::harness::{Running, eventually, put};
+use super::harness::{Running, put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founding_whose_end_was_not_noted_does_not_bring_back_replicas_that_have_moved() {

@@ -12,14 +12,12 @@ use holdfast_kv::Operation;
 use holdfast_kv::command::{Put, Txn, TxnOperation, TxnStep};
 use holdfast_model::{ETCD_KEYSPACE, LeaseId};
 use holdfast_runtime::{Deadline, timeout};
+use holdfast_testnode::{PATIENCE, eventually};
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ErrorCode, Permission};
 
 use super::cluster::three;
-use super::harness::{Running, eventually};
-
-/// Longest wait for an end that has to come.
-const PATIENCE: Duration = Duration::from_secs(60);
+use super::harness::Running;
 
 fn call(identity: Identity) -> Call {
     Call { identity, deadline: Deadline::after(Duration::from_secs(30)), direct: false }

@@ -5,13 +5,14 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_env::real::RealClock;
 use holdfast_model::RangeId;
+use holdfast_testnode::eventually;
 use holdfast_wire::v1::backup_schedules_client::BackupSchedulesClient;
 use holdfast_wire::v1::{self, ClaimScheduleRequest, ErrorCode};
 use tonic::{Code, Status};
 
 use super::cluster::three;
 use super::cuts::{await_cuts, cut, kept_marks};
-use super::harness::{Running, eventually, refused};
+use super::harness::{Running, refused};
 
 /// A hold that does not expire during a test.
 const LONG_MS: u64 = 600_000;

@@ -15,11 +15,12 @@ use holdfast_kv::command::{
 use holdfast_kv::{AuthRefusal, Operation, Outcome};
 use holdfast_model::KeyspaceKind;
 use holdfast_runtime::Deadline;
+use holdfast_testnode::eventually;
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, cluster_client::ClusterClient};
 
 use super::cluster::{three, three_forgetful};
-use super::harness::{Running, eventually};
+use super::harness::Running;
 
 pub const KEYSPACE: &str = "team";
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_runtime::timeout;
+use holdfast_testnode::{PATIENCE, eventually};
 use holdfast_wire::v1::{
     self, ErrorCode, cluster_client::ClusterClient, watch_request::Request as Asked,
 };
@@ -12,9 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::cluster::three;
-use super::harness::{Kv, Running, eventually, put, refused};
-
-const PATIENCE: Duration = Duration::from_secs(20);
+use super::harness::{Kv, Running, put, refused};
 
 struct Stream {
     requests: mpsc::Sender<v1::WatchRequest>,

@@ -1,7 +1,7 @@
 //! A node with a directory and an address of its own, and requests to its REST API.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -10,27 +10,23 @@ use axum::http::{HeaderMap, Request};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_env::Clock;
-use holdfast_env::real::{RealClock, RealDisk, RealEntropy};
+use holdfast_env::real::RealClock;
 use holdfast_gateway::api::{Call, Gateway, Kv, Write};
 use holdfast_gateway::auth::Identity;
-use holdfast_gateway::users::Settings;
 use holdfast_kv::command::Compact;
-use holdfast_node::config::{Config, Sources};
-use holdfast_node::registry::Environment;
-use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, World};
+use holdfast_node::Node;
+use holdfast_node::config::Config;
 use holdfast_rest::{Api, KEYS};
-use holdfast_runtime::net::{Ends, RealNet};
+use holdfast_runtime::net::Ends;
 use holdfast_runtime::tls::Proven;
-use holdfast_runtime::{Deadline, Workers, sleep, timeout};
+use holdfast_runtime::{Deadline, sleep};
+pub use holdfast_testnode::soon;
+use holdfast_testnode::{PATIENCE, Site, ready, world};
 use holdfast_wire::v1;
 use holdfast_wire::v1::change_users_request::Change;
 use serde_json::Value;
-use tempfile::TempDir;
 use tower::ServiceExt;
 
-/// Time limit of every step; after that the test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Requests of the node that may wait at the same time.
 pub const WAITING_MAX: usize = 4;
 /// Longest answer that is read, bytes.
@@ -58,7 +54,7 @@ pub struct Running {
     clock: Arc<MovableClock>,
     api: Arc<Api>,
     router: Router,
-    _dir: TempDir,
+    _site: Site,
 }
 
 /// An answer that was read to its end.
@@ -101,43 +97,17 @@ impl Running {
 
     /// Starts a single node with settings of its own.
     pub async fn start_with(own: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let host = next_host();
-        let mut sets = vec![
-            format!("node.data_dir={}", dir.path().join("data").display()),
-            format!("listen.client={host}:17601"),
-            format!("listen.peer={host}:17611"),
-            "listen.http=".to_owned(),
-            "listen.http_names=['kv.example.org']".to_owned(),
-            "runtime.reactors=1".to_owned(),
-        ];
-        sets.extend(own.iter().map(|set| (*set).to_owned()));
-        let config = Config::load(&Sources { sets, ..Sources::default() }).unwrap();
+        let site = Site::reserve();
+        let sets = [&["listen.http_names=['kv.example.org']"], own].concat();
+        let config = Config::load(&site.sources(&sets)).unwrap();
         let clock = Arc::new(MovableClock::default());
-        let world = World {
-            environment: Environment {
-                disk: Arc::new(RealDisk),
-                clock: clock.clone(),
-                entropy: Arc::new(RealEntropy),
-            },
-            net: Arc::new(RealNet),
-            encryption: Encryption::default(),
-            workers: Workers::Threads,
-            fatal: Arc::new(|reason: &str| panic!("fatal: {reason}")),
-            adapters: Vec::new(),
-            more_ports: Vec::new(),
-            users: Settings::default(),
-            newest_version: NEWEST,
-        };
+        let mut world = world();
+        world.environment.clock = clock.clone();
         let node = Node::start(config, world, true).await.unwrap();
-        let deadline = Deadline::after(PATIENCE);
-        while let Err(missing) = node.readiness() {
-            assert!(!deadline.has_passed(), "{missing}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        ready(&node).await;
         let api = Api::new(WAITING_MAX);
         api.arrived(node.gateway());
-        Self { node, clock, router: api.router(), api, _dir: dir }
+        Self { node, clock, router: api.router(), api, _site: site }
     }
 
     pub fn gateway(&self) -> &Gateway {
@@ -268,18 +238,6 @@ impl Running {
     pub async fn stop(self) {
         self.node.shutdown(Duration::from_secs(2)).await;
     }
-}
-
-/// A loopback address that no other node of this or another test process uses.
-fn next_host() -> String {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
-    let process = std::process::id() % 250 + 1;
-    format!("127.46.{process}.{}", NEXT.fetch_add(1, Ordering::Relaxed))
-}
-
-/// Returns the result of `future`, which must not take longer than [`PATIENCE`].
-pub async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it took too long")
 }
 
 /// A server-sent event.

@@ -214,7 +214,7 @@ mod tests {
         answer.await.unwrap()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn reads_of_a_range_that_arrive_together_are_asked_for_once() {
         let all = Arc::new(Gatherings::new());
         let late = async {
@@ -229,7 +229,7 @@ mod tests {
         assert!(all.0.lock().is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_read_that_arrives_after_the_question_does_not_get_its_answer() {
         let all = Arc::new(Gatherings::new());
         let (mut first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(second.try_recv(), Ok(2));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_earliest_deadline_holds_for_all() {
         let all = Arc::new(Gatherings::<()>::new());
         let [long, short] = [3 * TIME_MIN, 2 * TIME_MIN].map(Deadline::after);
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(gathering.unwrap().complete().await.unwrap().deadline, short);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_waits_for_a_question_that_is_never_asked_learns_it() {
         let all = Arc::new(Gatherings::<()>::new());
         let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
@@ -263,7 +263,7 @@ mod tests {
         assert!(all.join(KIND, Deadline::after(TIME_MIN)).unwrap().1.is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_question_ends_once_all_callers_have_gone() {
         let all = Arc::new(Gatherings::<()>::new());
         let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();

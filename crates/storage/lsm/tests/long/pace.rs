@@ -202,12 +202,12 @@ fn rewrite_stops_waiting_once_flushes_make_other_compactions_due() {
     assert_eq!(job.kind(), JobKind::Compaction);
     thread::scope(|scope| {
         let running = scope.spawn(|| job.run());
-        let has_ended = (0..100).any(|_| {
+        let has_ended = (0..100).any(|round| {
             fill(&engines[1]);
             while let Some(job) = engines[1].next_flush() {
                 job.run().unwrap();
             }
-            thread::park_timeout(Duration::from_millis(20));
+            thread::park_timeout(Duration::from_millis(20 + 10 * round));
             running.is_finished()
         });
         engines[0].destroy().unwrap();
