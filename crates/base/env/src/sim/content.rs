@@ -71,7 +71,7 @@ pub(super) struct Content {
 
 /// Whether `bytes` are all zero.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    bytes.chunks(PAGE).all(|chunk| chunk == &[0; PAGE][..chunk.len()])
 }
 
 /// A read touched a latent bad sector.

@@ -224,12 +224,9 @@ fn a_transaction_that_reads_many_keys_at_an_older_revision_is_long() {
 
 /// Returns bytes that cannot be compressed, others for each `seed`.
 fn noise(seed: u64, length: usize) -> Bytes {
-    let mut state = seed + 1;
-    let mut next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 32) as u8
-    };
-    (0..length).map(|_| next()).collect()
+    let mut bytes = vec![0; length];
+    holdfast_env::sim::Random::new(seed).fill(&mut bytes);
+    bytes.into()
 }
 
 /// Returns the same state without any records in memory.

@@ -17,7 +17,9 @@ pub struct Step {
 
 /// Returns the configuration of a property test with this number of cases.
 pub fn cases(cases: u32) -> ProptestConfig {
-    ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
+    // Strategies fork the generator constantly, which is expensive with the default one.
+    let rng_algorithm = proptest::test_runner::RngAlgorithm::XorShift;
+    ProptestConfig { cases, rng_algorithm, failure_persistence: None, ..ProptestConfig::default() }
 }
 
 /// Generates fewer than `most` steps.
