@@ -13,7 +13,8 @@ use holdfast_grpc::{identity, timeout};
 use holdfast_model::{KeyspaceId, KeyspaceKind};
 use holdfast_runtime::{Deadline, sleep};
 use prost::Message;
-use tonic::{Code, Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::{Answers, EtcdError, Options, error_of};
 
@@ -63,7 +64,15 @@ impl Service {
 
     /// Returns the call that a request makes.
     pub(crate) fn asked<T>(&self, request: &Request<T>) -> Result<KeyspaceCall, Status> {
-        let metadata = request.metadata();
+        self.call_of(request.metadata(), request.extensions())
+    }
+
+    /// The part of [`Self::asked`] that is compiled only once.
+    fn call_of(
+        &self,
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+    ) -> Result<KeyspaceCall, Status> {
         if metadata.get(VERSION_HEADER).is_some_and(|version| !is_utf8(version.as_bytes())) {
             return Err(EtcdError::InvalidClientApiVersion.into());
         }
@@ -74,7 +83,7 @@ impl Service {
             Some(name) => name.to_str().unwrap_or_default().to_owned(),
         };
         let call = Call {
-            identity: identity(&self.gateway, metadata, request.extensions()),
+            identity: identity(&self.gateway, metadata, extensions),
             deadline: Deadline::after(self.gateway.limits().deadline(time)),
             direct: false,
         };

@@ -8,7 +8,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::Clock;
 use holdfast_kv as kv;
 use holdfast_runtime::Deadline;
@@ -187,7 +187,7 @@ impl Auditor {
                 });
             }
             let first = match first {
-                Some(Err(error)) => Some(auditor.authorizer.refuse(error, refused_from).await),
+                Some(Err(error)) => Some(Err(auditor.authorizer.refuse(error, refused_from).await)),
                 first => first,
             };
             stream::iter(first).chain(items).boxed()
@@ -292,7 +292,7 @@ where
     fn recorded(self, begun: Begun<'a>, tell: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
         let Begun { authorizer, refused_from, noted } = begun;
         match noted {
-            None => self.or_else(move |error| authorizer.refuse(error, refused_from)).boxed(),
+            None => authorizer.delay_refusal(self, refused_from),
             // In a box of its own: the future around it would have room for it twice.
             Some(noted) => noted.around(self.boxed(), refused_from, tell),
         }
@@ -315,7 +315,7 @@ impl<'a> Noted<'a> {
             self.end(&result.as_ref().map_or_else(Ended::Failed, tell));
             result
         };
-        recorded.or_else(move |error| auditor.authorizer.refuse(error, refused_from)).boxed()
+        auditor.authorizer.delay_refusal(recorded, refused_from)
     }
 }
 

@@ -124,7 +124,7 @@ impl Gateway {
     ) -> Result<RangeId, ApiError> {
         let refused_from = self.shared.authorizer.refused_from(&call.identity);
         if let Err(error) = self.services.admission.enter(call, keyspace).await {
-            return self.shared.authorizer.refuse(error, refused_from).await;
+            return Err(self.shared.authorizer.refuse(error, refused_from).await);
         }
         let place = Locator::Position { keyspace, position: position(key) };
         self.services.router.current_range(call, place).await

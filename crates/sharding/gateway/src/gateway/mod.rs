@@ -230,7 +230,7 @@ impl Gateway {
             auditor.audited(call, keyspace, describe),
             &Err::<(), _>(error.clone()),
         );
-        authorizer.refuse(error, refused_from).await
+        Err(authorizer.refuse(error, refused_from).await)
     }
 
     /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.

@@ -11,12 +11,14 @@
 //!
 //! The wait follows the call, which has given back its turns, its locks and its room by then.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use super::Authorizer;
-use crate::api::ApiError;
+use crate::api::{ApiError, Reply};
 use crate::auth::Identity;
 
 /// Shortest wait.
@@ -39,11 +41,11 @@ impl Authorizer {
 
     /// Returns the error of a call that has ended. If it is about the caller, this waits until
     /// `from`, and then for a random time.
-    pub(crate) fn refuse<'a, T: Send + 'a>(
-        &'a self,
+    pub(crate) fn refuse(
+        &self,
         error: ApiError,
         from: Option<Deadline>,
-    ) -> BoxFuture<'a, Result<T, ApiError>> {
+    ) -> BoxFuture<'_, ApiError> {
         Box::pin(async move {
             if error.is_about_caller() {
                 let mut spread_us = WAIT_SPREAD_US;
@@ -54,8 +56,45 @@ impl Authorizer {
                 let more = self.entropy.u64() % spread_us;
                 sleep(WAIT_MIN + Duration::from_micros(more)).await;
             }
-            Err(error)
+            error
         })
+    }
+
+    /// Runs `call`, and passes its error through [`Self::refuse`].
+    #[inline]
+    pub(crate) fn delay_refusal<'a, T>(
+        &'a self,
+        call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
+        from: Option<Deadline>,
+    ) -> Reply<'a, T> {
+        Box::pin(Delayed::Running { call, authorizer: self, from })
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// Wraps every method of the gateway. An async block would have room for the call twice, and
+    /// `or_else` generates several times as much code.
+    #[project = Step]
+    enum Delayed<'a, F> {
+        Running { #[pin] call: F, authorizer: &'a Authorizer, from: Option<Deadline> },
+        Failed { wait: BoxFuture<'a, ApiError> },
+    }
+}
+
+impl<T, F: Future<Output = Result<T, ApiError>>> Future for Delayed<'_, F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        loop {
+            let wait = match self.as_mut().project() {
+                Step::Running { call, authorizer, from } => match ready!(call.poll(context)) {
+                    Err(error) => authorizer.refuse(error, *from),
+                    result => return Poll::Ready(result),
+                },
+                Step::Failed { wait } => return wait.as_mut().poll(context).map(Err),
+            };
+            self.set(Self::Failed { wait });
+        }
     }
 }
 
