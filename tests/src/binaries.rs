@@ -1,12 +1,47 @@
-//! Paths of the programs that were built together with this test.
+//! The binaries and examples that tests start, built in the profile of the running program.
 
 use std::path::PathBuf;
+use std::process::Command;
+use std::sync::LazyLock;
 
-/// Returns the folder of the build profile: `target/release` for `target/release/deps/all-…`.
+/// Set by callers that have just built all programs, and may use cargo while the tests run.
+const BUILT_VARIABLE: &str = "HOLDFAST_TEST_BUILT";
+
+/// Returns the folder of the build profile, such as `target/debug`.
 fn profile_folder() -> PathBuf {
-    let own = std::env::current_exe().expect("a running test has a path");
-    let folder = own.ancestors().nth(2);
-    folder.expect("a test lies in target/<profile>/deps").to_owned()
+    let mut path = std::env::current_exe().expect("a running program has a path");
+    path.pop();
+    if path.ends_with("deps") || path.ends_with("examples") {
+        path.pop();
+    }
+    path
+}
+
+/// Builds the programs of the workspace, so that no test runs a missing or stale one.
+fn build() -> Result<(), String> {
+    if std::env::var_os(BUILT_VARIABLE).is_some() {
+        return Ok(());
+    }
+    let folder = profile_folder();
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    cargo.args(["build", "--quiet", "--workspace", "--bins", "--examples"]);
+    cargo.arg("--target-dir").args(folder.parent());
+    if !folder.ends_with("debug") {
+        cargo.arg("--profile").args(folder.file_name());
+    }
+    // Cargo has set these for this program. Build scripts that watch them would run again.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&name);
+        }
+    }
+    match cargo.status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("cargo ended with {status}")),
+        Err(error) => Err(format!("cannot start cargo: {error}")),
+    }
 }
 
 /// Returns the folder for files that tests write.
@@ -27,27 +62,21 @@ pub fn keep(name: &str, text: &[u8]) -> std::io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Returns the path of the binary `name`.
+/// Returns the path of the binary `name`. The first call of a process builds all programs.
 ///
 /// # Panics
-/// If it was not built.
+/// If it cannot be built.
 pub fn binary(name: &str) -> PathBuf {
+    static BUILT: LazyLock<Result<(), String>> = LazyLock::new(build);
+    if let Err(error) = &*BUILT {
+        panic!("cannot build {name}: {error}");
+    }
     let path = profile_folder().join(name);
-    assert!(path.exists(), "{} is missing: run `make build` first", path.display());
+    assert!(path.is_file(), "{} is missing: unset {BUILT_VARIABLE} to build it", path.display());
     path
 }
 
-/// Returns the path of the example program `name`.
-///
-/// # Panics
-/// If it was not built.
+/// Like [`binary`], for the example program `name`.
 pub fn example(name: &str) -> PathBuf {
-    built_example(name).unwrap_or_else(|| panic!("no example {name} was built"))
-}
-
-/// Returns the path of the example program `name`, if it was built.
-pub(crate) fn built_example(name: &str) -> Option<PathBuf> {
-    // Examples call this too; for them the profile folder is already the one with the examples.
-    let places = [profile_folder().join("examples").join(name), profile_folder().join(name)];
-    places.into_iter().find(|path| path.is_file())
+    binary(&format!("examples/{name}"))
 }

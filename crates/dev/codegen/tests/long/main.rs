@@ -15,7 +15,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Writes the files anew.
-const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-codegen";
+const COMMAND: &str = "BLESS=1 cargo test -p holdfast-codegen --test long";
 
 const PROTOS: [&str; 21] = [
     "holdfast/v1/common.proto",

@@ -6,50 +6,12 @@ use holdfast_tidy::{Workspace, root};
 
 use crate::none;
 
-/// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
-/// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 40] = [
-    ("model", 0),
-    ("env", 0),
-    ("codegen", 0),
-    ("benchpage", 0),
-    ("runtime", 1),
-    ("lsm", 1),
-    ("journal", 1),
-    ("ring", 1),
-    ("wire", 1),
-    ("bolt", 1),
-    ("etcdfile", 2),
-    ("kv", 2),
-    ("client", 2),
-    ("placement", 2),
-    ("health", 2),
-    ("watch", 3),
-    ("access", 3),
-    ("terminal", 3),
-    ("replica", 4),
-    ("inspect", 4),
-    ("transfer", 4),
-    ("admin", 4),
-    ("backup", 4),
-    ("migrate", 4),
-    ("stores", 5),
-    ("local", 5),
-    ("gateway", 5),
-    ("bench", 6),
-    ("grpc", 6),
-    ("cluster", 6),
-    ("node", 7),
-    ("etcd", 8),
-    ("rest", 8),
-    ("console", 8),
-    ("checkers", 8),
-    ("server", 9),
-    ("cli", 9),
-    ("testkit", 9),
-    ("examples", 9),
-    ("tests", 10),
-];
+/// The entries of `crates/`. A crate depends only on crates of the same or an earlier one.
+const GROUPS: [&str; 10] =
+    ["base", "storage", "range", "sharding", "serving", "client", "tools", "server", "cli", "dev"];
+
+/// The crates that any other may have as a dev-dependency.
+const FOR_TESTS: [&str; 3] = ["features", "mock", "testnode"];
 
 /// Dependencies between own crates that the layers would allow and the table's last column forbids.
 const FORBIDDEN: [(&str, &[&str]); 25] = [
@@ -92,7 +54,7 @@ const FORBIDDEN: [(&str, &[&str]); 25] = [
     ),
 ];
 
-/// External libraries, and the only crates that may use them; `tidy` is exempt.
+/// External libraries, and the only crates that may use them.
 const CONFINED: [(&str, &[&str]); 10] = [
     ("openraft", &["replica"]),
     (
@@ -105,7 +67,10 @@ const CONFINED: [(&str, &[&str]); 10] = [
     ("tonic-prost-build", &["codegen"]),
     ("tonic-reflection", &["grpc"]),
     ("axum", &["console", "etcd", "rest"]),
-    ("clap", &["terminal", "inspect", "transfer", "admin", "stores", "bench", "cli", "server"]),
+    (
+        "clap",
+        &["terminal", "inspect", "transfer", "admin", "stores", "bench", "cli", "server", "tests"],
+    ),
     (
         "anyhow",
         &[
@@ -133,48 +98,45 @@ const CONFINED: [(&str, &[&str]); 10] = [
 const WITHOUT_TOKIO: [&str; 8] =
     ["model", "env", "lsm", "journal", "ring", "bolt", "kv", "placement"];
 
-fn layers() -> BTreeMap<&'static str, u32> {
-    LAYERS.into_iter().collect()
+/// Returns the layer of each crate in the table, and the position of its group.
+fn places() -> BTreeMap<String, (u32, usize)> {
+    let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("there is a map");
+    let row = |line: &str| {
+        let mut cells = line.split('|').skip(1).map(str::trim);
+        let path = cells.next()?.trim_matches('`');
+        let layer = cells.next()?.parse().ok()?;
+        let (group, name) = path.split_once('/').unwrap_or((path, path));
+        let group = GROUPS.iter().position(|known| *known == group);
+        let parent = if group.is_some() { root().join("crates") } else { root() };
+        assert!(parent.join(path).join("Cargo.toml").exists(), "there is no crate {path}");
+        Some((name.to_owned(), (layer, group.unwrap_or(GROUPS.len()))))
+    };
+    map.lines().filter_map(row).collect()
 }
 
 #[test]
 fn every_crate_depends_downward_only() {
-    let layers = layers();
+    let places = places();
     let mut found = Vec::new();
     for package in Workspace::load().members {
-        let Some(name) = package.own_name().map(str::to_owned) else {
-            found.push(format!("{} lacks the prefix of the house", package.name));
-            continue;
-        };
-        for dependency in package.own_dependencies() {
-            let is_downward = match (layers.get(name.as_str()), layers.get(dependency)) {
-                (Some(from), Some(to)) => to < from,
-                _ => false,
-            };
-            if !is_downward {
+        let Some(name) = package.own_name() else { continue };
+        for dependency in package.own_dependencies().filter(|other| !FOR_TESTS.contains(other)) {
+            let ends = places.get(name).zip(places.get(dependency));
+            if !ends.is_some_and(|(from, to)| to.0 < from.0 && to.1 <= from.1) {
                 found.push(format!("{name} depends on {dependency}"));
             }
         }
-        if name != "tidy" && !layers.contains_key(name.as_str()) {
-            found.push(format!("{name} has no layer"));
-        }
     }
-    none(found, "a crate depends only on crates of a smaller layer:");
+    none(found, "a crate depends only on crates of a lower layer, and of no later group:");
 }
 
 #[test]
 fn the_map_of_the_code_shows_every_crate_in_its_layer() {
-    let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("there is a map");
-    let row = |line: &str| {
-        let mut cells = line.split('|').skip(1).map(str::trim);
-        let layer = cells.next()?.parse::<u32>().ok()?;
-        Some((cells.next()?.trim_matches('`').to_owned(), layer))
-    };
-    let shown: BTreeSet<(String, u32)> = map.lines().filter_map(row).collect();
-    let layers = LAYERS.into_iter().map(|(name, layer)| (name.to_owned(), layer)).collect();
-    let different = shown.symmetric_difference(&layers);
-    let different = different.map(|(name, layer)| format!("{name} in layer {layer}"));
-    none(different.collect(), "only in the table of ARCHITECTURE.md, or only in this file:");
+    let places = places();
+    let mut members = Workspace::load().members;
+    members.retain(|package| package.own_name().is_none_or(|name| !places.contains_key(name)));
+    let found = members.into_iter().map(|package| package.name).collect();
+    none(found, "crates that the table of ARCHITECTURE.md lacks:");
 }
 
 #[test]
@@ -195,7 +157,9 @@ fn outside_libraries_stay_where_they_are_wrapped() {
     let mut found = Vec::new();
     let mut used = BTreeSet::new();
     for package in Workspace::load().members {
-        let Some(name) = package.own_name().filter(|name| *name != "tidy") else { continue };
+        let Some(name) = package.own_name().filter(|name| !FOR_TESTS.contains(name)) else {
+            continue;
+        };
         for dependency in &package.dependencies {
             used.insert(dependency.name.clone());
             let of_library = CONFINED.iter().find(|(library, _)| *library == dependency.name);

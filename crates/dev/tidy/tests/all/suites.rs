@@ -24,13 +24,13 @@ fn no_test_is_ignored() {
 
 #[test]
 fn every_test_program_has_a_name_that_is_selected() {
-    const NAMES: [&str; 3] = ["all", "long", "simulator"];
+    const PROGRAMS: [(&str, bool); 2] = [("all", true), ("long", false)];
     let mut found = Vec::new();
     for package in Workspace::load().members {
-        let others = package.tests.iter().filter(|name| !NAMES.contains(&name.as_str()));
-        found.extend(others.map(|name| format!("{}: {name}", package.name)));
+        let others = package.tests.iter().filter(|(name, runs)| !PROGRAMS.contains(&(name, *runs)));
+        found.extend(others.map(|(name, _)| format!("{}: {name}", package.name)));
     }
-    none(found, "test programs that neither `make test` nor `make test-long` runs:");
+    none(found, "a test program is called `all`, or `long` with `test = false`:");
 }
 
 /// Tests in examples, in benchmarks and in other workspaces would never run.
