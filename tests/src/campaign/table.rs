@@ -265,7 +265,6 @@ impl Campaign {
 fn with_processes<T>(campaign: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
     // The build must not count towards the time of the campaign.
     crate::binary("holdfastd");
-    crate::binary("holdfast");
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(2).enable_all().build()?.block_on(campaign)
 }

@@ -160,6 +160,9 @@ pub async fn run(
     // Nodes of the released version may end if a keyspace is dropped while clients write to it.
     let is_quiet = (1..=cluster.size()).any(|i| cluster.node(i).is_other_version());
     let noise = Noise::start(&client, if is_quiet { 0 } else { WRITERS }, NOISE_BYTES);
+    if !is_quiet {
+        Noise::has_begun(&client).await?;
+    }
     sleep(if is_quiet { Duration::ZERO } else { NOISE }).await;
     admin.cluster().drop_keyspace(&keyspace).await.context("dropping the keyspace")?;
     let written = noise.ended().await?;

@@ -43,6 +43,7 @@ pub async fn drops(cluster: &mut Cluster, rounds: u64) -> Result<Duration> {
         let created = cluster.cli().run(&format!("keyspace create {name} --ranges 4"))?;
         created.expect_code(0)?;
         let noise = Noise::start(&client.keyspace(&name), WRITERS, VALUE_BYTES);
+        Noise::has_begun(&client.keyspace(&name)).await?;
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.cli().run(&format!("keyspace drop {name} --yes"))?.expect_code(0)?;
         let dropped = Instant::now();
