@@ -59,7 +59,7 @@ fn an_empty_name_of_a_keyspace_does_not_stand_for_the_default_one_where_many_key
 fn an_empty_variable_names_no_keyspace() {
     let mock = Mock::start();
     for line in [&["del", "--all"][..], &["del", "--prefix", "a/"], &["get", "k"], &["check"]] {
-        let output = mock.without_node(line).env("HOLDFAST_KEYSPACE", "").output().unwrap();
+        let output = mock.holdfast(line).env("HOLDFAST_KEYSPACE", "").output().unwrap();
         assert!(output.status.success(), "{line:?}: {output:?}");
     }
 }
