@@ -366,3 +366,13 @@ fn restore_that_continues_leaves_keyspaces_in_service_alone() {
         Ok(())
     });
 }
+
+#[test]
+fn restore_warns_of_a_replication_factor_of_2() {
+    scenario(Options::nodes(1), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("keyspace create two --replication-factor 2")?;
+        cli.ok("backup create store")?;
+        cli.reports("restore store --keyspace two --as copy --yes", 0, "less available than 1")
+    });
+}
