@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// Set by callers that have just built all programs, and may use cargo while the tests run.
+/// Set to 1 by callers that have just built all programs, and may use cargo while the tests run.
 const BUILT_VARIABLE: &str = "HOLDFAST_TEST_BUILT";
 
 /// Returns the folder of the build profile, such as `target/debug`.
@@ -19,7 +19,7 @@ fn profile_folder() -> PathBuf {
 
 /// Builds the programs of the workspace, so that no test runs a missing or stale one.
 fn build() -> Result<(), String> {
-    if std::env::var_os(BUILT_VARIABLE).is_some() {
+    if std::env::var_os(BUILT_VARIABLE).is_some_and(|value| value == "1") {
         return Ok(());
     }
     let folder = profile_folder();
