@@ -23,6 +23,8 @@ KEYS ?= 10000000
 REPORT ?= $(TARGET)/bench-engine-report
 
 BINARIES := -p holdfast-cli -p holdfast-server
+# `--all-targets` would leave out the test programs called `long`, which have `test = false`.
+ALL_TARGETS := --lib --bins --examples --benches --test '*'
 STORAGE = --manifest-path tests/campaigns/Cargo.toml --target-dir "$(TARGET)"
 
 # `PROFILE=dev` on the command line runs a campaign in the build of the tests; `quick` is an alias.
@@ -112,7 +114,7 @@ lint: lint-code lint-docs ## check formatting, style rules, clippy, dependencies
 
 lint-code: ### check formatting, clippy and dependencies
 	@$(CARGO) fmt --all --check
-	@$(CARGO) clippy --all-targets --test long --quiet -- -D warnings
+	@$(CARGO) clippy $(ALL_TARGETS) --quiet -- -D warnings
 	@$(CARGO) clippy $(STORAGE) --all-targets --quiet -- -D warnings
 	@tests/dependencies
 
@@ -120,7 +122,7 @@ lint-docs: ### check that the documentation of the code builds without warnings
 	@RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --quiet
 
 fix: ## format the code and apply clippy's suggestions
-	@$(CARGO) clippy --all-targets --test long --fix --allow-dirty --allow-staged --quiet
+	@$(CARGO) clippy $(ALL_TARGETS) --fix --allow-dirty --allow-staged --quiet
 	@$(CARGO) fmt --all
 
 ci: ## run test, test-long, lint-code and test-clients, as CI does
