@@ -49,7 +49,7 @@ enum Command {
     Campaign(table::Campaign),
     /// Run the campaigns, and write the scorecard to tests/score
     ///
-    /// Parts that are not run keep their recorded results, which do not affect the exit code. The
+    /// Parts that are not run keep their recorded results, and a missed one fails the command. The
     /// output of each part is kept in target/score.
     Score(score::Score),
     /// Show the faults and rare states that the last `campaign` reached, even if it was interrupted

@@ -127,7 +127,8 @@ pub(super) fn directed(of: Simulation, seeds: Seeds) -> Result<Report> {
 pub(super) fn determinism(seeds: Seeds) -> Result<Report> {
     let run = || seeds.run(Simulation::Determinism, None);
     let mut equal = 0.0;
-    for (one, other) in run()?.iter().zip(run()?) {
+    let outcomes = run()?;
+    for (one, other) in outcomes.iter().zip(run()?) {
         if one.trace.is_some() && one.trace == other.trace {
             equal += 1.0;
         } else {
@@ -135,7 +136,7 @@ pub(super) fn determinism(seeds: Seeds) -> Result<Report> {
         }
     }
     let equal = Figure::at_least("seeds with the same trace twice", equal, seeds.runs as f64);
-    Ok(Report::of("determinism", vec![equal]))
+    Ok(Report::of("determinism", [totals(&outcomes), vec![equal]].concat()))
 }
 
 fn totals(outcomes: &[Outcome]) -> Vec<Figure> {

@@ -56,7 +56,6 @@ fn part_names() -> PossibleValuesParser {
 
 impl Score {
     pub fn run(self) -> Result<Report> {
-        let root = Path::new(ROOT);
         let build = output(command("git".into()).args(["rev-parse", "--short=12", "HEAD"]))?;
         let directory = output_directory("score")?;
         let program = std::env::current_exe()?;
@@ -74,15 +73,26 @@ impl Score {
             records.retain(|old| old.part != part.name);
             records.push(Record { build: build.clone(), machine: machine(), ..record });
             let lines: Result<Vec<_>, _> = records.iter().map(serde_json::to_string).collect();
-            fs::write(root.join(RECORDS), lines?.join("\n") + "\n")?;
-            fs::write(root.join(PAGE), page::render(&records))?;
+            replace(RECORDS, lines?.join("\n") + "\n")?;
+            replace(PAGE, page::render(&records))?;
         }
         if !self.parts.is_empty() {
+            let kept = records.iter().filter(|record| !self.parts.contains(&record.part));
+            let missed = kept.flat_map(|it| &it.rows).filter(|row| row.verdict() != Verdict::Met);
+            report.record([Figure::zero("missed figures of earlier runs", missed.count())]);
             report.notes.push(format!("only {}", self.parts.join(", ")));
         }
         report.notes.push(format!("written to {PAGE}"));
         Ok(report)
     }
+}
+
+/// Replaces a file of the repository atomically: a part may have filled the disk.
+fn replace(name: &str, text: String) -> Result<()> {
+    let path = Path::new(ROOT).join(name);
+    let new = path.with_extension("new");
+    let replaced = fs::write(&new, text).and_then(|()| fs::rename(new, path));
+    replaced.with_context(|| format!("cannot write {name}"))
 }
 
 fn load() -> Result<Vec<Record>> {
