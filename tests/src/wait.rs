@@ -12,6 +12,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest wait of a test for a condition. Tests rely on it being shorter than the default of
 /// `cluster.dead_after_ms`.
 pub const WAIT_MAX: Duration = Duration::from_secs(180);
+/// Number of rounds after which [`in_some_round`] gives up. More would hide frequent failures.
+const ROUNDS_MAX: usize = 8;
 /// Pause between two attempts. In a test, it grows to a tenth of the wait so far.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -56,18 +58,20 @@ pub async fn eventually<T>(limit: Duration, mut look: impl AsyncFnMut() -> Resul
 /// machine breaks it in one round, but a defect in all of them.
 ///
 /// # Errors
-/// The first error of a round, or that `claim` has not held within [`WAIT_MAX`].
+/// The first error of a round, or that `claim` was false in eight rounds.
 pub async fn in_some_round(
     claim: &str,
     mut round: impl AsyncFnMut(usize) -> Result<bool>,
 ) -> Result<()> {
-    let begun = Instant::now();
-    let mut number = 1;
-    while !round(number).await? {
-        pause(begun, WAIT_MAX, anyhow!("false in each of {number} rounds: {claim}"))?.await;
-        number += 1;
+    for number in 1..=ROUNDS_MAX {
+        if round(number).await? {
+            return Ok(());
+        }
+        eprintln!("false in round {number}: {claim}");
+        // The pauses grow, so that the rounds outlast a burst of other work.
+        sleep(PAUSE_MAX * number as u32).await;
     }
-    Ok(())
+    Err(anyhow!("false in each of {ROUNDS_MAX} rounds: {claim}"))
 }
 
 /// Returns `limit` in a campaign, and at least [`WAIT_MAX`] in a test.

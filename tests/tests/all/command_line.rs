@@ -1,9 +1,10 @@
 //! The command line program `holdfast`, used as in scripts.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Finished, Options, PATIENCE, Running, binary, scenario, until};
+use holdfast_tests::{Finished, Options, Running, binary, in_some_round, scenario, until};
 use serde_json::Value;
 
 use crate::support::hold;
@@ -142,15 +143,18 @@ fn usage_and_refused_input_end_with_2() {
 }
 
 #[test]
-fn a_cluster_that_cannot_be_reached_ends_with_3_within_the_timeout() -> Result<()> {
-    // No process listens on port 1.
-    let cli = Cli::new(&["127.0.0.1:1".to_owned()]);
-    let begun = std::time::Instant::now();
-    for line in ["--timeout 1s get k", "--timeout 1s put k v", "--timeout 1s scan"] {
-        cli.exits(line, 3)?;
-    }
-    ensure!(begun.elapsed() < PATIENCE, "{:?}", begun.elapsed());
-    Ok(())
+fn a_cluster_that_cannot_be_reached_ends_with_3_within_the_timeout() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        for line in ["get k", "put k v", "scan"] {
+            in_some_round("it exits before the default time limit", async |_| {
+                let begun = Instant::now();
+                cluster.cli().exits(&format!("--timeout 1s {line}"), 3)?;
+                Ok(begun.elapsed() < Duration::from_secs(5))
+            })
+            .await?;
+        }
+        Ok(())
+    });
 }
 
 #[test]
@@ -234,9 +238,13 @@ fn a_command_under_a_lock_gets_its_token_and_excludes_others() {
 fn the_lock_of_a_killed_command_line_goes_to_the_next_after_its_ttl() {
     scenario(Options::nodes(1), async |cluster| {
         let client = cluster.client().await?;
-        let mut holder = hold(cluster, "lock cli/dead --ttl 3s").await?;
-        let token = client.lock("cli/dead").inspect().await?.fencing_token;
-        holder.kill()?;
+        let token = until(async || {
+            let mut holder = hold(cluster, "lock cli/dead --ttl 3s").await?;
+            let state = client.lock("cli/dead").inspect().await?;
+            holder.kill()?;
+            state.held.then_some(state.fencing_token).context("it has expired already")
+        })
+        .await?;
         let next = client.lock("cli/dead").acquire().await?;
         ensure!(next.fencing_token() > token, "{} after {token}", next.fencing_token());
         Ok(())

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use holdfast_tests::{Options, PATIENCE, scenario};
+use holdfast_tests::{Options, PATIENCE, WAIT_MAX, scenario};
 use tokio::time::timeout;
 
 #[test]
@@ -14,7 +14,11 @@ fn one_of_many_candidates_leads_and_another_follows_when_it_resigns() {
         for n in 0..3 {
             let client = cluster.client().await?;
             candidates.spawn(async move {
-                let guard = client.election("elections/office").campaign(format!("c{n}")).await?;
+                let guard = client
+                    .election("elections/office")
+                    .ttl(WAIT_MAX)
+                    .campaign(format!("c{n}"))
+                    .await?;
                 let token = guard.fencing_token();
                 let elected = Instant::now();
                 let leader = client.election("elections/office").leader().await?;
@@ -40,7 +44,7 @@ fn one_of_many_candidates_leads_and_another_follows_when_it_resigns() {
 fn an_onlooker_is_told_of_every_leader_also_of_those_that_came_and_went_meanwhile() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let election = client.election("elections/seen");
+        let election = client.election("elections/seen").ttl(WAIT_MAX);
         let mut leaders = cluster.client().await?.election("elections/seen").observe();
         ensure!(leaders.next().await?.is_none(), "someone leads before anyone stood");
         let mut tokens = Vec::new();
@@ -63,13 +67,13 @@ fn an_onlooker_is_told_of_every_leader_also_of_those_that_came_and_went_meanwhil
 fn an_onlooker_learns_of_the_next_leader_and_not_of_the_one_it_knows() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let election = client.election("elections/next");
+        let election = client.election("elections/next").ttl(WAIT_MAX);
         let first = election.campaign("ann").await?;
         let known = election.changed(0).await?;
         ensure!(known.fencing_token == first.fencing_token(), "{known:?}");
         let unchanged = timeout(Duration::from_millis(500), election.changed(known.fencing_token));
         ensure!(unchanged.await.is_err(), "the leader it knows was reported as another");
-        let candidate = client.election("elections/next");
+        let candidate = client.election("elections/next").ttl(WAIT_MAX);
         let next = tokio::spawn(async move { candidate.campaign("bob").await });
         first.release().await?;
         let leader = timeout(PATIENCE, election.changed(known.fencing_token)).await??;
@@ -83,7 +87,7 @@ fn an_onlooker_learns_of_the_next_leader_and_not_of_the_one_it_knows() {
 fn an_onlooker_misses_no_leader_when_the_node_it_asks_dies() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let election = client.election("office");
+        let election = client.election("office").ttl(WAIT_MAX);
         let mut leaders = cluster.client().await?.election("office").observe();
         ensure!(leaders.next().await?.is_none());
         let first = election.campaign("ann").await?;

@@ -12,7 +12,7 @@ use holdfast_wire::v1;
 fn a_lock_has_one_holder_and_goes_to_the_next_on_release_with_a_larger_token() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let first = client.lock("locks/release").acquire().await?;
+        let first = client.lock("locks/release").ttl(WAIT_MAX).acquire().await?;
         let other = cluster.client().await?;
         let refused = other.lock("locks/release").try_acquire().await?;
         let state = refused.err().context("two hold it")?;

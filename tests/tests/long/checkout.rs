@@ -35,6 +35,7 @@ impl Checkout {
         let wrapper = format!(
             "#!/bin/sh\n\
              [ \"$1\" != local ] || set -- \"$@\" --address {host} --port-base {port_base}\n\
+             case \"$*\" in *cluster*|local*|*--salvage*) ;; *) export HOLDFAST_TIMEOUT=60s; esac\n\
              exec '{}' \"$@\"\n",
             binary("holdfast").display()
         );

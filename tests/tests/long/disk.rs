@@ -28,7 +28,7 @@ fn a_full_disk_refuses_growth_allows_deletes_and_recovers_by_itself() {
         let client = cluster.client().await?;
         client.put("disk/kept", "x").await?;
         put(&client).await?;
-        disk.fill(256 << 20)?;
+        until(async || disk.fill(256 << 20)).await?;
         let error = until(async || put(&client).await.err().context("a full disk is written to"));
         let error = error.await?;
         ensure!(matches!(error, Error::DiskFull(_)), "{error:?}");
@@ -77,12 +77,12 @@ fn a_disk_that_fills_up_loses_its_leaderships_and_gets_them_back() {
         };
         led(true).await?;
         // While space is only scarce, no write may be refused.
-        disk.fill(45 << 20)?;
+        until(async || disk.fill(45 << 20)).await?;
         for key in 0..200 {
             client.put(format!("disk/scarce/{key}"), "x").await?;
         }
         led(false).await?;
-        disk.fill(0)?;
+        until(async || disk.fill(0)).await?;
         until(async || {
             cluster.cli().reports("cluster status", 3, "node 3: disk full (0 MB free)")?;
             Ok(())

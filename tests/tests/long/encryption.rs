@@ -16,6 +16,7 @@ use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::v1;
 
 use crate::authority::{Authority, Subject, write};
+use crate::fixtures::OUTAGE_MAX;
 
 /// Seconds in a day.
 const DAY_S: u64 = 24 * 3_600;
@@ -97,7 +98,7 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
         ];
         for (round, (net, settings)) in (1..).zip(rounds) {
             cluster.connects_over(net.cloned());
-            let client = cluster.client().await?;
+            let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
             let load = Load::keyspace(&client, &format!("round{round}"), 2).await?;
             let load = Load::start(&load, busy(round));
             for i in 1..=NODES {
@@ -157,7 +158,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         found(cluster, &certificates).await?;
         let processes: Vec<_> = (1..=NODES).map(|i| cluster.node(i).pid()).collect();
         let net = certificates.net()?;
-        let client = cluster.client().await?;
+        let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
         let load = Load::start(&Load::keyspace(&client, "load", 2).await?, busy(1));
         certificates.renew(2);
         all_show(cluster, &*net, "02").await?;

@@ -48,8 +48,8 @@ async fn succeeds(cluster: &Cluster, example: &Example) -> Result<()> {
 
 /// Runs the current and the released versions of the example `name`.
 fn runs(name: &str) {
-    // A single node has no elections, which the short TTLs of the examples might not survive.
-    scenario(Options::nodes(1), async |cluster| {
+    // The short TTLs of the examples might not survive an election.
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let mut versions = released(name);
         versions.push(Example { name: name.to_owned(), program: example(name) });
         try_join_all(versions.iter().map(|one| succeeds(cluster, one))).await.map(drop)

@@ -36,8 +36,12 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
             ensure!(state == "empty", "nobody founded it, yet node {i} is {state}");
         }
         cluster.cli().exits("--timeout 1s put k v", 3)?;
-        let founded = until(async || cluster.found().await).await?;
-        ensure!(!founded.already && founded.nodes.len() == 3, "{founded:?}");
+        // An attempt that times out can still take effect.
+        let first = cluster.found().await;
+        let is_repeated = first.is_err();
+        let founded =
+            if is_repeated { until(async || cluster.found().await).await } else { first }?;
+        ensure!((is_repeated || !founded.already) && founded.nodes.len() == 3, "{founded:?}");
         cluster.healthy().await?;
         // The request has no setting for splits, like that of an older client.
         default_has(cluster, 8, Splits::Never).await?;

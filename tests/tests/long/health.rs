@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use holdfast_model::{ClusterMap, ETCD_KEYSPACE, position};
-use holdfast_tests::{Cli, Cluster, Options, ensure_eventually, http_get, scenario, until};
+use holdfast_tests::{
+    Cli, Cluster, Options, ensure_eventually, http_get, in_some_round, scenario, until,
+};
 use holdfast_wire::v1;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -327,8 +329,14 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
         .await?;
         // Nodes load no certificate that has expired already.
         let mut opened = cluster.rpc(3).await?.cluster();
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        certificates.expire(3, now_s + 8);
+        let reloads = || cluster.node(3).log().matches("reloaded the certificates").count();
+        in_some_round("the certificate is loaded before it expires", async |_| {
+            let before = reloads();
+            certificates.expire(3, SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 6);
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            Ok(reloads() > before)
+        })
+        .await?;
         until(async || {
             let unready = opened.status(v1::StatusRequest::default()).await?.into_inner().unready;
             ensure!(unready.contains("has expired"), "{unready:?}");

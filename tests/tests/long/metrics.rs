@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use holdfast_client::{Client, Operation, ReadLevel, Splits};
 use holdfast_tests::{
     Cluster, Options, PATIENCE, WAIT_MAX, files, http_get_as, refusal, scenario, until,
@@ -251,20 +252,20 @@ const STORAGE: [&str; 32] = [
 async fn reach_limits(cluster: &Cluster) -> Result<()> {
     let limits = "--quota 1GiB --quota-keys 1000000 --rate 20 --rate-bytes 1MiB";
     cluster.cli().ok(&format!("keyspace create bounded --ranges 1 {limits}"))?;
-    let mut kv = cluster.rpc(1).await?.kv();
+    let kv = cluster.rpc(1).await?.kv();
     let put = |key: u32| v1::PutRequest {
         keyspace: "bounded".to_owned(),
         key: key.to_string().into(),
         ..Default::default()
     };
-    for key in 0..10_000 {
-        if let Err(refused) = kv.put(put(key)).await {
-            let text = "keyspace \"bounded\" is limited to 20 operations per second";
-            ensure!(refused.message().contains(text), "{refused:?}");
-            return Ok(());
-        }
-    }
-    anyhow::bail!("nothing is refused")
+    until(async || {
+        let puts = (0..100).map(async |key| kv.clone().put(put(key)).await);
+        let refused = try_join_all(puts).await.err().context("nothing is refused")?;
+        let text = "keyspace \"bounded\" is limited to 20 operations per second";
+        ensure!(refused.message().contains(text), "{refused:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// Records a backup that is so old that the next one is late, and every other problem.

@@ -32,7 +32,7 @@ fn no_more_than_its_permits_are_ever_held_and_the_tokens_of_every_slot_grow() {
             let (client, slots) = (cluster.client().await?, slots.clone());
             workers.push(async move {
                 for _ in 0..3 {
-                    let permit = client.semaphore(NAME, 3).acquire().await?;
+                    let permit = client.semaphore(NAME, 3).ttl(WAIT_MAX).acquire().await?;
                     let (slot, token) = (permit.slot(), permit.fencing_token());
                     {
                         let mut slots = slots.lock().expect("no worker panics");
@@ -103,6 +103,7 @@ fn the_permit_of_a_killed_holder_comes_back_after_its_ttl_and_not_before() {
         let other = client.semaphore(NAME, 2).ttl(WAIT_MAX).acquire().await?;
         let line = format!("lock {NAME} --permits 2 --ttl 3s");
         in_some_round("the permit returns after about its TTL", async |_| {
+            let begun = Instant::now();
             let mut doomed = hold(cluster, &line).await?;
             let holders = client.semaphore(NAME, 2).inspect().await?.holders;
             let Some(held) = holders.iter().find(|one| one.slot != other.slot()) else {
@@ -112,6 +113,7 @@ fn the_permit_of_a_killed_holder_comes_back_after_its_ttl_and_not_before() {
             let killed = Instant::now();
             let show = "printenv HOLDFAST_SLOT HOLDFAST_FENCING_TOKEN";
             let printed = cli.ok(&format!("lock {NAME} --permits 2 -- {show}"))?.text();
+            ensure!(begun.elapsed() >= Duration::from_secs(3), "granted before the TTL ended");
             let (slot, token) = printed.trim().split_once('\n').context("slot and token")?;
             ensure!(slot == held.slot.to_string(), "slot {slot} after {held:?}");
             ensure!(token.parse::<u64>()? > held.fencing_token, "{token} after {held:?}");
@@ -148,7 +150,7 @@ fn another_number_of_permits_is_refused_while_anyone_holds_one() {
     const NAME: &str = "semaphores/number";
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
-        let permit = client.semaphore(NAME, 2).acquire().await?;
+        let permit = client.semaphore(NAME, 2).ttl(WAIT_MAX).acquire().await?;
         let refused = client.semaphore(NAME, 5).acquire().await;
         ensure!(matches!(refused, Err(Error::FailedPrecondition(_))), "{refused:?}");
         ensure!(client.semaphore(NAME, 2).inspect().await?.permits == 2);

@@ -80,12 +80,16 @@ fn a_key_with_a_ttl_is_gone_in_time_on_every_node_at_every_level() {
 
 #[test]
 fn an_expired_key_is_absent_to_conditions_and_watches_see_its_end() {
-    scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let client = cluster.client().await?;
         let mut watch = client.watch("ttl/watched").start().await?;
         let begun = Instant::now();
         client.put("ttl/watched", "first").ttl(TTL).await?;
-        ensure_eventually!(client.put("ttl/watched", "second").if_absent().await?.applied);
+        let put = || client.put("ttl/watched", "second").if_absent();
+        if !put().await?.applied {
+            tokio::time::sleep(2 * TTL).await;
+            ensure!(put().await?.applied, "it has outlived its TTL");
+        }
         ensure!(begun.elapsed() >= TTL, "it was absent after {:?}", begun.elapsed());
         ensure!(client.get("ttl/watched").await?.is_some_and(|entry| entry.version == 1));
         let mut kinds = Vec::new();

@@ -6,9 +6,9 @@ pub mod surface;
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cluster, Finished, Running, binary, ensure_eventually};
+use holdfast_tests::{Cluster, Finished, Running, binary, ensure_eventually, until};
 
 /// Writes all `pairs` in one batch, of which every item must succeed.
 pub async fn put_batch<V: Into<bytes::Bytes>>(
@@ -25,9 +25,14 @@ pub async fn hold(cluster: &Cluster, line: &str) -> Result<Running> {
     // The folder is deleted after the test.
     let script = r#"echo $HOLDFAST_FENCING_TOKEN
         while [ -d "$PWD" ] && [ ! -e release ]; do sleep 0.1; done; exit 7"#;
-    let holder = cluster.cli().start(line.split(' ').chain(["--", "sh", "-c", script]))?;
-    ensure_eventually!(holder.has_printed("\n"), "the command has not started");
-    Ok(holder)
+    // After a stall, a lock with a short TTL is lost before the command starts.
+    until(async || {
+        let mut holder = cluster.cli().start(line.split(' ').chain(["--", "sh", "-c", script]))?;
+        ensure_eventually!(holder.has_printed("\n") || !holder.is_running());
+        ensure!(holder.is_running(), "{:?}", holder.finish()?);
+        Ok(holder)
+    })
+    .await
 }
 
 /// Whether `output` is what a page has `shown`, where `…` matches any text.
