@@ -204,7 +204,7 @@ fn an_interrupted_measurement_leaves_none_of_its_nodes_running() {
     let dir = tempfile::tempdir().unwrap();
     // The program starts the `holdfastd` beside it.
     install(dir.path());
-    let server = r"printf '#!/bin/sh\nexec sleep 60\n' >holdfastd && chmod +x holdfastd";
+    let server = r"printf '#!/bin/sh\nexec sleep 300\n' >holdfastd && chmod +x holdfastd";
     assert!(script("", dir.path(), server).status.success());
     let mut bench = Command::new(dir.path().join("holdfast"));
     bench.args(["bench", "restart"]).current_dir(dir.path()).stderr(Stdio::null());

@@ -34,7 +34,7 @@ fn is_ignored(signal: i32) -> bool {
 /// Starts a command under a lock: two processes, one of which has left its session and its parent.
 /// Fails if the lock is lost before they run.
 fn two_under_a_lock(mock: &Mock, dir: &Path, ttl: &str) -> Result<(Child, Vec<i32>), String> {
-    let script = "(setsid sh -c 'echo $$ >>pids; exec sleep 60' &) ; echo $$ >>pids; sleep 60; :";
+    let script = "(setsid sh -c 'echo $$ >>pids; exec sleep 300' &) ; echo $$ >>pids; sleep 300; :";
     let line = ["lock", "x", "--ttl", ttl, "--", "sh", "-c", script];
     let mut command = mock.holdfast(&line);
     let mut child = command.current_dir(dir).stderr(Stdio::null()).spawn().unwrap();

@@ -39,6 +39,7 @@ pub struct State {
     pub is_peer_port: bool,
     /// Whether it exits at the next change of the cluster, before it responds.
     pub dies_over_changes: bool,
+    pub has_died: bool,
     /// Whether scans omit the current time of the ranges, as in an earlier release.
     pub omits_time: bool,
     pub refuses_renewals: bool,
@@ -246,6 +247,7 @@ impl Member {
     /// Responds to a change of the cluster, unless the node dies over it.
     fn change<R>(&self, response: R) -> Answer<R> {
         if self.state().dies_over_changes {
+            self.state().has_died = true;
             self.exit.notify_one();
             return Silence;
         }

@@ -2,16 +2,18 @@
 #![allow(clippy::disallowed_types)] // files are given as standard input
 
 use std::fs::File;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Output;
 
 use crate::mock::Mock;
 use crate::support::{holdfast, refusing, stderr};
 
-/// Runs the program against a port that refuses connections.
+/// Runs the program against a port that never answers.
 fn without_node(arguments: &[&str]) -> Output {
-    let (free, _held) = refusing();
-    holdfast(&free, &["--timeout", "100ms"]).args(arguments).output().unwrap()
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    holdfast(&address, &["--timeout", "100ms"]).args(arguments).output().unwrap()
 }
 
 fn refusal(arguments: &[&str]) -> String {
