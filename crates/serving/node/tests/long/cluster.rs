@@ -12,28 +12,38 @@ use holdfast_journal::GroupId;
 use holdfast_model::{Compaction, RangeId, ReplicaId};
 use holdfast_node::registry::RegistryError;
 use holdfast_replica::Role;
-use holdfast_runtime::timeout;
+use holdfast_runtime::{sleep, timeout};
 use holdfast_testnode::eventually;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1::{
     self, ErrorCode, cluster_client::ClusterClient, lock_client::LockClient, watch_request,
 };
-use tokio::sync::{Mutex, MutexGuard};
 use tokio_stream::StreamExt;
 use tonic::Code;
 
 use super::checks::check;
 use super::harness::{Running, get, level, put, refused};
 
-/// One cluster at a time: three nodes of ten ranges each are enough for a small machine.
-static TURN: Mutex<()> = Mutex::const_new(());
+/// The right to run a cluster. It is a bound socket, so that it also excludes other processes.
+pub type Turn = std::net::UdpSocket;
 
-pub async fn three() -> (MutexGuard<'static, ()>, Vec<Running>) {
+/// Waits until no other cluster runs: three nodes of ten ranges are enough for a small machine.
+async fn take_turn() -> Turn {
+    for _ in 0..12_000 {
+        if let Ok(turn) = Turn::bind("127.45.0.1:17400") {
+            return turn;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    panic!("UDP port 17400 has been in use for ten minutes");
+}
+
+pub async fn three() -> (Turn, Vec<Running>) {
     cluster_of(3).await
 }
 
-pub async fn cluster_of(count: usize) -> (MutexGuard<'static, ()>, Vec<Running>) {
-    let turn = TURN.lock().await;
+pub async fn cluster_of(count: usize) -> (Turn, Vec<Running>) {
+    let turn = take_turn().await;
     let mut nodes = Vec::new();
     for _ in 0..count {
         nodes.push(Running::empty().await);
@@ -43,10 +53,8 @@ pub async fn cluster_of(count: usize) -> (MutexGuard<'static, ()>, Vec<Running>)
 }
 
 /// Starts a node with two reactors for each of `clocks`.
-pub async fn cluster_on(
-    clocks: impl IntoIterator<Item = Arc<dyn Clock>>,
-) -> (MutexGuard<'static, ()>, Vec<Running>) {
-    let turn = TURN.lock().await;
+pub async fn cluster_on(clocks: impl IntoIterator<Item = Arc<dyn Clock>>) -> (Turn, Vec<Running>) {
+    let turn = take_turn().await;
     let mut nodes = Vec::new();
     for clock in clocks {
         nodes.push(Running::on_clock(clock).await);
@@ -56,8 +64,8 @@ pub async fn cluster_on(
 }
 
 /// Starts three nodes with short logs and slow snapshots: a returning node catches up slowly.
-pub async fn three_forgetful() -> (MutexGuard<'static, ()>, Vec<Running>) {
-    let turn = TURN.lock().await;
+pub async fn three_forgetful() -> (Turn, Vec<Running>) {
+    let turn = take_turn().await;
     let mut nodes = Vec::new();
     for _ in 0..3 {
         nodes.push(Running::forgetful().await);
@@ -67,8 +75,8 @@ pub async fn three_forgetful() -> (MutexGuard<'static, ()>, Vec<Running>) {
 }
 
 /// Starts three nodes, the last of which considers its disk full.
-pub async fn cluster_with_full_disk() -> (MutexGuard<'static, ()>, Vec<Running>) {
-    let turn = TURN.lock().await;
+pub async fn cluster_with_full_disk() -> (Turn, Vec<Running>) {
+    let turn = take_turn().await;
     let nodes = vec![Running::empty().await, Running::empty().await, Running::full().await];
     found(&nodes).await;
     (turn, nodes)
@@ -132,7 +140,7 @@ async fn a_node_with_a_full_disk_leads_nothing_and_the_others_serve_everything()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_founder_founds_no_second_cluster_beside_its_own() {
-    let _turn = TURN.lock().await;
+    let _turn = take_turn().await;
     let mut nodes = Running::seeded(3).await;
     let all: Vec<_> = nodes.iter().map(Running::peer_address).collect();
     let found = async |node: &Running, peer_addresses: &[String]| {

@@ -63,7 +63,7 @@ async fn a_lease_keeps_its_keys_while_it_is_renewed_and_takes_them_along() {
     race(Running::single, async |running, scale| {
         let mut kv = running.kv().await;
         let mut lease = LeaseClient::new(running.channel().await);
-        let ttl_ms = 4_000 * scale;
+        let ttl_ms = 2_000 * scale;
         let grant = v1::LeaseGrantRequest { ttl_ms, key: "{t}a".into(), ..Default::default() };
         let id = lease.grant(grant).await.unwrap().into_inner().lease_id;
         let bound = v1::PutRequest { lease_id: id, ..put("{t}a", "x") };
@@ -73,7 +73,7 @@ async fn a_lease_keeps_its_keys_while_it_is_renewed_and_takes_them_along() {
         state.found.then_some(())?;
         assert!(state.granted_ttl_ms == ttl_ms && state.keys == ["{t}a"]);
         for _ in 0..3 {
-            sleep(Duration::from_millis(1_500 * scale)).await;
+            sleep(Duration::from_millis(750 * scale)).await;
             let renew = v1::LeaseKeepAliveRequest { lease_id: id, ..Default::default() };
             let mut answers =
                 lease.keep_alive(tokio_stream::once(renew)).await.unwrap().into_inner();
@@ -180,7 +180,7 @@ async fn a_wait_ends_with_the_deadline_and_gives_the_place_up() {
         request.set_timeout(Duration::from_millis(800 * scale));
         let answer = lock.acquire(request).await.ok()?.into_inner();
         assert!(!answer.acquired && answer.state.unwrap().owner == vec![1; 16]);
-        (waiters(&mut lock, "l").await == 0).then_some(())?;
+        assert_eq!(waiters(&mut lock, "l").await, 0);
         Some(())
     })
     .await;
