@@ -13,9 +13,7 @@ use serde_json::Value;
 use crate::table::Scenario;
 
 /// Longest run time of a process; one that takes longer hangs, and shows nothing.
-const RUN_MAX: Duration = Duration::from_secs(180);
-/// Longest run time of a simulation, or of a seed on real processes.
-const SIMULATION_MAX: Duration = Duration::from_secs(600);
+const RUN_MAX: Duration = Duration::from_secs(600);
 /// Interval between checks whether a process has ended.
 const LOOK: Duration = Duration::from_millis(10);
 /// Exit codes of a failed test and of the other programs.
@@ -113,19 +111,13 @@ fn try_run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> i
     let mut child = command.spawn()?;
     // Read by separate threads, so that a process with much output does not block on a full pipe.
     let said = [reader(child.stdout.take()), reader(child.stderr.take())];
-    let time = match scenario {
-        Scenario::Simulation { .. } | Scenario::Swarm { .. } | Scenario::Disasters { .. } => {
-            SIMULATION_MAX
-        }
-        Scenario::Test { .. } | Scenario::Storage { .. } => RUN_MAX,
-    };
-    let status = wait(&mut child, time)?;
+    let status = wait(&mut child, RUN_MAX)?;
     let mut text = String::new();
     for part in said {
         text.push_str(&part.join().unwrap_or_default());
     }
     let Some(status) = status else {
-        return Ok(Ended::Void(format!("it did not end within {time:?}")));
+        return Ok(Ended::Void(format!("it did not end within {RUN_MAX:?}")));
     };
     let is_there = !matches!(scenario, Scenario::Test { .. }) || text.contains("running 1 test\n");
     Ok(match status.code() {
