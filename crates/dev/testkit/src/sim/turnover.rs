@@ -453,7 +453,6 @@ impl Turnover {
 }
 
 /// Returns the id of a machine's node; `None` if it is not up or belongs to no cluster.
-/// Returns the id of a machine's node, if it is up and has one.
 pub fn id_of(cluster: &Cluster, machine: usize) -> Option<u64> {
     cluster.node(machine).map(|node| node.status().node_id).filter(|id| *id > 0)
 }

@@ -374,6 +374,7 @@ mod tests {
     #[test]
     fn hole_in_a_map_and_an_unfinished_split_are_noticed() {
         let (verdict, _) = scheduled(1, Options::scripted(1), |cluster| {
+            let _marks = holdfast_env::marks::listen();
             found(cluster, 1, Splits::Manual)?;
             let mut invariants = Invariants::default();
             let mut stage = Stage { cluster, invariants: &mut invariants, ledgers: None };
