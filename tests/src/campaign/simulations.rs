@@ -244,7 +244,7 @@ impl Run {
             fs::write(directory.join("history.jsonl"), bytes)?;
         }
         let counts = [
-            ("faults", report.faults.len() as u64),
+            ("random faults", report.faults.len() as u64),
             ("successful requests", report.outcomes.succeeded),
             ("requests of unknown outcome", report.outcomes.unknown),
             (SECONDS, report.elapsed.as_secs()),
