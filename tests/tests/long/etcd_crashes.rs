@@ -218,12 +218,12 @@ fn a_thousand_watches_miss_nothing_and_repeat_nothing_when_their_leader_dies() {
         let endpoints = cluster.endpoints();
         let begin = kv(&endpoints[0]).await?.range(one("w/")).await?.into_inner();
         let from = begin.header.context("no header")?.revision + 1;
-        let (end, until) = watch::channel(0);
+        let (end, last) = watch::channel(0);
         let mut followers = Vec::new();
         for stream in 0..STREAMS {
             let of = |n: usize| ((format!("w/{n:04}/"), format!("w/{n:04}0")), Vec::new());
             let watches = (stream..WATCHES).step_by(STREAMS).map(of).collect();
-            let (endpoints, until) = (endpoints.clone(), until.clone());
+            let (endpoints, until) = (endpoints.clone(), last.clone());
             let follower = Follower { endpoints, at: stream % 3, watches, from, until };
             followers.push(tokio::spawn(follower.run()));
         }

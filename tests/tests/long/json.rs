@@ -5,9 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_tests::{Finished, Options, Running, binary, scenario, until};
-use serde_json::{Deserializer, Value, json};
+use serde_json::{Value, json};
 
-use crate::checkout::{Checkout, read};
+use crate::checkout::{Checkout, PATH, read};
+use crate::fixtures::documents;
 use crate::support::surface::{entries, is_whole};
 
 /// Stands for any value, for further fields, and for further documents.
@@ -60,11 +61,6 @@ fn examples(page: &str) -> Result<Vec<Example>> {
         shown.push('\n');
     }
     Ok(examples)
-}
-
-fn documents(text: &str) -> Result<Vec<Value>> {
-    let documents = Deserializer::from_str(text).into_iter::<Value>();
-    documents.collect::<Result<Vec<_>, _>>().with_context(|| text.to_owned())
 }
 
 /// Requires that `real` has the shape of `shown`: the same fields, of the same types. A missing
@@ -211,7 +207,8 @@ fn every_released_field_is_on_the_page() -> Result<()> {
     for name in commands()? {
         let mut fields = BTreeSet::new();
         for example in examples.iter().filter(|example| example.runs(&name)) {
-            example.documents()?.iter().for_each(|document| add_fields(document, &mut fields));
+            let shown = documents(example.results.trim_end_matches("\n…\n"))?;
+            shown.iter().for_each(|document| add_fields(document, &mut fields));
         }
         present.extend(fields.iter().map(|field| format!("{name}: {field}")));
     }
