@@ -110,10 +110,10 @@ test-clients: ## lint, test and install the SDKs for Python and Go (CHECKS="lint
 	@tests/clients $(or $(CHECKS),lint test install)
 
 lint: lint-code lint-docs ## check formatting, style rules, clippy, dependencies and documentation
-	@$(CARGO) test --quiet -p holdfast-tidy --test all
 
-lint-code: ### check formatting, clippy and dependencies
+lint-code: ### the same without the documentation
 	@$(CARGO) fmt --all --check
+	@$(CARGO) test --quiet -p holdfast-tidy --test all
 	@$(CARGO) clippy $(ALL_TARGETS) --quiet -- -D warnings
 	@$(CARGO) clippy $(STORAGE) --all-targets --quiet -- -D warnings
 	@tests/dependencies
