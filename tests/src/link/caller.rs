@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+
 /// The process ids of nodes, by node number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Callers {
@@ -40,6 +42,9 @@ impl Callers {
     /// Returns the inode of the socket that is bound to `own` and connected to `other`; `None` if
     /// no process has it any more.
     fn inode(&self, own: SocketAddr, other: SocketAddr) -> Option<String> {
+        if let Some(inode) = look_up(own, other) {
+            return (inode != 0).then(|| inode.to_string());
+        }
         let (own, other) = (hexadecimal(own)?, hexadecimal(other)?);
         let asked = Instant::now();
         let mut sockets = self.sockets.lock().unwrap_or_else(PoisonError::into_inner);
@@ -54,6 +59,37 @@ impl Callers {
             is_it.then(|| words.nth(6).filter(|inode| *inode != "0").map(str::to_owned))?
         })
     }
+}
+
+/// Asks the kernel for the inode of one socket, which is 0 if it is closed; see sock_diag(7).
+/// Returns `None` if the kernel does not know the socket, or the request.
+///
+/// On a busy machine, reading the whole table takes longer than a node waits for a connection.
+fn look_up(own: SocketAddr, other: SocketAddr) -> Option<u32> {
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
+    let (SocketAddr::V4(own), SocketAddr::V4(other)) = (own, other) else { return None };
+    let mut request = [0_u8; 72];
+    // `nlmsghdr`: the length, the type, and NLM_F_REQUEST.
+    request[..4].copy_from_slice(&72_u32.to_ne_bytes());
+    request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY);
+    request[6..8].copy_from_slice(&1_u16.to_ne_bytes());
+    // `inet_diag_req_v2`: AF_INET, IPPROTO_TCP, any state, both ends, and no cookie.
+    request[16..18].copy_from_slice(&[2, 6]);
+    request[20..24].fill(0xff);
+    request[24..26].copy_from_slice(&own.port().to_be_bytes());
+    request[26..28].copy_from_slice(&other.port().to_be_bytes());
+    request[28..32].copy_from_slice(&own.ip().octets());
+    request[44..48].copy_from_slice(&other.ip().octets());
+    request[64..].fill(0xff);
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let protocol = Some(netlink::SOCK_DIAG);
+    let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol).ok()?;
+    rustix::io::write(&kernel, &request).ok()?;
+    // `nlmsghdr` and `inet_diag_msg`, which ends with the inode.
+    let mut response = [0_u8; 88];
+    rustix::io::read(&kernel, &mut response[..]).ok()?;
+    let inode = u32::from_ne_bytes(*response.last_chunk()?);
+    (response[4..6] == SOCK_DIAG_BY_FAMILY).then_some(inode)
 }
 
 /// Returns an address in the format of the system's table: the IP address as a number in memory

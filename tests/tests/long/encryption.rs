@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
+use holdfast_testkit::workload::Plan;
 use holdfast_tests::{
     Cluster, Load, Options, Rpc, Running, busy, ensure_eventually, scenario, until,
 };
@@ -100,9 +101,11 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
             cluster.connects_over(net.cloned());
             let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
             let load = Load::keyspace(&client, &format!("round{round}"), 2).await?;
-            let load = Load::start(&load, busy(round));
+            // Most of the time passes in restarts, which a light load notices as well.
+            let plan = Plan { pause_max: Duration::from_millis(500), ..busy(round) };
+            let load = Load::start(&load, plan);
             for i in 1..=NODES {
-                load.acknowledges(35).await?;
+                load.acknowledges(20).await?;
                 cluster.node_mut(i).stop().await?;
                 let arguments = settings.map(|more| certificates.arguments(i, more));
                 cluster.node_mut(i).set_arguments(arguments.unwrap_or_default());

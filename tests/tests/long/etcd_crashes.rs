@@ -121,7 +121,8 @@ impl Follower {
         let opened = client.watch(ReceiverStream::new(receiver)).await;
         let mut answers = opened.map_err(|_| Broken)?.into_inner();
         let mut until = self.until.clone();
-        let mut look = tokio::time::interval(PAUSE);
+        let mut look = tokio::time::interval(Duration::from_secs(1));
+        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 answer = next(&mut answers) => {

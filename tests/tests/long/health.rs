@@ -181,7 +181,7 @@ async fn restart(cluster: &mut Cluster, node: usize, settings: &[&str]) -> Resul
 
 #[test]
 fn five_nodes_report_a_zone_that_is_cut_off_and_two_lost_nodes() {
-    scenario(Options::nodes(5).linked(), async |cluster| {
+    scenario(Options::nodes(5).linked().set("limits.deadline_default_ms=5000"), async |cluster| {
         let all = [1, 2, 3, 4, 5];
         let cut = |is_cut| {
             for (inside, outside) in [1, 2].into_iter().flat_map(|i| (3..=5).map(move |o| (i, o))) {

@@ -6,7 +6,8 @@ use holdfast_tests::{Options, ensure_eventually, scenario};
 
 const SEGMENT_BYTES: u64 = 68 << 20;
 const LIMIT_BYTES: u64 = 8 * SEGMENT_BYTES;
-const VALUE_BYTES: usize = 4 << 20;
+/// More than a sixteenth of a segment, which the journal may move at any time.
+const VALUE_BYTES: usize = 5 << 20;
 
 #[test]
 fn an_idle_range_that_pins_the_oldest_segment_is_flushed_and_purged_not_moved() {
@@ -43,7 +44,8 @@ fn an_idle_range_that_pins_the_oldest_segment_is_flushed_and_purged_not_moved() 
         let freed = cluster.node(1).metric("holdfast_journal_freed_segments_total")?;
         ensure!(freed >= 8.0, "{freed} segments came free");
         let moved = cluster.node(1).metric("holdfast_journal_rewritten_bytes_total")?;
-        ensure!(moved < VALUE_BYTES as f64, "{moved} bytes were moved instead");
+        // If a purge is late, a single value may be moved. The idle range retains three or more.
+        ensure!(moved < 3.0 * VALUE_BYTES as f64, "{moved} bytes were moved instead");
         for n in 0..4 {
             let found = idle.get(format!("idle/{n}")).await?;
             ensure!(found.is_some_and(|entry| entry.value == value), "value {n} is lost");

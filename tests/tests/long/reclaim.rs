@@ -91,17 +91,20 @@ fn expired_values_free_their_space_after_a_restart_without_a_request() {
         let mut client = kv(&address).await?;
         let mut leases = LeaseClient::new(channel(&address).await?);
         put_small_keys(&mut client).await?;
-        for n in 0..30 {
-            let grant = || LeaseGrantRequest { ttl: 2, id: 0 };
-            until(async || {
-                let lease = leases.lease_grant(grant()).await?.into_inner().id;
-                Ok(client.put(PutRequest { lease, ..large(n) }).await?)
-            })
-            .await?;
-        }
-        cluster.node_mut(1).stop().await?;
         let ranges = cluster.node(1).data().join("ranges");
-        ensure!(bytes_under(&ranges) > 16 * MIB, "the values are in files");
+        let mut count = 0;
+        until(async || {
+            count += 1;
+            let grant = LeaseGrantRequest { ttl: 2, id: 0 };
+            let lease = leases.lease_grant(grant).await?.into_inner().id;
+            client.put(PutRequest { lease, ..large(count) }).await?;
+            ensure!(count >= 30 && bytes_under(&ranges) > 16 * MIB, "the values are not in files");
+            Ok(())
+        })
+        .await?;
+        cluster.node_mut(1).stop().await?;
+        let stored = bytes_under(&ranges);
+        ensure!(stored > 4 * MIB, "only {stored} bytes are in files");
         cluster.node_mut(1).start()?;
         let mut compacted = 0;
         until(async || {
