@@ -17,7 +17,6 @@ use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_wire::v1;
 
 use crate::authority::{Authority, Subject, write};
-use crate::fixtures::OUTAGE_MAX;
 
 /// Seconds in a day.
 const DAY_S: u64 = 24 * 3_600;
@@ -99,7 +98,7 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
         ];
         for (round, (net, settings)) in (1..).zip(rounds) {
             cluster.connects_over(net.cloned());
-            let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
+            let client = cluster.client().await?;
             let load = Load::keyspace(&client, &format!("round{round}"), 2).await?;
             // Most of the time passes in restarts, which a light load notices as well.
             let plan = Plan { pause_max: Duration::from_millis(500), ..busy(round) };
@@ -161,7 +160,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         found(cluster, &certificates).await?;
         let processes: Vec<_> = (1..=NODES).map(|i| cluster.node(i).pid()).collect();
         let net = certificates.net()?;
-        let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
+        let client = cluster.client().await?;
         let load = Load::start(&Load::keyspace(&client, "load", 2).await?, busy(1));
         certificates.renew(2);
         all_show(cluster, &*net, "02").await?;

@@ -1,15 +1,12 @@
 //! Settings and data that several tests use.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use holdfast_testkit::Random;
 use serde_json::{Deserializer, Value};
 
-/// Deadline of a load whose requests must outlast planned changes, such as a rolling restart.
-pub const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// Settings with which a node considers its disk full, regardless of the free space.
 pub const FULL_DISK: [&str; 3] = [
     "disk.read_only_below_bytes=1000000000000000",

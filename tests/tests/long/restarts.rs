@@ -13,7 +13,6 @@ use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use holdfast_wire::v1;
 use tokio::task::JoinHandle;
 
-use crate::fixtures::OUTAGE_MAX;
 use crate::support::put_batch;
 
 /// Number of keys that a slow reader counts, in thousands.
@@ -22,7 +21,7 @@ const SLOW_PAGES: usize = 30;
 #[test]
 fn a_rolling_restart_fails_no_call_of_a_running_client() {
     scenario(Options::nodes(3), async |cluster| {
-        let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
+        let client = cluster.client().await?;
         let load = Load::start(&Load::keyspace(&client, "load", 4).await?, busy(1));
         for i in 1..=3 {
             load.acknowledges(50).await?;

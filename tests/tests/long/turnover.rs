@@ -10,7 +10,6 @@ use holdfast_tests::{
 use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, MapRequest, NodeStanding, Range};
 use tokio::time::sleep;
 
-use crate::fixtures::OUTAGE_MAX;
 use crate::restarts::delay_the_end;
 
 /// The shortest `cluster.dead_after_ms` that a node accepts.
@@ -35,7 +34,7 @@ async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
 
 /// Starts clients of every workload, which work slowly enough to go on until the end of a test.
 async fn work(cluster: &Cluster) -> Result<Load> {
-    let client = cluster.client().await?.with_deadline(OUTAGE_MAX)?;
+    let client = cluster.client().await?;
     let pause_max = Duration::from_millis(600);
     let plan = Plan { kinds: Kind::ALL.into(), pause_max, ..busy(1) };
     Ok(Load::start(&Load::keyspace(&client, "load", 4).await?, plan))
