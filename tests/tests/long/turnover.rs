@@ -143,7 +143,7 @@ async fn the_first_hands_over(cluster: &mut Cluster) -> Result<()> {
 #[test]
 fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
     // A pending request delays a stop for half of this time.
-    let options = Options::single().set("shutdown.deadline_ms=120000");
+    let options = Options::single().slow_elections().set("shutdown.deadline_ms=120000");
     scenario(options, async |cluster| {
         let load = work(cluster).await?;
         load.acknowledges(50).await?;
@@ -160,7 +160,7 @@ fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
 
 #[test]
 fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
-    scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
         let load = work(cluster).await?;
         for _ in 0..2 {
             let i = cluster.add_node().await?;

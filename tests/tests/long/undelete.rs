@@ -171,13 +171,7 @@ fn deletion_before_the_period_stays_and_an_uncertain_one_needs_a_choice() {
         let start = Instant::now() + Duration::from_millis(20);
         sleep(PRECISION).await;
         etcd.put(21..22, "mistake").await?;
-        // A slow start of the process shortens the period, so longer ones are tried as well.
-        let mut delays = (0..15_u32).cycle().map(|step| step * Duration::from_millis(50));
-        let refusal = until(async || {
-            let period = since(start - delays.next().unwrap_or_default());
-            etcd.undelete(&format!("{period} --dry-run"), 2)
-        })
-        .await?;
+        let refusal = until(async || etcd.undelete(&since(start), 2)).await?;
         ensure!(refusal.to_string().contains("k/20"), "{refusal}");
         etcd.undelete(&format!("{} --allow-partial", since(start)), 1)?;
         etcd.undelete_since(start, "--include-uncertain", 20).await?;
