@@ -32,8 +32,11 @@ fn production_is_optimized_throughout() {
     let dist = table(&manifest, "profile.dist");
     assert_eq!(dist, [r#"inherits = "release""#, "opt-level = 3", r#"lto = "fat""#]);
     let mut found = table(&manifest, "profile.release.package");
+    let undone = table(&manifest, "profile.dist.package");
+    found.retain(|setting| !undone.contains(&setting.replace(" = 0", " = 3").as_str()));
+    found.extend(undone);
     found.retain(|setting| !setting.ends_with(".opt-level = 3"));
-    let starts = ["[profile.release.package.", "[profile.dist."];
+    let starts = ["[profile.release.package.", "[profile.dist.package."];
     found.extend(manifest.lines().filter(|line| starts.iter().any(|s| line.starts_with(s))));
     none(found.into_iter().map(str::to_owned).collect(), "`dist` would optimize less:");
 }
