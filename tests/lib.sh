@@ -59,6 +59,7 @@ need_tool() {
   directory=$(conda_install "$2") ||
     skip "$1 is not on the PATH, and $2 could not be installed with micromamba"
   PATH=$PATH:$directory
+  command -v "$1" >/dev/null || skip "$1 is neither on the PATH nor in the package $2"
 }
 
 # Skips without Go. All modules get the same caches and flags, so that gRPC is compiled only once.
