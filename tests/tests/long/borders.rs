@@ -166,17 +166,17 @@ fn no_value_in_a_request_of_the_etcd_api_harms_a_node_with_or_without_users() {
         let rpc = cluster.rpc(1).await?;
         let methods = borders::methods(holdfast_wire::etcd::DESCRIPTORS)?;
         let around = surroundings(&rpc, "guarded", v1::KeyspaceKind::Etcd).await?;
-        let nobody = Caller { keyspace: Some(around.keyspace.clone()), token: None };
-        let around = elected(&rpc, &nobody, around).await?;
-        ask_all(cluster, &methods, &nobody, &around, true).await?;
+        let anonymous = Caller { keyspace: Some(around.keyspace.clone()), token: None };
+        let around = elected(&rpc, &anonymous, around).await?;
+        ask_all(cluster, &methods, &anonymous, &around, true).await?;
         let token = with_users(&rpc, &around.keyspace).await?;
         // Before the requests with a token, because those change everything.
-        ask_all(cluster, &methods, &nobody, &around, false).await?;
+        ask_all(cluster, &methods, &anonymous, &around, false).await?;
         let mut native = borders::methods(v1::DESCRIPTORS)?;
         // Users of a keyspace have no permissions that concern the cluster.
         native.retain(|method| method.parent_service().name() != "Cluster");
-        ask_all(cluster, &native, &nobody, &around, false).await?;
-        let root = Caller { token: Some(token), ..nobody };
+        ask_all(cluster, &native, &anonymous, &around, false).await?;
+        let root = Caller { token: Some(token), ..anonymous };
         ask_all(cluster, &native, &root, &around, false).await?;
         let around = elected(&rpc, &root, around).await?;
         ask_all(cluster, &methods, &root, &around, true).await

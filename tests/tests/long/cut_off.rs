@@ -25,7 +25,7 @@ const HOUR_MS: i64 = 3_600_000;
 async fn cut_leader_off(cluster: &Cluster, client: &Client, key: &str) -> Result<usize> {
     let (leader, range) = cluster.leader_of(client, key).await?;
     cluster.cut_off(leader, true);
-    ensure_eventually!(cluster.leader(range).await? != leader, "nobody else leads yet");
+    ensure_eventually!(cluster.leader(range).await? != leader, "no new leader yet");
     Ok(leader)
 }
 
@@ -42,7 +42,7 @@ fn a_candidate_leads_though_the_node_that_told_it_of_the_queue_was_cut_off() {
             ensure_eventually!(ann.scan(queue.clone()).collect().await?.len() == 2);
             let alone = cut_leader_off(cluster, &ann, &queue).await?;
             first.release().await?;
-            let second = timeout(PATIENCE, candidate).await.context("nobody leads")???;
+            let second = timeout(PATIENCE, candidate).await.context("no leader")???;
             second.release().await?;
             cluster.cut_off(alone, false);
             cluster.healthy().await?;

@@ -68,7 +68,7 @@ fn no_lease_read_is_stale_under_wrong_clocks_pauses_and_restarts() {
     let report = run_leases(1, SCHEDULES);
     assert_eq!(report.violation, None);
     assert_eq!((report.schedules, report.stale), (SCHEDULES, 0));
-    assert!(report.endangered > 0, "no leader was asked that nobody heard");
+    assert!(report.endangered > 0, "no isolated leader received a read");
     assert!(report.deposed > 0, "no leader was deposed before its first read after sleep");
 }
 
@@ -78,7 +78,7 @@ test_seeds! {
     seeds_that_once_found_something_find_nothing_now, replay:
     // A batch whose first attempt had run was reported as failed, for its second one was refused.
     seed_16(Options::of, 30)
-    // Entries that no room of the journal could take at once were waited with for ever.
+    // Entries that did not fit into the journal at once waited indefinitely.
     seed_223(Options::of, 30)
     // Entries whose sync had failed were read back after a restart, and gone after a power cut.
     seed_249(Options::of, 30)
@@ -91,9 +91,9 @@ test_seeds! {
     // A lease ended early after a stop of all nodes: messages from before a silence had taken range
     // time back.
     seed_159(Options::of, 16)
-    // Replicas whose turn to be opened had not come at a start were left out for good.
+    // Replicas that were still queued at startup were never opened.
     seed_61(Options::of, 30)
-    // Replicas that found the queue of the disk full while they were opened were left out for good.
+    // Opening a replica was never retried if the disk queue was full.
     seed_24(Options::of, 24)
     // A watch that could be opened but not read was opened again without end.
     seed_1011(Options::harsh, 60)
