@@ -9,4 +9,4 @@
 //! Must never know: any code.
 //!
 //! Invariants:
-//! * Neither the two binaries nor the SDK are built with it.
+//! * Neither the two binaries nor the SDK depend on it, except in their tests.
