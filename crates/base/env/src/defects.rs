@@ -53,6 +53,8 @@ pub enum Part {
     Backup,
     /// Ranges that split.
     Splits,
+    /// Transactions and snapshots across ranges.
+    Transactions,
 }
 
 /// A name that no defect has, or a defect requested from a program built without them.
@@ -343,6 +345,76 @@ table! {
             "A parent publishes its lower half before the map has the child.";
         HALVES_COUNT_DOUBLE = "halves-count-double":
             "Both halves report the size of the whole range.";
+    }
+    Transactions {
+        COMPARE_UNCLAIMED = "compare-unclaimed":
+            "A part does not claim the keys that it only compares.";
+        WRITE_IGNORES_CLAIM = "write-ignores-claim":
+            "A write is applied although a transaction has claimed its key.";
+        READ_IGNORES_CLAIM = "read-ignores-claim":
+            "A linearizable read does not wait for an exclusive claim on its key.";
+        LATER_CLAIM_IGNORED = "later-claim-ignored":
+            "A read of one range waits only for the claims that it finds first.";
+        CLAIMED_KEY_EXPIRES = "claimed-key-expires":
+            "A key is removed by its TTL although a transaction has claimed it.";
+        TTL_CLAIM_SHARED = "ttl-claim-shared":
+            "The claim on a key with a TTL that was read lets readers pass.";
+        CLAIMED_LEASE_ENDS = "claimed-lease-ends":
+            "A lease expires although a transaction has claimed it.";
+        ABORT_AFTER_UNKNOWN = "abort-after-unknown":
+            "A coordinator aborts its parts although its decision may still be applied.";
+        ABORT_WHILE_RUNNING = "abort-while-running":
+            "The home resolves an attempt that is still running.";
+        DECIDE_IN_LATER_TERM = "decide-in-later-term":
+            "A decision is applied in a later term than that of its attempt.";
+        DECIDE_FORWARDED = "decide-forwarded":
+            "A coordinator that no longer leads sends its decision to the new leader.";
+        ATTEMPT_ENDS_BY_CLOCK = "attempt-ends-by-clock":
+            "An attempt counts as aborted after some time, although it can still decide.";
+        FORGOTTEN_EARLY = "forgotten-early":
+            "A decision is deleted before all parts have finished.";
+        NO_RESOLVER = "no-resolver":
+            "A part never asks its home for the decision.";
+        PREPARE_RESENT = "prepare-resent":
+            "A coordinator repeats a prepare whose outcome is unknown.";
+        DECIDE_IGNORES_SESSION = "decide-ignores-session":
+            "A decision is applied without asking the session.";
+        REFUSAL_NOT_DECIDED = "refusal-not-decided":
+            "A coordinator returns the refusal of a part without asking the session.";
+        HOME_FOLLOWS_SESSION = "home-follows-session":
+            "The home of a transaction is whichever of its ranges has the session.";
+        SESSION_NOT_PROVIDED = "session-not-provided":
+            "A session that is open at a written key is not opened at the home.";
+        END_NOT_PASSED_ON = "end-not-passed-on":
+            "A session that has ended at the home stays open at the written keys.";
+        ANSWER_BEFORE_FINISH = "answer-before-finish":
+            "A transaction is acknowledged before all of its parts have finished.";
+        YOUNGER_WAITS = "younger-waits":
+            "An attempt waits for the claims of an older one.";
+        SPLIT_WHILE_PREPARED = "split-while-prepared":
+            "A range splits while it stores a part.";
+        RESOLVED_BY_PARENT = "resolved-by-parent":
+            "A parent resolves an attempt whose home is its child.";
+        NO_DRAIN = "no-drain":
+            "A cut does not wait until decided transactions have finished.";
+        MARKS_NOT_COMPARED = "marks-not-compared":
+            "A cut is accepted although it has a decision and a part of one attempt.";
+        SUSPENDED_REFUSES = "suspended-refuses":
+            "A suspended range refuses to finish transactions.";
+        NARROWED_KEEPS_PART = "narrowed-keeps-part":
+            "A range that a recovery narrows keeps its parts.";
+        MISSING_PART_AWAITED = "missing-part-awaited":
+            "A range does not confirm the finish of a part that it does not have.";
+        MISSING_PART_SUCCEEDS = "missing-part-succeeds":
+            "A transaction is acknowledged although the results of a part are missing.";
+        REPLAYED_AFTER_TERM = "replayed-after-term":
+            "Replayed results are returned although the home is in a later term.";
+        SWAP_WITH_PARTS = "swap-with-parts":
+            "A keyspace is replaced while one of its ranges stores a part.";
+        READ_CHECKS_ONE_RANGE = "read-checks-one-range":
+            "The second round of a snapshot asks only one range.";
+        READ_COMPARES_VALUES = "read-compares-values":
+            "The second round of a snapshot compares values instead of versions.";
     }
 }
 

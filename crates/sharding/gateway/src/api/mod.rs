@@ -32,7 +32,7 @@ pub use kv::{
     BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Get, GetResult, History,
     ItemFound, ItemWritten, Kv, Scan, ScanPage, SessionTag, Watch, WatchItem, Write,
 };
-pub use observe::{Observer, Operation, Silent, level_name};
+pub use observe::{Observer, Operation, Silent, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
 pub use crate::gateway::Gateway;

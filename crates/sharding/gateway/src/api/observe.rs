@@ -73,6 +73,23 @@ pub fn level_name(level: ReadLevel) -> &'static str {
     }
 }
 
+/// An event of transactions and snapshots across ranges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TxnEvent {
+    /// An attempt that this node coordinates ran one of its branches.
+    Committed,
+    /// Such an attempt was aborted because it gave way to another request.
+    Conflict,
+    /// Such an attempt was aborted for another reason, or its outcome is unknown.
+    Aborted,
+    /// A request waited for claims on this node.
+    Waited(Duration),
+    /// The second round of a snapshot found a change.
+    SnapshotRetried,
+    /// A snapshot scan needed a cut.
+    SnapshotCut,
+}
+
 /// Receives every finished call on the thread that served it, so it must only count and return.
 pub trait Observer: Send + Sync + Debug + 'static {
     /// A call ended. `level` is set for reads. Streams report each page or cancelled watch.
@@ -95,6 +112,9 @@ pub trait Observer: Send + Sync + Debug + 'static {
 
     /// An operation was refused because its keyspace has reached the limit called `limit`.
     fn limited(&self, _keyspace: &str, _limit: &'static str) {}
+
+    /// Counts an event of transactions across ranges.
+    fn transaction(&self, _event: TxnEvent) {}
 
     /// Returns the figures of the node for its status; `None` if it keeps none. Must not wait for a
     /// disk.
