@@ -119,6 +119,10 @@ class Driver:
             map(step, request.get("else") or ()),
         )
         results = [result_json(result) for result in txn.results]
+        branch = request.get("then" if txn.succeeded else "else") or ()
+        for sent, result in zip(branch, results, strict=True):
+            if sent["op"] == "delete" and not result["deleted"]:
+                result["revision"] = 0
         return {"succeeded": txn.succeeded, "revision": txn.revision, "results": results}
 
     def op_batch_get(self, request):
@@ -131,7 +135,8 @@ class Driver:
         return {"items": items}
 
     def op_scan(self, request):
-        return {"entries": [entry_json(entry) for entry in self.db.scan(request["prefix"])]}
+        entries = self.db.scan(request["prefix"], snapshot=bool(request.get("snapshot")))
+        return {"entries": [entry_json(entry) for entry in entries]}
 
     def op_lease(self, request):
         lease = self.db.lease(request["key"], ttl=request["ttl_ms"] / 1000)

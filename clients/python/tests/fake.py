@@ -87,6 +87,7 @@ class Fake(grpc.GenericRpcHandler):
             "Kv/BatchWrite": (kv.BatchWriteRequest, self._batch),
             "Kv/BatchGet": (kv.BatchGetRequest, self._batch_get),
             "Kv/Delete": (kv.DeleteRequest, lambda _: kv.DeleteResponse(deleted=1)),
+            "Kv/Txn": (kv.TxnRequest, lambda _: kv.TxnResponse(succeeded=True)),
             "Session/Open": (pb.SessionOpenRequest, self._open),
             "Session/KeepAlive": (pb.SessionKeepAliveRequest, self._keep_alive),
             "Lock/Acquire": (pb.LockAcquireRequest, self._acquire),

@@ -5,10 +5,22 @@ wherever they are passed in, and is encoded as UTF-8.
 """
 
 from ._client import Client, connect
+from ._follow import Follow
 from ._lease import Lease
 from ._lock import Lock
-from ._operations import Compare, Delete, Get, Increment, Put
-from ._types import Entry, Event, ReadLevel, Result, TxnResult
+from ._operations import (
+    Compare,
+    Delete,
+    DeletePrefix,
+    DeleteRange,
+    Get,
+    GetPrefix,
+    GetRange,
+    Increment,
+    Put,
+)
+from ._transact import Transaction
+from ._types import Entry, Event, ReadLevel, ReadPoint, Result, TxnResult
 from ._watch import Watch
 from .errors import (
     AlreadyExists,
@@ -51,13 +63,18 @@ __all__ = [
     "ConditionFailed",
     "Deadline",
     "Delete",
+    "DeletePrefix",
+    "DeleteRange",
     "DiskFull",
     "Entry",
     "Error",
     "Event",
     "FailedPrecondition",
+    "Follow",
     "FutureRevision",
     "Get",
+    "GetPrefix",
+    "GetRange",
     "Increment",
     "Internal",
     "Invalid",
@@ -74,10 +91,12 @@ __all__ = [
     "Put",
     "QuotaUsedUp",
     "ReadLevel",
+    "ReadPoint",
     "Result",
     "StreamLost",
     "TooLarge",
     "TooStale",
+    "Transaction",
     "TxnResult",
     "Unauthenticated",
     "Unavailable",

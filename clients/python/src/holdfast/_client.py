@@ -3,27 +3,43 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
+import logging
 import math
 import re
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
+from typing import TypeVar
 
-from . import _config, _lease, _reads, _writes
+from . import _config, _lease, _reads, _transact, _writes
 from . import _decode as decode
 from . import _encode as encode
 from . import _limits as limits
 from . import _once as once
 from ._config import File
 from ._context import Context
+from ._follow import Follow
 from ._lease import Lease
 from ._lock import Claim, Lock
-from ._operations import Compare, Delete, Get, Increment, Put
+from ._operations import (
+    Compare,
+    Delete,
+    DeletePrefix,
+    Get,
+    Increment,
+    Put,
+    Step,
+)
 from ._proto import kv_pb2 as kv
 from ._session import Sessions
+from ._transact import Transaction
 from ._transport import Transport
-from ._types import Data, Entry, ReadLevel, Result, TxnResult
+from ._types import Data, Entry, ReadLevel, ReadPoint, Result, TxnResult
 from ._watch import Watch
 from .errors import Invalid
 
+T = TypeVar("T")
+
+_TAGGED = re.compile(rb"[^{]*\{[^}]+\}")
 _KEYSPACE = re.compile(r"[^\ud800-\udfff]+")
 
 
@@ -89,6 +105,7 @@ class Client:
         *,
         level: ReadLevel = "linearizable",
         max_staleness: float | None = None,
+        after: Iterable[ReadPoint] = (),
         revision: int | None = None,
         timeout: float | None = None,
     ) -> Entry | None:
@@ -96,7 +113,7 @@ class Client:
         request = kv.GetRequest(
             keyspace=self.keyspace,
             key=limits.key(key),
-            read=encode.read_options(level, max_staleness),
+            read=encode.read_options(level, max_staleness, after),
             revision=0 if revision is None else limits.integer("revision", revision, 1),
         )
         response = self._context.read("Kv/Get", request, kv.GetResponse, timeout)
@@ -108,13 +125,20 @@ class Client:
         *,
         level: ReadLevel = "linearizable",
         max_staleness: float | None = None,
+        after: Iterable[ReadPoint] = (),
         timeout: float | None = None,
     ) -> list[Entry | None]:
         """Returns the entries of `keys` in their order. They are not read at one point in time."""
-        if isinstance(keys, Data):
-            raise Invalid("keys must be a list of keys, got a single key")
-        read = encode.read_options(level, max_staleness)
-        return _reads.batch_get(self._context, [limits.key(key) for key in keys], read, timeout)
+        read = encode.read_options(level, max_staleness, after)
+        return _reads.batch_get(self._context, limits.keys(keys), read, timeout)
+
+    def get_together(
+        self, keys: Iterable[Data], *, timeout: float | None = None
+    ) -> list[Entry | None]:
+        """Returns the entries of up to 128 `keys` in their order, as they were at one moment."""
+        if not (gets := [Get(key) for key in limits.keys(keys)]):
+            return []
+        return [result.entry for result in self.txn(success=gets, timeout=timeout).results]
 
     def scan(
         self,
@@ -125,14 +149,18 @@ class Client:
         limit: int | None = None,
         reverse: bool = False,
         keys_only: bool = False,
+        snapshot: bool = False,
         level: ReadLevel = "linearizable",
         max_staleness: float | None = None,
+        after: Iterable[ReadPoint] = (),
         timeout: float | None = None,
     ) -> Generator[Entry, None, None]:
         """Yields the keys with `prefix`, or from `start` up to but excluding `end`, in order.
 
         Each range is read at one revision, even if the scan has to resume on another node. If that
         revision is compacted meanwhile, the scan raises `Compacted`. `timeout` is for each page.
+
+        With `snapshot`, all ranges show the same moment, so no transaction appears in part.
         """
         request = kv.ScanRequest(
             keyspace=self.keyspace,
@@ -142,7 +170,8 @@ class Client:
             limit=0 if limit is None else limits.integer("limit", limit, 1),
             reverse=bool(reverse),
             keys_only=bool(keys_only),
-            read=encode.read_options(level, max_staleness),
+            snapshot=bool(snapshot),
+            read=encode.read_options(level, max_staleness, after),
         )
         if request.prefix and (request.start or request.end):
             raise Invalid("prefix cannot be combined with start or end")
@@ -223,12 +252,17 @@ class Client:
         previous = decode.optional_entry(response.previous)
         return Result(response.header.revision, deleted=response.deleted > 0, previous=previous)
 
-    def delete_prefix(self, prefix: Data, *, timeout: float | None = None) -> int:
+    def delete_prefix(
+        self, prefix: Data, *, atomic: bool = False, timeout: float | None = None
+    ) -> int:
         """Deletes all keys with `prefix`, which must not be empty, and returns their number.
 
-        This is not atomic, and is not retried once it may have run. After `OutcomeUnknown`, some
-        of the keys may remain.
+        By default, this is not atomic, and is not retried once it may have run. After
+        `OutcomeUnknown`, some of the keys may remain. With `atomic`, it is one transaction, which
+        raises `TooLarge` and deletes nothing if there are more than 100,000 keys.
         """
+        if atomic:
+            return self.txn(success=[DeletePrefix(prefix)], timeout=timeout).results[0].count
         return _writes.delete_prefix(self._context, limits.key(prefix, "prefix"), timeout)
 
     def increment(
@@ -248,16 +282,26 @@ class Client:
     def txn(
         self,
         compares: Iterable[Compare] = (),
-        success: Iterable[Get | Put | Delete | Increment] = (),
-        failure: Iterable[Get | Put | Delete | Increment] = (),
+        success: Iterable[Step] = (),
+        failure: Iterable[Step] = (),
         *,
         timeout: float | None = None,
     ) -> TxnResult:
         """Atomically runs `success` if all `compares` hold, and `failure` otherwise.
 
-        All keys must be in one range, so give them the same `{tag}`.
+        It takes any keys of the keyspace. With the same `{tag}`, it is faster and has one revision.
         """
         return _writes.txn(self._context, list(compares), list(success), list(failure), timeout)
+
+    def transact(self, function: Callable[[Transaction], T], *, timeout: float | None = None) -> T:
+        """Calls `function`, commits its writes atomically, and returns its result.
+
+        If a key that it has read changes before that, it is called again after a random pause, so
+        it should have no other effects. If it raises an exception, nothing is written. Reads and
+        writes together are limited to 128. `timeout` covers all calls. After `OutcomeUnknown`, the
+        writes were applied once or not at all, and it is not called again.
+        """
+        return _transact.run(self._context, function, timeout)
 
     def batch_write(
         self, operations: Iterable[Put | Delete | Increment], *, timeout: float | None = None
@@ -280,8 +324,11 @@ class Client:
     ) -> Watch:
         """Watches `key`, or all keys with `prefix`. The watch sees every change after this returns.
 
-        To start earlier, pass the `resume_token` of a watch of the same keys, or `from_revision` if
-        they are in one range. `previous` adds the replaced entries. `timeout` is for the start.
+        To start earlier, pass the `resume_token` of a watch of the same keys, or `from_revision`.
+        `previous` adds the replaced entries. `timeout` is for the start.
+
+        `from_revision` is deprecated for a prefix without a `{tag}`: each range has its own
+        revisions, so the watch can skip changes or raise `FutureRevision`. Use `scan_and_watch`.
         """
         create = kv.WatchCreate(watch_id=1, keyspace=self.keyspace, previous=bool(previous))
         create.parts = True
@@ -293,11 +340,38 @@ class Client:
             raise Invalid("a watch takes either a key or a prefix")
         if from_revision is not None:
             create.from_revision = limits.integer("from_revision", from_revision, 1)
+            if create.prefix and not _TAGGED.match(create.key):
+                _warn_of_bare_revision()
         if resume_token is not None:
             create.resume_token = limits.data(
                 "resume token", resume_token, limits.VALUE_BYTES_MAX, may_be_empty=False
             )
         return Watch(self._context, create, timeout)
+
+    def scan_and_watch(
+        self,
+        prefix: Data,
+        *,
+        snapshot: bool = False,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> tuple[list[Entry], Watch]:
+        """Returns the keys with `prefix`, and a watch of exactly the later changes.
+
+        The options are those of `scan` and `watch`.
+        """
+        prefix = limits.data("prefix", prefix, limits.KEY_BYTES_MAX)
+        entries, token = _reads.collect(self._context, prefix, timeout, snapshot=bool(snapshot))
+        watch = self.watch(prefix=prefix, resume_token=token, previous=previous, timeout=timeout)
+        return entries, watch
+
+    def follow(self, prefix: Data) -> Follow:
+        """Yields all keys with `prefix` as a sorted list: now, and again after every change.
+
+        Each state existed at one moment, and none is older than the one before. States in between
+        may be skipped. The prefix is read again for each, at most every 100 ms.
+        """
+        return Follow(self._context, limits.data("prefix", prefix, limits.KEY_BYTES_MAX))
 
     def lease(
         self, key: Data | None = None, *, ttl: float = 10.0, timeout: float | None = None
@@ -335,6 +409,15 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+@functools.cache
+def _warn_of_bare_revision() -> None:
+    """Logs once. A `DeprecationWarning` would break programs that turn warnings into errors."""
+    logging.getLogger("holdfast").warning(
+        "from_revision is deprecated for a prefix without a {tag}, because the watch can skip "
+        "changes once the keyspace has several ranges; use scan_and_watch"
+    )
 
 
 def _keyspace(name: str) -> str:

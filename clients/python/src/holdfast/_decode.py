@@ -2,7 +2,7 @@
 
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
-from ._types import Entry, Event, Result
+from ._types import Entry, Event, ReadPoint, Result, TxnResult
 from .errors import ConditionFailed, Internal
 
 
@@ -39,7 +39,22 @@ def batch_result(item: kv.BatchWriteItem, result: kv.BatchWriteResult) -> Result
     )
 
 
+def txn(request: kv.TxnRequest, response: kv.TxnResponse) -> TxnResult:
+    # Servers before 0.3.0 send neither points nor a revision for each result, but use one range.
+    sources: list[common.ReadPoint | common.Header] = [*response.points] or [response.header]
+    points = tuple(ReadPoint(one.range_id, one.revision, one.clock_ms) for one in sources)
+    shared = response.revision if len(points) == 1 else 0
+    branch = request.success if response.succeeded else request.failure
+    pairs = zip(branch, response.results, strict=False)
+    results = tuple(txn_result(step, result, result.revision or shared) for step, result in pairs)
+    return TxnResult(response.succeeded, response.revision, results, points=points)
+
+
 def txn_result(operation: kv.TxnOperation, result: kv.TxnResult, revision: int) -> Result:
+    if operation.get.range_end:
+        return Result(entries=tuple(map(entry, result.entries)), more=result.more)
+    if operation.HasField("delete_range"):
+        return Result(result.revision, deleted=result.count > 0, count=result.count)
     found = entry(result.entries[0]) if result.entries else None
     if operation.HasField("get"):
         return Result(entry=found)

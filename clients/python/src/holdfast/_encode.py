@@ -1,13 +1,25 @@
 """Checks arguments and converts them to protobuf messages."""
 
 import math
+from collections.abc import Iterable
 
 from . import _limits as limits
 from ._lease import Lease
-from ._operations import Compare, Delete, Get, Increment, Put
+from ._operations import (
+    Compare,
+    Delete,
+    DeletePrefix,
+    DeleteRange,
+    Get,
+    GetPrefix,
+    GetRange,
+    Increment,
+    Put,
+    Step,
+)
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
-from ._types import ReadLevel
+from ._types import ReadLevel, ReadPoint
 from .errors import Invalid
 
 _LEVELS = {
@@ -22,9 +34,13 @@ _OPERATORS = {
     ">": kv.Compare.OPERATOR_GREATER,
 }
 _COMPARED_NUMBERS = ("revision", "create_revision", "version", "lease_id")
+_KEY_LOWEST = b"\x00"
+_AFTER_ALL_KEYS = b"\xff" * (limits.KEY_BYTES_MAX + 1)
 
 
-def read_options(level: ReadLevel, max_staleness: float | None) -> common.ReadOptions:
+def read_options(
+    level: ReadLevel, max_staleness: float | None, after: Iterable[ReadPoint]
+) -> common.ReadOptions:
     if level not in _LEVELS:
         raise Invalid(f"level must be one of {', '.join(_LEVELS)}, got {level!r}")
     options = common.ReadOptions(level=_LEVELS[level])
@@ -34,6 +50,12 @@ def read_options(level: ReadLevel, max_staleness: float | None) -> common.ReadOp
         # On the wire, 0 would accept any staleness.
         bound = limits.seconds("max_staleness", max_staleness, 0.001)
         options.max_staleness_ms = math.floor(bound * 1000)
+    for point in after:
+        if not isinstance(point, ReadPoint):
+            raise Invalid(f"after takes values of type ReadPoint, got {type(point).__name__}")
+        options.min_points.add(
+            range_id=point.range_id, revision=point.revision, clock_ms=point.clock_ms
+        )
     return options
 
 
@@ -88,7 +110,7 @@ def batch_item(operation: Put | Delete | Increment) -> kv.BatchWriteItem:
     raise Invalid(f"a batch takes Put, Delete and Increment, got {type(operation).__name__}")
 
 
-def txn_operation(operation: Get | Put | Delete | Increment) -> kv.TxnOperation:
+def txn_operation(operation: Step) -> kv.TxnOperation:
     if isinstance(operation, Put | Delete) and condition(operation) is not None:
         raise Invalid("an operation in a transaction cannot have a condition; use a Compare")
     if isinstance(operation, Get):
@@ -99,8 +121,30 @@ def txn_operation(operation: Get | Put | Delete | Increment) -> kv.TxnOperation:
         return kv.TxnOperation(delete=delete(operation))
     if isinstance(operation, Increment):
         return kv.TxnOperation(increment=increment(operation))
+    if isinstance(operation, GetRange | GetPrefix):
+        start, end = interval(operation)
+        limit = limits.integer("limit", operation.limit, 1, 2**32 - 1)
+        return kv.TxnOperation(
+            get=kv.TxnGet(key=start, range_end=end or _AFTER_ALL_KEYS, limit=limit)
+        )
+    if isinstance(operation, DeleteRange | DeletePrefix):
+        start, end = interval(operation)
+        return kv.TxnOperation(delete_range=kv.TxnDeleteRange(start=start, end=end))
     given = type(operation).__name__
-    raise Invalid(f"a transaction takes Get, Put, Delete and Increment, got {given}")
+    raise Invalid(f"a transaction takes operations such as Get and Put, got {given}")
+
+
+def interval(operation: GetRange | GetPrefix | DeleteRange | DeletePrefix) -> tuple[bytes, bytes]:
+    """Returns the start, which is never empty because it may place the session, and the end."""
+    if isinstance(operation, GetRange | DeleteRange):
+        start = limits.data("start", operation.start, limits.KEY_BYTES_MAX + 1)
+        end = limits.data("end", operation.end, limits.KEY_BYTES_MAX + 1)
+    else:
+        is_read = isinstance(operation, GetPrefix)
+        start = limits.data("prefix", operation.prefix, limits.KEY_BYTES_MAX, may_be_empty=is_read)
+        stem = start.rstrip(b"\xff")
+        end = stem and stem[:-1] + bytes([stem[-1] + 1])
+    return start or _KEY_LOWEST, end
 
 
 def compare(given: Compare) -> kv.Compare:

@@ -1,6 +1,7 @@
 """The server's limits, and the checks that reject bad arguments before anything is sent."""
 
 import math
+from collections.abc import Iterable
 
 from ._types import Data
 from .errors import Invalid, TooLarge
@@ -41,6 +42,12 @@ def data(what: str, given: Data, limit: int, *, may_be_empty: bool = True) -> by
 
 def key(given: Data, what: str = "key") -> bytes:
     return data(what, given, KEY_BYTES_MAX, may_be_empty=False)
+
+
+def keys(given: Iterable[Data]) -> list[bytes]:
+    if isinstance(given, Data):
+        raise Invalid("keys must be a list of keys, got a single key")
+    return [key(one) for one in given]
 
 
 def value(given: Data) -> bytes:

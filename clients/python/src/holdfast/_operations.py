@@ -49,6 +49,49 @@ class Increment:
 
 
 @dataclass(frozen=True, slots=True)
+class GetRange:
+    """Reads up to `limit` keys from `start` up to but excluding `end`, in a transaction.
+
+    An empty `end` means no upper bound. In a keyspace that never splits, an interval without a
+    `{tag}` covers only the range of the transaction's first key.
+    """
+
+    start: Data
+    end: Data
+    limit: int = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class GetPrefix:
+    """Reads up to `limit` keys with `prefix`, as `GetRange` does."""
+
+    prefix: Data
+    limit: int = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteRange:
+    """Deletes the keys from `start` up to but excluding `end`, in a transaction.
+
+    An empty `end` means no upper bound. With more than 100,000 keys, it raises `TooLarge`.
+    """
+
+    start: Data
+    end: Data
+
+
+@dataclass(frozen=True, slots=True)
+class DeletePrefix:
+    """Deletes the keys with `prefix`, which must not be empty, as `DeleteRange` does."""
+
+    prefix: Data
+
+
+Step = Get | Put | Delete | Increment | GetRange | GetPrefix | DeleteRange | DeletePrefix
+"""An operation of a transaction."""
+
+
+@dataclass(frozen=True, slots=True)
 class Compare:
     """Compares exactly one attribute of a key, as in `Compare("a", ">", version=2)`."""
 

@@ -1,6 +1,7 @@
 """Reads that take several requests: batches of keys, and scans."""
 
 from collections.abc import Generator
+from contextlib import closing
 
 from . import _decode as decode
 from . import _limits as limits
@@ -12,7 +13,7 @@ from ._proto import kv_pb2 as kv
 from ._stream import Stream
 from ._transport import Endpoint
 from ._types import Entry
-from .errors import TooLarge
+from .errors import TooLarge, Unimplemented
 
 
 def batch_get(
@@ -61,6 +62,21 @@ def scan(
         pages.close()
 
 
+def collect(
+    context: Context, prefix: bytes, timeout: float | None, *, snapshot: bool
+) -> tuple[list[Entry], bytes]:
+    """Returns the keys with `prefix`, and the token for a watch of their later changes."""
+    request = kv.ScanRequest(keyspace=context.keyspace, prefix=prefix, snapshot=snapshot)
+    with closing(_Pages(context, request, timeout)) as pages:
+        first = pages.next()
+        if not first.watch_token:
+            raise Unimplemented("the server returned no watch token; upgrade it to 0.3.0 or later")
+        entries = list(map(decode.entry, first.entries))
+        while not pages.is_done:
+            entries += map(decode.entry, pages.next().entries)
+    return entries, first.watch_token
+
+
 class _Pages:
     """The pages of a scan. After a failure, it continues at the same read points."""
 
@@ -79,6 +95,9 @@ class _Pages:
             page = attempts.run(lambda node: self._receive(node, attempts))
         except Failure as failure:
             raise failure.error from None
+        # Later pages are read at the points of the first one, by a server of any version.
+        if self._request.snapshot and not self._request.resume_token and not page.snapshot:
+            raise Unimplemented("the server has no snapshot scans; upgrade it to 0.3.0 or later")
         self._request.resume_token = page.resume_token
         self.is_done = not page.resume_token
         if self._request.limit:

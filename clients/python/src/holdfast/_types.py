@@ -1,6 +1,6 @@
 """The values that the SDK returns."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from .errors import Error
@@ -44,6 +44,21 @@ class Result:
     """The entry before the write, if it was requested and has not been compacted."""
     error: Error | None = None
     """In a batch, the reason why this write failed."""
+    entries: tuple[Entry, ...] = field(default=(), kw_only=True)
+    """For `GetRange` and `GetPrefix`, the entries in order."""
+    more: bool = field(default=False, kw_only=True)
+    """For `GetRange` and `GetPrefix`, whether there are more keys than were returned."""
+    count: int = field(default=0, kw_only=True)
+    """For `DeleteRange` and `DeletePrefix`, the number of keys that were deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPoint:
+    """A point in the history of one range."""
+
+    range_id: int
+    revision: int
+    clock_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +68,12 @@ class TxnResult:
     succeeded: bool
     """True if all compares held and `success` ran, false if `failure` ran."""
     revision: int
-    """The revision of the changes, or 0 if nothing changed."""
+    """The revision of the changes, or 0 if nothing changed. If several ranges changed, it is the
+    lowest of their revisions, so use `Result.revision` in a later condition."""
     results: tuple[Result, ...]
     """One result for each operation of the branch that ran."""
+    points: tuple[ReadPoint, ...] = field(default=(), kw_only=True, compare=False)
+    """A point for each range. A follower read with `after=points` sees the transaction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,14 @@ from . import _limits as limits
 from . import _once as once
 from ._context import Context
 from ._failure import Failure
-from ._operations import Compare, Delete, Get, Increment, Put
+from ._operations import (
+    Compare,
+    Delete,
+    Get,
+    Increment,
+    Put,
+    Step,
+)
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
 from ._transport import Endpoint
@@ -19,8 +26,8 @@ from .errors import Error, Internal, Invalid, OutcomeUnknown
 def txn(
     context: Context,
     compares: Sequence[Compare],
-    success: Sequence[Get | Put | Delete | Increment],
-    failure: Sequence[Get | Put | Delete | Increment],
+    success: Sequence[Step],
+    failure: Sequence[Step],
     timeout: float | None,
 ) -> TxnResult:
     count = len(compares) + len(success) + len(failure)
@@ -33,15 +40,22 @@ def txn(
         success=[encode.txn_operation(operation) for operation in success],
         failure=[encode.txn_operation(operation) for operation in failure],
     )
-    if writes := [step for step in (*success, *failure) if not isinstance(step, Get)]:
-        place = limits.key(writes[0].key)
+    if not all(step.HasField("get") for step in (*request.success, *request.failure)):
+        place = _first_key([*compares, *success, *failure])
         response = once.write(context, "Kv/Txn", request, kv.TxnResponse, place, timeout)
     else:
         response = context.read("Kv/Txn", request, kv.TxnResponse, timeout)
-    branch = request.success if response.succeeded else request.failure
-    pairs = zip(branch, response.results, strict=False)
-    results = tuple(decode.txn_result(step, result, response.revision) for step, result in pairs)
-    return TxnResult(response.succeeded, response.revision, results)
+    return decode.txn(request, response)
+
+
+def _first_key(items: Sequence[Compare | Step]) -> bytes:
+    """Returns the key whose range has the session. An interval counts only without a single key."""
+    starts = []
+    for item in items:
+        if isinstance(item, Compare | Get | Put | Delete | Increment):
+            return limits.key(item.key)
+        starts.append(encode.interval(item)[0])
+    return starts[0]
 
 
 def batch_write(

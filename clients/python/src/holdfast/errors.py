@@ -82,7 +82,7 @@ class Unimplemented(Error):
 
 
 class LeaseNotFound(Error):
-    """The lease has expired or never existed."""
+    """The lease has expired or never existed, or the key lacks its `{tag}`; see the message."""
 
 
 class LeaseLost(Error):
@@ -126,7 +126,7 @@ class QuotaUsedUp(Error):
 
 
 class StreamLost(Error):
-    """A watch cannot be resumed without a gap. Read the current state and start a new one."""
+    """A watch cannot be resumed without a gap. Start again with `Client.scan_and_watch`."""
 
 
 class Internal(Error):

@@ -168,16 +168,26 @@ class Compare(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ...) -> None: ...
 
 class TxnOperation(_message.Message):
-    __slots__ = ("get", "put", "delete", "increment")
+    __slots__ = ("get", "put", "delete", "increment", "delete_range")
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
     get: TxnGet
     put: TxnPut
     delete: TxnDelete
     increment: TxnIncrement
-    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ...) -> None: ...
+    delete_range: TxnDeleteRange
+    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., delete_range: _Optional[_Union[TxnDeleteRange, _Mapping]] = ...) -> None: ...
+
+class TxnDeleteRange(_message.Message):
+    __slots__ = ("start", "end")
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    start: bytes
+    end: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class TxnGet(_message.Message):
     __slots__ = ("key", "range_end", "limit")
@@ -236,28 +246,34 @@ class TxnRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., success: _Optional[_Iterable[_Union[TxnOperation, _Mapping]]] = ..., failure: _Optional[_Iterable[_Union[TxnOperation, _Mapping]]] = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ...) -> None: ...
 
 class TxnResult(_message.Message):
-    __slots__ = ("entries", "count", "value", "more")
+    __slots__ = ("entries", "count", "value", "more", "revision")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[_common_pb2.Entry]
     count: int
     value: int
     more: bool
-    def __init__(self, entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., count: _Optional[int] = ..., value: _Optional[int] = ..., more: bool = ...) -> None: ...
+    revision: int
+    def __init__(self, entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., count: _Optional[int] = ..., value: _Optional[int] = ..., more: bool = ..., revision: _Optional[int] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
-    __slots__ = ("header", "succeeded", "results", "revision")
+    __slots__ = ("header", "succeeded", "results", "revision", "points", "unchanged_range_ids")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    POINTS_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_RANGE_IDS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.Header
     succeeded: bool
     results: _containers.RepeatedCompositeFieldContainer[TxnResult]
     revision: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[TxnResult, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+    points: _containers.RepeatedCompositeFieldContainer[_common_pb2.ReadPoint]
+    unchanged_range_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[TxnResult, _Mapping]]] = ..., revision: _Optional[int] = ..., points: _Optional[_Iterable[_Union[_common_pb2.ReadPoint, _Mapping]]] = ..., unchanged_range_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ItemStatus(_message.Message):
     __slots__ = ("grpc_code", "error")
@@ -354,7 +370,7 @@ class BatchWriteResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., results: _Optional[_Iterable[_Union[BatchWriteResult, _Mapping]]] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("keyspace", "start", "end", "prefix", "read", "limit", "keys_only", "reverse", "resume_token", "range_id", "direct", "page_keys")
+    __slots__ = ("keyspace", "start", "end", "prefix", "read", "limit", "keys_only", "reverse", "resume_token", "range_id", "direct", "page_keys", "snapshot")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -367,6 +383,7 @@ class ScanRequest(_message.Message):
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
     PAGE_KEYS_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     start: bytes
     end: bytes
@@ -379,23 +396,28 @@ class ScanRequest(_message.Message):
     range_id: int
     direct: bool
     page_keys: int
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., reverse: bool = ..., resume_token: _Optional[bytes] = ..., range_id: _Optional[int] = ..., direct: bool = ..., page_keys: _Optional[int] = ...) -> None: ...
+    snapshot: bool
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping]] = ..., limit: _Optional[int] = ..., keys_only: bool = ..., reverse: bool = ..., resume_token: _Optional[bytes] = ..., range_id: _Optional[int] = ..., direct: bool = ..., page_keys: _Optional[int] = ..., snapshot: bool = ...) -> None: ...
 
 class ScanResponse(_message.Message):
-    __slots__ = ("header", "entries", "resume_token", "points", "staleness", "now_ms")
+    __slots__ = ("header", "entries", "resume_token", "points", "staleness", "now_ms", "watch_token", "snapshot")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     RESUME_TOKEN_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
     NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    WATCH_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.Header
     entries: _containers.RepeatedCompositeFieldContainer[_common_pb2.Entry]
     resume_token: bytes
     points: _containers.RepeatedCompositeFieldContainer[_common_pb2.ReadPoint]
     staleness: _common_pb2.Staleness
     now_ms: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., resume_token: _Optional[bytes] = ..., points: _Optional[_Iterable[_Union[_common_pb2.ReadPoint, _Mapping]]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ..., now_ms: _Optional[_Iterable[int]] = ...) -> None: ...
+    watch_token: bytes
+    snapshot: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., resume_token: _Optional[bytes] = ..., points: _Optional[_Iterable[_Union[_common_pb2.ReadPoint, _Mapping]]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ..., now_ms: _Optional[_Iterable[int]] = ..., watch_token: _Optional[bytes] = ..., snapshot: bool = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("create", "cancel", "progress")
