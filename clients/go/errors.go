@@ -36,7 +36,8 @@ var (
 	ErrFutureRevision = errors.New("future revision")
 	// ErrDiskFull means that a disk is almost full, or that the keyspace has reached its quota.
 	ErrDiskFull = errors.New("disk full or quota reached")
-	// ErrLeaseNotFound means that the lease has expired, was revoked or never existed.
+	// ErrLeaseNotFound means that the lease has expired, was revoked or never existed, or that the key
+	// lacks its {tag}. [Error.Message] says which.
 	ErrLeaseNotFound = errors.New("lease not found")
 	// ErrLeaseLost means that a [Lease] can no longer be assumed to exist.
 	ErrLeaseLost = errors.New("lease lost")

@@ -14,6 +14,7 @@ const (
 	opPut
 	opDelete
 	opIncrement
+	opDeleteInterval
 )
 
 // An Op is one operation of a transaction or batch.
@@ -102,8 +103,9 @@ func OpIncrement(key string, delta int64) Op { return Op{kind: opIncrement, key:
 // OpGet reads a key in a transaction.
 func OpGet(key string) Op { return Op{kind: opGet, key: key} }
 
-// OpGetInterval reads up to limit keys from start up to but excluding end, as far as they are in the
-// transaction's range. A limit of 0 means 1,000.
+// OpGetInterval reads up to limit keys from start up to but excluding end. A limit of 0 means 1,000.
+// In a keyspace that never splits, an interval without a {tag} covers only the range of the
+// transaction's first key.
 func OpGetInterval(start, end string, limit int) Op {
 	op := Op{kind: opGet, key: start, end: end, limit: limit}
 	if end == "" || limit < 0 || limit > 1<<30 {

@@ -27,6 +27,25 @@ type readOptions struct {
 	level        ReadLevel
 	maxStaleness time.Duration
 	revision     uint64
+	after        []*pb.ReadPoint
+	snapshot     bool
+	watchTokens  []*[]byte
+}
+
+// A ReadPoint is a point in the history of one range.
+type ReadPoint struct {
+	Range, Revision, ClockMillis uint64
+
+	_ struct{}
+}
+
+// After makes a follower read reflect at least these points, such as [TxnDetails.Points].
+func After(points ...ReadPoint) ReadOption {
+	return func(o *readOptions) {
+		for _, p := range points {
+			o.after = append(o.after, &pb.ReadPoint{RangeId: p.Range, Revision: p.Revision, ClockMs: p.ClockMillis})
+		}
+	}
 }
 
 // WithLevel sets the read level.
@@ -49,6 +68,8 @@ func applyRead(options []ReadOption) (o readOptions) {
 
 func (o readOptions) encode() (*pb.ReadOptions, error) {
 	switch {
+	case o.snapshot || o.watchTokens != nil:
+		return nil, invalid("only a scan takes Snapshot and SaveWatchToken; GetTogether reads keys at one moment")
 	case o.maxStaleness < 0 || o.maxStaleness > 0 && o.level != Follower:
 		return nil, invalid("a maximum staleness must be positive and requires the level Follower")
 	case o.level == Linearizable:
@@ -60,7 +81,7 @@ func (o readOptions) encode() (*pb.ReadOptions, error) {
 		if o.maxStaleness > 0 {
 			bound = max(bound, 1)
 		}
-		return &pb.ReadOptions{Level: pb.ReadLevel_READ_LEVEL_FOLLOWER, MaxStalenessMs: bound}, nil
+		return &pb.ReadOptions{Level: pb.ReadLevel_READ_LEVEL_FOLLOWER, MaxStalenessMs: bound, MinPoints: o.after}, nil
 	}
 	return nil, invalid("%d is not a read level", o.level)
 }

@@ -24,6 +24,16 @@ type Scan struct {
 	Reverse bool
 }
 
+// Snapshot makes a linearizable scan show all ranges at the same moment, so that no transaction appears
+// in part.
+func Snapshot() ReadOption { return func(o *readOptions) { o.snapshot = true } }
+
+// SaveWatchToken makes a scan without Start and End store a [Watch.ResumeToken] before its first key. A
+// watch of the same prefix then delivers exactly the changes after the scan.
+func SaveWatchToken(token *[]byte) ReadOption {
+	return func(o *readOptions) { o.watchTokens = append(o.watchTokens, token) }
+}
+
 // Scan returns the selected keys in sorted order, fetching them page by page. Each range is read at one
 // revision. If a node fails, the scan continues on another at the same revisions. An error is the last
 // element of the sequence.
@@ -31,7 +41,8 @@ type Scan struct {
 // The client's timeout applies to each page, and the context to the whole scan.
 func (c *Client) Scan(ctx context.Context, scan Scan, options ...ReadOption) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		request, err := scan.encode(c.keyspace, applyRead(options))
+		o := applyRead(options)
+		request, err := scan.encode(c.keyspace, o)
 		if err != nil {
 			yield(Entry{}, err)
 			return
@@ -40,6 +51,9 @@ func (c *Client) Scan(ctx context.Context, scan Scan, options ...ReadOption) ite
 		defer s.close()
 		for {
 			page, e := s.next(ctx)
+			if e == nil && len(request.ResumeToken) == 0 {
+				e = o.takeFirstPage(page)
+			}
 			if e != nil {
 				yield(Entry{}, e)
 				return
@@ -66,11 +80,25 @@ func (scan Scan) encode(keyspace string, o readOptions) (*pb.ScanRequest, error)
 	if o.revision != 0 {
 		return nil, invalid("a scan cannot be read at a revision, because each range has its own")
 	}
-	read, err := o.encode()
+	if o.watchTokens != nil && scan.Start+scan.End != "" {
+		return nil, invalid("a scan with Start or End has no watch token; use Prefix")
+	}
+	read, err := readOptions{level: o.level, maxStaleness: o.maxStaleness, after: o.after}.encode()
 	return &pb.ScanRequest{
 		Keyspace: keyspace, Prefix: []byte(scan.Prefix), Start: []byte(scan.Start), End: []byte(scan.End),
-		Read: read, Limit: uint64(scan.Limit), KeysOnly: scan.KeysOnly, Reverse: scan.Reverse,
+		Read: read, Limit: uint64(scan.Limit), KeysOnly: scan.KeysOnly, Reverse: scan.Reverse, Snapshot: o.snapshot,
 	}, err
+}
+
+// takeFirstPage saves the watch token, and fails if the server has ignored an option.
+func (o readOptions) takeFirstPage(page *pb.ScanResponse) *Error {
+	if o.snapshot && !page.Snapshot || o.watchTokens != nil && len(page.WatchToken) == 0 {
+		return &Error{kind: ErrUnimplemented, Message: "the server has no snapshot scans and watch tokens; upgrade it to 0.3.0 or later"}
+	}
+	for _, token := range o.watchTokens {
+		*token = page.WatchToken
+	}
+	return nil
 }
 
 // A scanner fetches pages. Its request always describes the rest of the scan.

@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -62,8 +63,8 @@ func CompareLease(key string, operator Operator, id LeaseID) Compare {
 	return newCompare(key, operator, &pb.Compare{Target: &pb.Compare_LeaseId{LeaseId: uint64(id)}})
 }
 
-// A Txn runs Then if all conditions in If hold, and Else otherwise. All of its keys must be in one
-// range; give them the same {tag} to ensure this.
+// A Txn runs Then if all conditions in If hold, and Else otherwise. It takes any keys of the
+// keyspace. With the same {tag}, it is faster and has one revision.
 type Txn struct {
 	If   []Compare
 	Then []Op
@@ -74,7 +75,8 @@ type Txn struct {
 type TxnResult struct {
 	// Succeeded reports whether Then ran.
 	Succeeded bool
-	// Revision is the revision of the changes, or 0 if nothing changed.
+	// Revision is the revision of the changes, or 0 if nothing changed. If several ranges changed, it
+	// is the lowest of their revisions, so use [TxnDetails.Revisions] in a later condition.
 	Revision uint64
 	// Results has one element for each operation of the branch that ran.
 	Results []OpResult
@@ -92,52 +94,121 @@ type OpResult struct {
 	Value int64
 }
 
+// TxnDetails is the result of a transaction, with the revisions of all ranges.
+type TxnDetails struct {
+	TxnResult
+	// Revisions has, for each result, the revision of its change, or 0 if it changed nothing.
+	Revisions []uint64
+	// Counts has, for each result, the number of keys that it read, wrote or deleted.
+	Counts []uint64
+	// Points has a point for each range. A follower read with [After] them sees the transaction.
+	Points []ReadPoint
+
+	_ struct{}
+}
+
 // Txn runs a transaction atomically. Conditions that do not hold are not an error: check
 // [TxnResult.Succeeded].
 func (c *Client) Txn(ctx context.Context, txn Txn) (TxnResult, error) {
-	request := &pb.TxnRequest{Keyspace: c.keyspace}
-	written, err := txn.encode(request)
+	details, err := c.TxnDetailed(ctx, txn)
+	return details.TxnResult, err
+}
+
+// GetTogether reads up to 128 keys as they were at one moment. It returns their entries in order, with
+// nil for a key that does not exist.
+func (c *Client) GetTogether(ctx context.Context, keys ...string) ([]*Entry, error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	var txn Txn
+	for _, key := range keys {
+		txn.Then = append(txn.Then, OpGet(key))
+	}
+	result, err := c.Txn(ctx, txn)
 	if err != nil {
-		return TxnResult{}, err
+		return nil, err
+	}
+	entries := make([]*Entry, len(keys))
+	for i, r := range result.Results {
+		if len(r.Entries) > 0 {
+			entries[i] = &r.Entries[0]
+		}
+	}
+	return entries, nil
+}
+
+// TxnDetailed is like [Client.Txn], and also returns the revision of each operation.
+func (c *Client) TxnDetailed(ctx context.Context, txn Txn) (TxnDetails, error) {
+	request := &pb.TxnRequest{Keyspace: c.keyspace}
+	writes, err := txn.encode(request)
+	if err != nil {
+		return TxnDetails{}, err
 	}
 	size := proto.Size(request)
 	if err := checkSize("transaction", size, MaxRequestBytes); err != nil {
-		return TxnResult{}, err
+		return TxnDetails{}, err
 	}
 	var reply pb.TxnResponse
-	if written == "" {
+	if !writes {
 		err = c.read(ctx, methodTxn, request, &reply)
 	} else {
 		request.Session = &pb.SessionTag{}
 		k := c.newCall(ctx, size)
-		err = k.write(methodTxn, request, request.Session, place{key: []byte(written)}, &reply)
+		err = k.write(methodTxn, request, request.Session, place{key: txn.firstKey()}, &reply)
 	}
 	if err != nil {
-		return TxnResult{}, err
+		return TxnDetails{}, err
 	}
+	return txn.decode(&reply)
+}
+
+func (txn Txn) decode(reply *pb.TxnResponse) (TxnDetails, error) {
 	branch := txn.Else
 	if reply.Succeeded {
 		branch = txn.Then
 	}
 	if len(reply.Results) != len(branch) {
-		return TxnResult{}, malformed("wrong number of results").ofWrite(true)
+		return TxnDetails{}, malformed("wrong number of results").ofWrite(true)
 	}
-	result := TxnResult{Succeeded: reply.Succeeded, Revision: reply.Revision}
+	result := TxnDetails{TxnResult: TxnResult{Succeeded: reply.Succeeded, Revision: reply.Revision}}
 	for i, r := range reply.Results {
-		one := OpResult{More: r.More, Deleted: branch[i].kind == opDelete && r.Count > 0, Value: r.Value}
+		kind := branch[i].kind
+		one := OpResult{More: r.More, Deleted: (kind == opDelete || kind == opDeleteInterval) && r.Count > 0, Value: r.Value}
 		for _, entry := range r.Entries {
 			one.Entries = append(one.Entries, toEntry(entry, nil))
 		}
 		result.Results = append(result.Results, one)
+		// Servers before 0.3.0 send neither points nor a revision for each result, but use one range.
+		if len(reply.Points) == 0 && kind != opGet && r.Count > 0 {
+			r.Revision = reply.Revision
+		}
+		result.Revisions = append(result.Revisions, r.Revision)
+		result.Counts = append(result.Counts, r.Count)
+	}
+	for _, p := range reply.Points {
+		result.Points = append(result.Points, ReadPoint{Range: p.RangeId, Revision: p.Revision, ClockMillis: p.ClockMs})
+	}
+	if h := reply.Header; h != nil && len(reply.Points) == 0 {
+		result.Points = []ReadPoint{{Range: h.RangeId, Revision: h.Revision, ClockMillis: h.ClockMs}}
 	}
 	return result, nil
 }
 
-// encode fills in the request, and returns a key that the transaction may write, if there is one.
-func (txn Txn) encode(request *pb.TxnRequest) (written string, _ error) {
+// firstKey returns the key whose range has the session. An interval counts only without a single key.
+func (txn Txn) firstKey() []byte {
+	if len(txn.If) > 0 {
+		return txn.If[0].message.Key
+	}
+	ops := slices.Concat(txn.Then, txn.Else)
+	single := slices.IndexFunc(ops, func(op Op) bool { return op.end == "" && op.kind != opDeleteInterval })
+	return []byte(ops[max(single, 0)].key)
+}
+
+// encode fills in the request, and reports whether the transaction may write.
+func (txn Txn) encode(request *pb.TxnRequest) (writes bool, _ error) {
 	for _, compare := range txn.If {
 		if err := checkKey(string(compare.message.GetKey())); err != nil {
-			return "", err
+			return false, err
 		}
 		request.Compares = append(request.Compares, compare.message)
 	}
@@ -146,15 +217,15 @@ func (txn Txn) encode(request *pb.TxnRequest) (written string, _ error) {
 		for _, op := range branch {
 			step, err := op.step()
 			if err != nil {
-				return "", err
+				return false, err
 			}
 			if steps = append(steps, step); op.kind != opGet {
-				written = op.key
+				writes = true
 			}
 		}
 	}
 	request.Success, request.Failure = steps[:len(txn.Then)], steps[len(txn.Then):]
-	return written, nil
+	return writes, nil
 }
 
 func (op *Op) step() (*pb.TxnOperation, error) {
@@ -173,6 +244,9 @@ func (op *Op) step() (*pb.TxnOperation, error) {
 		step.Operation = &pb.TxnOperation_Put{Put: op.put()}
 	case opDelete:
 		step.Operation = &pb.TxnOperation_Delete{Delete: op.delete()}
+	case opDeleteInterval:
+		interval := &pb.TxnDeleteRange{Start: []byte(op.key), End: []byte(op.end)}
+		step.Operation = &pb.TxnOperation_DeleteRange{DeleteRange: interval}
 	case opIncrement:
 		step.Operation = &pb.TxnOperation_Increment{Increment: op.increment()}
 	}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"iter"
+	"log/slog"
+	"strings"
 	"sync"
 
 	"holdfast.example/holdfast/internal/pb"
@@ -13,8 +15,9 @@ import (
 type Watch struct {
 	// Key selects one key, and Prefix the keys that start with it. Set at most one of them.
 	Key, Prefix string
-	// FromRevision is the first revision to deliver, or 0 for now. It applies to every range, so use
-	// ResumeToken if the keys are in several ranges.
+	// FromRevision is the first revision to deliver, or 0 for now. It is deprecated for a prefix without
+	// a {tag}: each range has its own revisions, so the watch can skip changes or fail with
+	// [ErrFutureRevision]. Use [Client.ScanAndWatch].
 	FromRevision uint64
 	// ResumeToken continues an earlier watch of the same keys, even one of another process.
 	ResumeToken []byte
@@ -56,6 +59,11 @@ type update struct {
 	token  []byte
 }
 
+var warnOfBareRevision = sync.OnceFunc(func() {
+	slog.Warn("holdfast: FromRevision is deprecated for a prefix without a {tag}, because the watch can skip " +
+		"changes once the keyspace has several ranges; use ScanAndWatch")
+})
+
 // Watch starts a watch, which sees every change that is made after Watch returns. It lasts until ctx
 // ends or it is closed. The client's timeout applies only to starting it.
 func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
@@ -65,6 +73,9 @@ func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
 	key := watch.Key + watch.Prefix
 	if err := checkSize("key", len(key), MaxKeyBytes); err != nil {
 		return nil, err
+	}
+	if _, tag, _ := strings.Cut(key, "{"); watch.FromRevision != 0 && watch.Key == "" && strings.Index(tag, "}") < 1 {
+		warnOfBareRevision()
 	}
 	ctx, stop := context.WithCancelCause(ctx)
 	f := &feed{client: c, create: &pb.WatchCreate{
@@ -89,8 +100,8 @@ func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
 }
 
 // Next waits for the events of one or more complete revisions of one range. If ctx ends first, Next
-// returns its error and the watch continues. Any other error ends the watch. After [ErrCompacted], read
-// the current state and start a new watch.
+// returns its error and the watch continues. Any other error ends the watch. After [ErrCompacted], start
+// again with [Client.ScanAndWatch].
 func (w *Watcher) Next(ctx context.Context) ([]Event, error) { return w.take(ctx, false) }
 
 // Events returns the events one by one. An error, as from [Watcher.Next], is the last element. Leaving

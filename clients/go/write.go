@@ -77,7 +77,8 @@ func (c *Client) Increment(ctx context.Context, key string, delta int64, options
 }
 
 // DeletePrefix deletes all keys that start with prefix, which must not be empty, and returns their
-// number. It works in steps of up to 100,000 keys per range, so it is not atomic.
+// number. It works in steps of up to 100,000 keys per range, so it is not atomic, unlike
+// [Client.DeletePrefixAtomic].
 //
 // A step that may have run is not retried, because it could delete keys that were written since. After
 // [ErrOutcomeUnknown], some of the keys may have been deleted, and you can call it again.

@@ -17,6 +17,7 @@ type request struct {
 	TTLMs                       int64 `json:"ttl_ms"`
 	Lease                       holdfast.LeaseID
 	Delta                       int64
+	Snapshot                    bool
 	Keys                        []string
 	Compares, Then, Else, Items []request
 	// Prefix is a string for a scan, and a boolean for a watch.

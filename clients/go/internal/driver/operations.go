@@ -54,20 +54,27 @@ func (d *driver) run(ctx context.Context, r request) (object, error) {
 
 func (d *driver) txn(ctx context.Context, r request) (object, error) {
 	txn := holdfast.Txn{If: each(r.Compares, request.compare), Then: each(r.Then, request.op), Else: each(r.Else, request.op)}
-	result, err := d.db.Txn(ctx, txn)
+	result, err := d.db.TxnDetailed(ctx, txn)
 	results := each(result.Results, func(r holdfast.OpResult) object {
 		if len(r.Entries) > 0 {
 			return object{"entry": entry(r.Entries[0])}
 		}
 		return object{"deleted": count(r.Deleted), "value": r.Value}
 	})
+	for i, revision := range result.Revisions {
+		results[i]["revision"] = revision
+	}
 	return object{"succeeded": result.Succeeded, "revision": result.Revision, "results": results}, err
 }
 
 func (d *driver) scan(ctx context.Context, r request) (object, error) {
 	prefix, _ := r.Prefix.(string)
 	entries := []object{}
-	for e, err := range d.db.Scan(ctx, holdfast.Scan{Prefix: prefix}) {
+	var options []holdfast.ReadOption
+	if r.Snapshot {
+		options = append(options, holdfast.Snapshot())
+	}
+	for e, err := range d.db.Scan(ctx, holdfast.Scan{Prefix: prefix}, options...) {
 		if err != nil {
 			return nil, err
 		}

@@ -122,7 +122,7 @@ func (x WatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchEvent_Kind.Descriptor instead.
 func (WatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31, 0}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32, 0}
 }
 
 type GetRequest struct {
@@ -967,6 +967,7 @@ type TxnOperation struct {
 	//	*TxnOperation_Put
 	//	*TxnOperation_Delete
 	//	*TxnOperation_Increment
+	//	*TxnOperation_DeleteRange
 	Operation     isTxnOperation_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1045,6 +1046,15 @@ func (x *TxnOperation) GetIncrement() *TxnIncrement {
 	return nil
 }
 
+func (x *TxnOperation) GetDeleteRange() *TxnDeleteRange {
+	if x != nil {
+		if x, ok := x.Operation.(*TxnOperation_DeleteRange); ok {
+			return x.DeleteRange
+		}
+	}
+	return nil
+}
+
 type isTxnOperation_Operation interface {
 	isTxnOperation_Operation()
 }
@@ -1065,6 +1075,10 @@ type TxnOperation_Increment struct {
 	Increment *TxnIncrement `protobuf:"bytes,4,opt,name=increment,proto3,oneof"`
 }
 
+type TxnOperation_DeleteRange struct {
+	DeleteRange *TxnDeleteRange `protobuf:"bytes,5,opt,name=delete_range,json=deleteRange,proto3,oneof"`
+}
+
 func (*TxnOperation_Get) isTxnOperation_Operation() {}
 
 func (*TxnOperation_Put) isTxnOperation_Operation() {}
@@ -1072,6 +1086,60 @@ func (*TxnOperation_Put) isTxnOperation_Operation() {}
 func (*TxnOperation_Delete) isTxnOperation_Operation() {}
 
 func (*TxnOperation_Increment) isTxnOperation_Operation() {}
+
+func (*TxnOperation_DeleteRange) isTxnOperation_Operation() {}
+
+type TxnDeleteRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnDeleteRange) Reset() {
+	*x = TxnDeleteRange{}
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnDeleteRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnDeleteRange) ProtoMessage() {}
+
+func (x *TxnDeleteRange) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnDeleteRange.ProtoReflect.Descriptor instead.
+func (*TxnDeleteRange) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TxnDeleteRange) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *TxnDeleteRange) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
 
 type TxnGet struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1084,7 +1152,7 @@ type TxnGet struct {
 
 func (x *TxnGet) Reset() {
 	*x = TxnGet{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1164,7 @@ func (x *TxnGet) String() string {
 func (*TxnGet) ProtoMessage() {}
 
 func (x *TxnGet) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1177,7 @@ func (x *TxnGet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnGet.ProtoReflect.Descriptor instead.
 func (*TxnGet) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TxnGet) GetKey() []byte {
@@ -1146,7 +1214,7 @@ type TxnPut struct {
 
 func (x *TxnPut) Reset() {
 	*x = TxnPut{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1226,7 @@ func (x *TxnPut) String() string {
 func (*TxnPut) ProtoMessage() {}
 
 func (x *TxnPut) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1239,7 @@ func (x *TxnPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnPut.ProtoReflect.Descriptor instead.
 func (*TxnPut) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TxnPut) GetKey() []byte {
@@ -1219,7 +1287,7 @@ type TxnDelete struct {
 
 func (x *TxnDelete) Reset() {
 	*x = TxnDelete{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1299,7 @@ func (x *TxnDelete) String() string {
 func (*TxnDelete) ProtoMessage() {}
 
 func (x *TxnDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1312,7 @@ func (x *TxnDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDelete.ProtoReflect.Descriptor instead.
 func (*TxnDelete) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TxnDelete) GetKey() []byte {
@@ -1271,7 +1339,7 @@ type TxnIncrement struct {
 
 func (x *TxnIncrement) Reset() {
 	*x = TxnIncrement{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1351,7 @@ func (x *TxnIncrement) String() string {
 func (*TxnIncrement) ProtoMessage() {}
 
 func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1364,7 @@ func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnIncrement.ProtoReflect.Descriptor instead.
 func (*TxnIncrement) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TxnIncrement) GetKey() []byte {
@@ -1327,7 +1395,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1407,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1420,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TxnRequest) GetKeyspace() string {
@@ -1403,13 +1471,14 @@ type TxnResult struct {
 	Count         uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	Value         int64                  `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"`
 	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	Revision      uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TxnResult) Reset() {
 	*x = TxnResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1490,7 @@ func (x *TxnResult) String() string {
 func (*TxnResult) ProtoMessage() {}
 
 func (x *TxnResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1503,7 @@ func (x *TxnResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResult.ProtoReflect.Descriptor instead.
 func (*TxnResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TxnResult) GetEntries() []*Entry {
@@ -1465,19 +1534,28 @@ func (x *TxnResult) GetMore() bool {
 	return false
 }
 
+func (x *TxnResult) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type TxnResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Succeeded     bool                   `protobuf:"varint,2,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
-	Results       []*TxnResult           `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
-	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Header            *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Succeeded         bool                   `protobuf:"varint,2,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
+	Results           []*TxnResult           `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
+	Revision          uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Points            []*ReadPoint           `protobuf:"bytes,5,rep,name=points,proto3" json:"points,omitempty"`
+	UnchangedRangeIds []uint64               `protobuf:"varint,6,rep,packed,name=unchanged_range_ids,json=unchangedRangeIds,proto3" json:"unchanged_range_ids,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1567,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1580,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TxnResponse) GetHeader() *Header {
@@ -1533,6 +1611,20 @@ func (x *TxnResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *TxnResponse) GetPoints() []*ReadPoint {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
+func (x *TxnResponse) GetUnchangedRangeIds() []uint64 {
+	if x != nil {
+		return x.UnchangedRangeIds
+	}
+	return nil
+}
+
 type ItemStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	GrpcCode      int32                  `protobuf:"varint,1,opt,name=grpc_code,json=grpcCode,proto3" json:"grpc_code,omitempty"`
@@ -1543,7 +1635,7 @@ type ItemStatus struct {
 
 func (x *ItemStatus) Reset() {
 	*x = ItemStatus{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1647,7 @@ func (x *ItemStatus) String() string {
 func (*ItemStatus) ProtoMessage() {}
 
 func (x *ItemStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1660,7 @@ func (x *ItemStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemStatus.ProtoReflect.Descriptor instead.
 func (*ItemStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ItemStatus) GetGrpcCode() int32 {
@@ -1597,7 +1689,7 @@ type BatchGetRequest struct {
 
 func (x *BatchGetRequest) Reset() {
 	*x = BatchGetRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1609,7 +1701,7 @@ func (x *BatchGetRequest) String() string {
 func (*BatchGetRequest) ProtoMessage() {}
 
 func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1622,7 +1714,7 @@ func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetRequest.ProtoReflect.Descriptor instead.
 func (*BatchGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BatchGetRequest) GetKeyspace() string {
@@ -1665,7 +1757,7 @@ type BatchGetItem struct {
 
 func (x *BatchGetItem) Reset() {
 	*x = BatchGetItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1677,7 +1769,7 @@ func (x *BatchGetItem) String() string {
 func (*BatchGetItem) ProtoMessage() {}
 
 func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1690,7 +1782,7 @@ func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetItem.ProtoReflect.Descriptor instead.
 func (*BatchGetItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchGetItem) GetStatus() *ItemStatus {
@@ -1731,7 +1823,7 @@ type BatchGetResponse struct {
 
 func (x *BatchGetResponse) Reset() {
 	*x = BatchGetResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1835,7 @@ func (x *BatchGetResponse) String() string {
 func (*BatchGetResponse) ProtoMessage() {}
 
 func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1848,7 @@ func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetResponse.ProtoReflect.Descriptor instead.
 func (*BatchGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchGetResponse) GetHeader() *Header {
@@ -1789,7 +1881,7 @@ type BatchWriteItem struct {
 
 func (x *BatchWriteItem) Reset() {
 	*x = BatchWriteItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +1893,7 @@ func (x *BatchWriteItem) String() string {
 func (*BatchWriteItem) ProtoMessage() {}
 
 func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1906,7 @@ func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteItem.ProtoReflect.Descriptor instead.
 func (*BatchWriteItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BatchWriteItem) GetOperation() isBatchWriteItem_Operation {
@@ -1899,7 +1991,7 @@ type BatchWriteRequest struct {
 
 func (x *BatchWriteRequest) Reset() {
 	*x = BatchWriteRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2003,7 @@ func (x *BatchWriteRequest) String() string {
 func (*BatchWriteRequest) ProtoMessage() {}
 
 func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2016,7 @@ func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteRequest.ProtoReflect.Descriptor instead.
 func (*BatchWriteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BatchWriteRequest) GetKeyspace() string {
@@ -1971,7 +2063,7 @@ type BatchWriteResult struct {
 
 func (x *BatchWriteResult) Reset() {
 	*x = BatchWriteResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2075,7 @@ func (x *BatchWriteResult) String() string {
 func (*BatchWriteResult) ProtoMessage() {}
 
 func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2088,7 @@ func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResult.ProtoReflect.Descriptor instead.
 func (*BatchWriteResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BatchWriteResult) GetStatus() *ItemStatus {
@@ -2065,7 +2157,7 @@ type BatchWriteResponse struct {
 
 func (x *BatchWriteResponse) Reset() {
 	*x = BatchWriteResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2077,7 +2169,7 @@ func (x *BatchWriteResponse) String() string {
 func (*BatchWriteResponse) ProtoMessage() {}
 
 func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2090,7 +2182,7 @@ func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResponse.ProtoReflect.Descriptor instead.
 func (*BatchWriteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BatchWriteResponse) GetHeader() *Header {
@@ -2121,13 +2213,14 @@ type ScanRequest struct {
 	RangeId       uint64                 `protobuf:"varint,10,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Direct        bool                   `protobuf:"varint,11,opt,name=direct,proto3" json:"direct,omitempty"`
 	PageKeys      uint32                 `protobuf:"varint,12,opt,name=page_keys,json=pageKeys,proto3" json:"page_keys,omitempty"`
+	Snapshot      bool                   `protobuf:"varint,13,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2232,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2245,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ScanRequest) GetKeyspace() string {
@@ -2239,6 +2332,13 @@ func (x *ScanRequest) GetPageKeys() uint32 {
 	return 0
 }
 
+func (x *ScanRequest) GetSnapshot() bool {
+	if x != nil {
+		return x.Snapshot
+	}
+	return false
+}
+
 type ScanResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2247,13 +2347,15 @@ type ScanResponse struct {
 	Points        []*ReadPoint           `protobuf:"bytes,4,rep,name=points,proto3" json:"points,omitempty"`
 	Staleness     *Staleness             `protobuf:"bytes,5,opt,name=staleness,proto3" json:"staleness,omitempty"`
 	NowMs         []uint64               `protobuf:"varint,6,rep,packed,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	WatchToken    []byte                 `protobuf:"bytes,7,opt,name=watch_token,json=watchToken,proto3" json:"watch_token,omitempty"`
+	Snapshot      bool                   `protobuf:"varint,8,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2367,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2380,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ScanResponse) GetHeader() *Header {
@@ -2323,6 +2425,20 @@ func (x *ScanResponse) GetNowMs() []uint64 {
 	return nil
 }
 
+func (x *ScanResponse) GetWatchToken() []byte {
+	if x != nil {
+		return x.WatchToken
+	}
+	return nil
+}
+
+func (x *ScanResponse) GetSnapshot() bool {
+	if x != nil {
+		return x.Snapshot
+	}
+	return false
+}
+
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Request:
@@ -2337,7 +2453,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2465,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2478,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchRequest) GetRequest() isWatchRequest_Request {
@@ -2441,7 +2557,7 @@ type WatchCreate struct {
 
 func (x *WatchCreate) Reset() {
 	*x = WatchCreate{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2569,7 @@ func (x *WatchCreate) String() string {
 func (*WatchCreate) ProtoMessage() {}
 
 func (x *WatchCreate) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2582,7 @@ func (x *WatchCreate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCreate.ProtoReflect.Descriptor instead.
 func (*WatchCreate) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchCreate) GetWatchId() uint64 {
@@ -2562,7 +2678,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2574,7 +2690,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2587,7 +2703,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchCancel) GetWatchId() uint64 {
@@ -2605,7 +2721,7 @@ type WatchProgress struct {
 
 func (x *WatchProgress) Reset() {
 	*x = WatchProgress{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2733,7 @@ func (x *WatchProgress) String() string {
 func (*WatchProgress) ProtoMessage() {}
 
 func (x *WatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2746,7 @@ func (x *WatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProgress.ProtoReflect.Descriptor instead.
 func (*WatchProgress) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 type WatchEvent struct {
@@ -2644,7 +2760,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2656,7 +2772,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2669,7 +2785,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchEvent) GetKind() WatchEvent_Kind {
@@ -2710,7 +2826,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2838,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2851,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchResponse) GetWatchId() uint64 {
@@ -2881,13 +2997,17 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x12OPERATOR_NOT_EQUAL\x10\x02\x12\x11\n" +
 	"\rOPERATOR_LESS\x10\x03\x12\x14\n" +
 	"\x10OPERATOR_GREATER\x10\x04B\b\n" +
-	"\x06target\"\xda\x01\n" +
+	"\x06target\"\x9c\x02\n" +
 	"\fTxnOperation\x12'\n" +
 	"\x03get\x18\x01 \x01(\v2\x13.holdfast.v1.TxnGetH\x00R\x03get\x12'\n" +
 	"\x03put\x18\x02 \x01(\v2\x13.holdfast.v1.TxnPutH\x00R\x03put\x120\n" +
 	"\x06delete\x18\x03 \x01(\v2\x16.holdfast.v1.TxnDeleteH\x00R\x06delete\x129\n" +
-	"\tincrement\x18\x04 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrementB\v\n" +
-	"\toperation\"M\n" +
+	"\tincrement\x18\x04 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrement\x12@\n" +
+	"\fdelete_range\x18\x05 \x01(\v2\x1b.holdfast.v1.TxnDeleteRangeH\x00R\vdeleteRangeB\v\n" +
+	"\toperation\"8\n" +
+	"\x0eTxnDeleteRange\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"M\n" +
 	"\x06TxnGet\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x14\n" +
@@ -2912,17 +3032,20 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\asuccess\x18\x03 \x03(\v2\x19.holdfast.v1.TxnOperationR\asuccess\x123\n" +
 	"\afailure\x18\x04 \x03(\v2\x19.holdfast.v1.TxnOperationR\afailure\x121\n" +
 	"\asession\x18\x05 \x01(\v2\x17.holdfast.v1.SessionTagR\asession\x12\x16\n" +
-	"\x06direct\x18\x06 \x01(\bR\x06direct\"y\n" +
+	"\x06direct\x18\x06 \x01(\bR\x06direct\"\x95\x01\n" +
 	"\tTxnResult\x12,\n" +
 	"\aentries\x18\x01 \x03(\v2\x12.holdfast.v1.EntryR\aentries\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\x03R\x05value\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"\xa6\x01\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12\x1a\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\"\x86\x02\n" +
 	"\vTxnResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1c\n" +
 	"\tsucceeded\x18\x02 \x01(\bR\tsucceeded\x120\n" +
 	"\aresults\x18\x03 \x03(\v2\x16.holdfast.v1.TxnResultR\aresults\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"W\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12.\n" +
+	"\x06points\x18\x05 \x03(\v2\x16.holdfast.v1.ReadPointR\x06points\x12.\n" +
+	"\x13unchanged_range_ids\x18\x06 \x03(\x04R\x11unchangedRangeIds\"W\n" +
 	"\n" +
 	"ItemStatus\x12\x1b\n" +
 	"\tgrpc_code\x18\x01 \x01(\x05R\bgrpcCode\x12,\n" +
@@ -2963,7 +3086,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x05value\x18\b \x01(\x03R\x05value\"z\n" +
 	"\x12BatchWriteResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x127\n" +
-	"\aresults\x18\x02 \x03(\v2\x1d.holdfast.v1.BatchWriteResultR\aresults\"\xd7\x02\n" +
+	"\aresults\x18\x02 \x03(\v2\x1d.holdfast.v1.BatchWriteResultR\aresults\"\xf3\x02\n" +
 	"\vScanRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -2977,14 +3100,18 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\brange_id\x18\n" +
 	" \x01(\x04R\arangeId\x12\x16\n" +
 	"\x06direct\x18\v \x01(\bR\x06direct\x12\x1b\n" +
-	"\tpage_keys\x18\f \x01(\rR\bpageKeys\"\x89\x02\n" +
+	"\tpage_keys\x18\f \x01(\rR\bpageKeys\x12\x1a\n" +
+	"\bsnapshot\x18\r \x01(\bR\bsnapshot\"\xc6\x02\n" +
 	"\fScanResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12,\n" +
 	"\aentries\x18\x02 \x03(\v2\x12.holdfast.v1.EntryR\aentries\x12!\n" +
 	"\fresume_token\x18\x03 \x01(\fR\vresumeToken\x12.\n" +
 	"\x06points\x18\x04 \x03(\v2\x16.holdfast.v1.ReadPointR\x06points\x124\n" +
 	"\tstaleness\x18\x05 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\x12\x15\n" +
-	"\x06now_ms\x18\x06 \x03(\x04R\x05nowMs\"\xbb\x01\n" +
+	"\x06now_ms\x18\x06 \x03(\x04R\x05nowMs\x12\x1f\n" +
+	"\vwatch_token\x18\a \x01(\fR\n" +
+	"watchToken\x12\x1a\n" +
+	"\bsnapshot\x18\b \x01(\bR\bsnapshot\"\xbb\x01\n" +
 	"\fWatchRequest\x122\n" +
 	"\x06create\x18\x01 \x01(\v2\x18.holdfast.v1.WatchCreateH\x00R\x06create\x122\n" +
 	"\x06cancel\x18\x02 \x01(\v2\x18.holdfast.v1.WatchCancelH\x00R\x06cancel\x128\n" +
@@ -3052,7 +3179,7 @@ func file_holdfast_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_holdfast_v1_kv_proto_goTypes = []any{
 	(Compare_Operator)(0),      // 0: holdfast.v1.Compare.Operator
 	(WatchEvent_Kind)(0),       // 1: holdfast.v1.WatchEvent.Kind
@@ -3066,123 +3193,126 @@ var file_holdfast_v1_kv_proto_goTypes = []any{
 	(*IncrementResponse)(nil),  // 9: holdfast.v1.IncrementResponse
 	(*Compare)(nil),            // 10: holdfast.v1.Compare
 	(*TxnOperation)(nil),       // 11: holdfast.v1.TxnOperation
-	(*TxnGet)(nil),             // 12: holdfast.v1.TxnGet
-	(*TxnPut)(nil),             // 13: holdfast.v1.TxnPut
-	(*TxnDelete)(nil),          // 14: holdfast.v1.TxnDelete
-	(*TxnIncrement)(nil),       // 15: holdfast.v1.TxnIncrement
-	(*TxnRequest)(nil),         // 16: holdfast.v1.TxnRequest
-	(*TxnResult)(nil),          // 17: holdfast.v1.TxnResult
-	(*TxnResponse)(nil),        // 18: holdfast.v1.TxnResponse
-	(*ItemStatus)(nil),         // 19: holdfast.v1.ItemStatus
-	(*BatchGetRequest)(nil),    // 20: holdfast.v1.BatchGetRequest
-	(*BatchGetItem)(nil),       // 21: holdfast.v1.BatchGetItem
-	(*BatchGetResponse)(nil),   // 22: holdfast.v1.BatchGetResponse
-	(*BatchWriteItem)(nil),     // 23: holdfast.v1.BatchWriteItem
-	(*BatchWriteRequest)(nil),  // 24: holdfast.v1.BatchWriteRequest
-	(*BatchWriteResult)(nil),   // 25: holdfast.v1.BatchWriteResult
-	(*BatchWriteResponse)(nil), // 26: holdfast.v1.BatchWriteResponse
-	(*ScanRequest)(nil),        // 27: holdfast.v1.ScanRequest
-	(*ScanResponse)(nil),       // 28: holdfast.v1.ScanResponse
-	(*WatchRequest)(nil),       // 29: holdfast.v1.WatchRequest
-	(*WatchCreate)(nil),        // 30: holdfast.v1.WatchCreate
-	(*WatchCancel)(nil),        // 31: holdfast.v1.WatchCancel
-	(*WatchProgress)(nil),      // 32: holdfast.v1.WatchProgress
-	(*WatchEvent)(nil),         // 33: holdfast.v1.WatchEvent
-	(*WatchResponse)(nil),      // 34: holdfast.v1.WatchResponse
-	(*ReadOptions)(nil),        // 35: holdfast.v1.ReadOptions
-	(*Header)(nil),             // 36: holdfast.v1.Header
-	(*Entry)(nil),              // 37: holdfast.v1.Entry
-	(*Staleness)(nil),          // 38: holdfast.v1.Staleness
-	(*Condition)(nil),          // 39: holdfast.v1.Condition
-	(*SessionTag)(nil),         // 40: holdfast.v1.SessionTag
-	(*ReadPoint)(nil),          // 41: holdfast.v1.ReadPoint
-	(*ErrorInfo)(nil),          // 42: holdfast.v1.ErrorInfo
+	(*TxnDeleteRange)(nil),     // 12: holdfast.v1.TxnDeleteRange
+	(*TxnGet)(nil),             // 13: holdfast.v1.TxnGet
+	(*TxnPut)(nil),             // 14: holdfast.v1.TxnPut
+	(*TxnDelete)(nil),          // 15: holdfast.v1.TxnDelete
+	(*TxnIncrement)(nil),       // 16: holdfast.v1.TxnIncrement
+	(*TxnRequest)(nil),         // 17: holdfast.v1.TxnRequest
+	(*TxnResult)(nil),          // 18: holdfast.v1.TxnResult
+	(*TxnResponse)(nil),        // 19: holdfast.v1.TxnResponse
+	(*ItemStatus)(nil),         // 20: holdfast.v1.ItemStatus
+	(*BatchGetRequest)(nil),    // 21: holdfast.v1.BatchGetRequest
+	(*BatchGetItem)(nil),       // 22: holdfast.v1.BatchGetItem
+	(*BatchGetResponse)(nil),   // 23: holdfast.v1.BatchGetResponse
+	(*BatchWriteItem)(nil),     // 24: holdfast.v1.BatchWriteItem
+	(*BatchWriteRequest)(nil),  // 25: holdfast.v1.BatchWriteRequest
+	(*BatchWriteResult)(nil),   // 26: holdfast.v1.BatchWriteResult
+	(*BatchWriteResponse)(nil), // 27: holdfast.v1.BatchWriteResponse
+	(*ScanRequest)(nil),        // 28: holdfast.v1.ScanRequest
+	(*ScanResponse)(nil),       // 29: holdfast.v1.ScanResponse
+	(*WatchRequest)(nil),       // 30: holdfast.v1.WatchRequest
+	(*WatchCreate)(nil),        // 31: holdfast.v1.WatchCreate
+	(*WatchCancel)(nil),        // 32: holdfast.v1.WatchCancel
+	(*WatchProgress)(nil),      // 33: holdfast.v1.WatchProgress
+	(*WatchEvent)(nil),         // 34: holdfast.v1.WatchEvent
+	(*WatchResponse)(nil),      // 35: holdfast.v1.WatchResponse
+	(*ReadOptions)(nil),        // 36: holdfast.v1.ReadOptions
+	(*Header)(nil),             // 37: holdfast.v1.Header
+	(*Entry)(nil),              // 38: holdfast.v1.Entry
+	(*Staleness)(nil),          // 39: holdfast.v1.Staleness
+	(*Condition)(nil),          // 40: holdfast.v1.Condition
+	(*SessionTag)(nil),         // 41: holdfast.v1.SessionTag
+	(*ReadPoint)(nil),          // 42: holdfast.v1.ReadPoint
+	(*ErrorInfo)(nil),          // 43: holdfast.v1.ErrorInfo
 }
 var file_holdfast_v1_kv_proto_depIdxs = []int32{
-	35, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
-	36, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
-	37, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
-	38, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
-	39, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
-	40, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
-	36, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
-	37, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
-	37, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
-	39, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
-	40, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
-	36, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
-	37, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
-	37, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
-	41, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
-	40, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
-	36, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
+	36, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
+	37, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
+	38, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
+	39, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
+	40, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
+	41, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
+	37, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
+	38, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
+	38, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
+	40, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
+	41, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
+	37, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
+	38, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
+	38, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
+	42, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
+	41, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
+	37, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
 	0,  // 17: holdfast.v1.Compare.operator:type_name -> holdfast.v1.Compare.Operator
-	12, // 18: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
-	13, // 19: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
-	14, // 20: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
-	15, // 21: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
-	10, // 22: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
-	11, // 23: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
-	11, // 24: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
-	40, // 25: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
-	37, // 26: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
-	36, // 27: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	17, // 28: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
-	42, // 29: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
-	35, // 30: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
-	19, // 31: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
-	37, // 32: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
-	38, // 33: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
-	36, // 34: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
-	21, // 35: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
-	13, // 36: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
-	14, // 37: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
-	15, // 38: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
-	39, // 39: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
-	23, // 40: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
-	40, // 41: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
-	19, // 42: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
-	37, // 43: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
-	37, // 44: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
-	36, // 45: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
-	25, // 46: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
-	35, // 47: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
-	36, // 48: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
-	37, // 49: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
-	41, // 50: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
-	38, // 51: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
-	30, // 52: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
-	31, // 53: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	32, // 54: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
-	1,  // 55: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
-	37, // 56: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
-	37, // 57: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
-	36, // 58: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
-	42, // 59: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
-	33, // 60: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
-	2,  // 61: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
-	4,  // 62: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
-	6,  // 63: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
-	8,  // 64: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
-	16, // 65: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
-	20, // 66: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
-	24, // 67: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
-	27, // 68: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
-	29, // 69: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
-	3,  // 70: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
-	5,  // 71: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
-	7,  // 72: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
-	9,  // 73: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
-	18, // 74: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
-	22, // 75: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
-	26, // 76: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
-	28, // 77: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
-	34, // 78: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
-	70, // [70:79] is the sub-list for method output_type
-	61, // [61:70] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	13, // 18: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
+	14, // 19: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
+	15, // 20: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
+	16, // 21: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
+	12, // 22: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
+	10, // 23: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
+	11, // 24: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
+	11, // 25: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
+	41, // 26: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
+	38, // 27: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
+	37, // 28: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	18, // 29: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
+	42, // 30: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
+	43, // 31: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
+	36, // 32: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
+	20, // 33: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
+	38, // 34: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
+	39, // 35: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
+	37, // 36: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
+	22, // 37: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
+	14, // 38: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
+	15, // 39: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
+	16, // 40: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
+	40, // 41: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
+	24, // 42: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
+	41, // 43: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
+	20, // 44: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
+	38, // 45: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
+	38, // 46: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
+	37, // 47: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
+	26, // 48: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
+	36, // 49: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
+	37, // 50: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
+	38, // 51: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
+	42, // 52: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
+	39, // 53: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
+	31, // 54: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
+	32, // 55: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	33, // 56: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
+	1,  // 57: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
+	38, // 58: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
+	38, // 59: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
+	37, // 60: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
+	43, // 61: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
+	34, // 62: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
+	2,  // 63: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
+	4,  // 64: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
+	6,  // 65: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
+	8,  // 66: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
+	17, // 67: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
+	21, // 68: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
+	25, // 69: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
+	28, // 70: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
+	30, // 71: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
+	3,  // 72: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
+	5,  // 73: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
+	7,  // 74: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
+	9,  // 75: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
+	19, // 76: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
+	23, // 77: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
+	27, // 78: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
+	29, // 79: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
+	35, // 80: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
+	72, // [72:81] is the sub-list for method output_type
+	63, // [63:72] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_kv_proto_init() }
@@ -3206,14 +3336,15 @@ func file_holdfast_v1_kv_proto_init() {
 		(*TxnOperation_Put)(nil),
 		(*TxnOperation_Delete)(nil),
 		(*TxnOperation_Increment)(nil),
+		(*TxnOperation_DeleteRange)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[11].OneofWrappers = []any{}
-	file_holdfast_v1_kv_proto_msgTypes[21].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[12].OneofWrappers = []any{}
+	file_holdfast_v1_kv_proto_msgTypes[22].OneofWrappers = []any{
 		(*BatchWriteItem_Put)(nil),
 		(*BatchWriteItem_Delete)(nil),
 		(*BatchWriteItem_Increment)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[28].OneofWrappers = []any{
 		(*WatchRequest_Create)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Progress)(nil),
@@ -3224,7 +3355,7 @@ func file_holdfast_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_kv_proto_rawDesc), len(file_holdfast_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
