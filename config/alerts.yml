@@ -40,6 +40,13 @@ groups:
         annotations:
           summary: "{{ $value }} ranges are suspended and reject clients; `holdfast cluster status` shows the command that resumes them."
 
+      - alert: HoldfastTransactionBlocked
+        expr: max by (job) (holdfast_blocked_transaction_seconds) > 10
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A transaction has blocked its keys for {{ $value }} s; `holdfast cluster status` shows the cause."
+
       - alert: HoldfastRecoveryUnfinished
         expr: max by (job) (holdfast_unfinished{operation="recovery"}) == 1
         for: 10m

@@ -313,6 +313,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'holdfast_suspended_ranges{instance="a"}', values: 3x20 0x400 }
+      - { series: 'holdfast_blocked_transaction_seconds{instance="a"}', values: 0+60x20 1x400 }
       - { series: 'holdfast_unfinished{instance="a",operation="recovery"}', values: 1x20 0x400 }
       - { series: 'holdfast_unfinished{instance="a",operation="restore"}', values: 1x420 }
     promql_expr_test:
@@ -322,6 +323,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="HoldfastRangeSuspended"}', value: 1 }
           - { labels: '{alertname="HoldfastRecoveryUnfinished"}', value: 1 }
+          - { labels: '{alertname="HoldfastTransactionBlocked"}', value: 1 }
       - expr: *firing
         eval_time: 362m
         exp_samples:

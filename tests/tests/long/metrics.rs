@@ -31,9 +31,11 @@ const CONSTANT: [&str; 8] = [
 ];
 /// Metrics that change only if a fault meets a change of members halfway, if a replica has other
 /// data than it should, if connections are encrypted, if a clock is wrong, if a sector is bad, if
-/// a recovery stops, or if the disk holds up the audit log. Tests of their own cover them.
-const RARE: [&str; 10] = [
+/// a recovery or a transaction stops, or if the disk holds up the audit log. Tests of their own
+/// cover them.
+const RARE: [&str; 11] = [
     "holdfast_audit_lost_records",
+    "holdfast_blocked_transaction_seconds",
     "holdfast_certificate_left_seconds",
     "holdfast_certificate_reload_failures",
     "holdfast_clock_offset_seconds",
@@ -392,6 +394,33 @@ async fn split_ranges(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     anyhow::bail!("not all of {EXPECTED:?} moved")
 }
 
+/// Runs conflicting transactions across ranges beside snapshot scans, until their metrics move.
+async fn contend(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
+    const EXPECTED: [&str; 4] = [
+        "holdfast_claim_wait_seconds",
+        "holdfast_prepared_transactions",
+        "holdfast_snapshot_read_retries",
+        "holdfast_transaction_attempts",
+    ];
+    let client = cluster.client().await?.keyspace("splitting");
+    let mut writers = JoinSet::<Result<()>>::new();
+    for client in vec![client.clone(); 4] {
+        writers.spawn(async move {
+            loop {
+                let puts = (0..8).map(|n| Operation::put(format!("contended/{n}"), "v"));
+                puts.fold(client.txn(), |txn, put| txn.then(put)).await?;
+            }
+        });
+    }
+    until(async || {
+        client.scan("contended/").snapshot().collect().await?;
+        moved.look(cluster, 3);
+        ensure!(moved.has(&EXPECTED), "not all of {EXPECTED:?} moved");
+        Ok(())
+    })
+    .await
+}
+
 /// Runs three nodes, damages one of them and kills it.
 async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     let client = cluster.client().await?;
@@ -402,6 +431,7 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     drop(watch);
     move_replicas(cluster, moved).await?;
     split_ranges(cluster, moved).await?;
+    contend(cluster, moved).await?;
     cluster.node_mut(3).stop().await?;
     // Unlike a single changed byte, this is noticed as soon as the replica opens.
     for path in files(&cluster.node(3).data())? {

@@ -117,6 +117,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let metrics = metrics(&prepared, &transport, &registry, &system);
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics);
     system.participant.attach(gateway.shown_revisions());
+    system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests());
     let Prepared { config, lock, identity, reactors, pool, stopping, places, .. } = prepared;
     let transfer_pool = prepared.transfer_pool;

@@ -27,6 +27,10 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encod
     page.gauges("range_available", "1 if the range has a leader that can commit", ranges)?;
     let help = "Ranges led by this node that are suspended although their keyspace is in service";
     page.gauge("suspended_ranges", help, health.suspended() as u64)?;
+    let help = "Parts of transactions that have claimed keys in the ranges led by this node";
+    page.gauge("prepared_transactions", help, health.prepared_transactions() as u64)?;
+    let help = "Age of the oldest transaction whose decision this node cannot obtain";
+    page.gauge("blocked_transaction_seconds", help, health.blocked_for().as_secs())?;
     let operations = health.unfinished_operations().into_iter();
     let operations = operations.map(|(name, is_open)| ([("operation", name)], is_open.into()));
     page.gauges("unfinished", "1 while a recovery or a restore is not finished", operations)?;

@@ -9,6 +9,7 @@ mod health;
 mod limited;
 mod splits;
 mod times;
+mod transactions;
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use holdfast_cluster::VERSION;
 use holdfast_cluster::versions::NEWEST;
-use holdfast_gateway::api::{Observer, Operation, ReadLevel};
+use holdfast_gateway::api::{Observer, Operation, ReadLevel, TxnEvent};
 use holdfast_wire::v1;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -29,6 +30,7 @@ use tonic::Code;
 
 use limited::Limited;
 use times::Times;
+use transactions::Transactions;
 
 pub use collect::Sources;
 
@@ -63,6 +65,7 @@ pub struct Metrics {
     errors: Family<ErrorLabels, Counter>,
     watches: Gauge,
     limited: Limited,
+    transactions: Transactions,
     sources: Sources,
     reads: Times,
     writes: Times,
@@ -140,11 +143,22 @@ impl Metrics {
         registry.register("open_watches", "Open client watches", watches.clone());
         let limited = Limited::default();
         registry.register_collector(Box::new(limited.clone()));
+        let transactions = Transactions::register(&mut registry);
         let build = vec![("version", VERSION.to_owned()), ("format_version", NEWEST.to_string())];
         registry.register("build", "Version of the running binary", Info::new(build));
         registry.register_collector(Box::new(sources.clone()));
         let (reads, writes) = (Times::default(), Times::default());
-        Arc::new(Self { registry, durations, errors, watches, limited, sources, reads, writes })
+        Arc::new(Self {
+            registry,
+            durations,
+            errors,
+            watches,
+            limited,
+            transactions,
+            sources,
+            reads,
+            writes,
+        })
     }
 
     /// Returns the counts that a request on keys belongs to; `None` for others, which may wait as
@@ -213,6 +227,10 @@ impl Observer for Metrics {
 
     fn limited(&self, keyspace: &str, limit: &'static str) {
         self.limited.refuse(keyspace, limit);
+    }
+
+    fn transaction(&self, event: TxnEvent) {
+        self.transactions.count(event);
     }
 
     fn figures(&self) -> Option<v1::NodeFigures> {

@@ -4,17 +4,18 @@ mod certificates;
 mod halves;
 mod ranges;
 mod settling;
+mod transactions;
 mod unfinished;
 mod vacancies;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::roles::Roles;
+use holdfast_gateway::{BlockedParts, MapCache};
 use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, sleep, timeout};
@@ -59,6 +60,7 @@ pub struct Health {
     replacements: Arc<ReplacementProblems>,
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
+    blocked: OnceLock<BlockedParts>,
     certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
     /// The time at which the node started.
     started: Duration,
@@ -90,6 +92,7 @@ impl Health {
             replacements: replacements.clone(),
             verdicts: verdicts.clone(),
             quotas: quotas.clone(),
+            blocked: OnceLock::new(),
             certificates: deps.certificates.clone(),
             started: deps.clock.monotonic(),
             settling: Arc::new(Settling::new(deps, shared)),
@@ -272,6 +275,7 @@ impl Health {
             self.fitness.poor_connection(),
             self.silence(),
             self.unfinished_split(),
+            self.blocked_transaction(),
             self.moves.unfinished_change(),
             self.transport.clock_skew().and_then(|skew| skew.problem()),
             certificates::expired(&(self.certificates)(), certificates::PEERS, self.clock.wall()),
