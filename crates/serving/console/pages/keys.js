@@ -131,7 +131,9 @@ class Keys {
       };
       const begin = (error) => {
         this.lost = error;
-        this.refresh(this.tree.prefix);
+        // Any open folder may have changed between its listing and the start of the watch.
+        const open = (at) => [at, ...at.folders.filter((one) => one.isOpen).flatMap(open)];
+        open(this.tree).forEach((at) => this.refresh(at.prefix));
       };
       watch(this.keyspace, query, take, this.live.signal, begin);
     }
