@@ -11,6 +11,7 @@
 //! Source: `BUGGIFY` in FoundationDB.
 
 use std::cell::RefCell;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -29,6 +30,9 @@ pub enum Variant {
     SmallDefaultKeyspace,
 }
 
+/// The wait of a task that a script holds at a point.
+pub type Hold = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
 /// The decisions of a simulation.
 pub trait Simulator {
     /// Reacts to a rare state that the running process has just reached.
@@ -36,6 +40,11 @@ pub trait Simulator {
 
     /// Returns the time for which the running task stalls at `point`, if it does.
     fn delay(&self, point: &'static str) -> Option<Duration>;
+
+    /// Returns what the running task must wait for at `point`, if a script holds it there.
+    fn hold(&self, _point: &'static str) -> Option<Hold> {
+        None
+    }
 
     /// Whether the step at `point` fails this time.
     fn fails(&self, point: &'static str) -> bool;
@@ -89,6 +98,12 @@ pub(crate) fn pass(mark: Mark) {
 #[inline]
 pub fn delay(point: &'static str) -> Option<Duration> {
     simulator()?.delay(point)
+}
+
+/// Returns what the caller must wait for at `point`; always `None` in production.
+#[inline]
+pub fn hold(point: &'static str) -> Option<Hold> {
+    simulator()?.hold(point)
 }
 
 /// Whether the step at `point` must fail as if a resource were exhausted; never in production.

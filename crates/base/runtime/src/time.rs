@@ -147,6 +147,9 @@ impl Deadline {
 /// Marks a place between a read and the write that depends on it. A simulation may stall the task
 /// here for seconds; in production this returns at once.
 pub async fn stall_point(name: &'static str) {
+    if let Some(hold) = holdfast_env::buggify::hold(name) {
+        hold.await;
+    }
     if let Some(delay) = holdfast_env::buggify::delay(name) {
         // Boxed, so that the timer does not enlarge the future of every caller.
         Box::pin(sleep(delay)).await;
