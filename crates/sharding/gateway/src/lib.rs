@@ -19,6 +19,7 @@
 //! | `gateway` | `Gateway` | builds the others; describes each request for the audit log |
 //! | `keys`, `watch`, `coordination`, `etcd`, `admin` | `…Service` | one group of requests each |
 //! | `backup` | `BackupService` | pages of backups, and the commands that fill a range |
+//! | `transactions` | `TxnService` | the two-phase commit of transactions across ranges |
 //! | `admission` | `Admission` | whether a keyspace exists, and the caller may enter it |
 //! | `router` | `Router` | choosing a replica, forwarding, retries |
 //! | `local` | `Executor` | an operation on a replica of this node, with rates and hot keys |
@@ -53,6 +54,7 @@ mod testing;
 mod timing;
 mod token;
 mod topology;
+mod transactions;
 mod validation;
 mod watch;
 
@@ -65,3 +67,4 @@ pub use holdfast_access::lingering::Lingering;
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
 pub use router::{ShownRevisions, answer_by};
+pub use transactions::{BlockedPart, BlockedParts};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
-use holdfast_runtime::Pool;
+use holdfast_runtime::{Pool, Tasks};
 use holdfast_wire::peer::v1::KeyspacePort;
 use holdfast_wire::v1::Availability;
 
@@ -123,6 +123,8 @@ pub struct GatewayParts {
     pub pool: Pool,
     /// Threads that hash passwords, up to [`HASH_THREADS_MAX`](crate::users::HASH_THREADS_MAX).
     pub password_pool: Pool,
+    /// Runs the work on transactions that outlives requests. It must stop only after the replicas.
+    pub tasks: Tasks,
     /// The clock, for durations of calls and ages of tokens.
     pub clock: Arc<dyn Clock>,
     /// Randomness, for lease ids, owners of locks and jitter.

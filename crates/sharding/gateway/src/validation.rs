@@ -41,6 +41,17 @@ impl Validator {
         Ok(command)
     }
 
+    /// Does the same for one operation, without a session or under the number of `session`.
+    pub(crate) fn single(
+        &self,
+        call: &Call,
+        session: Option<SessionTag>,
+        operation: kv::Operation,
+    ) -> Result<kv::Command, ApiError> {
+        let seq = session.map_or(0, |tag| tag.seq);
+        self.command(call, session, vec![kv::Item { seq, operation: Some(operation) }])
+    }
+
     /// The limits for operations of `who`. The cluster's own work is exempt from configured ones.
     pub(crate) fn rules(&self, who: &Identity) -> Cow<'_, kv::Limits> {
         match who.is_system() {

@@ -722,7 +722,7 @@ pub struct CutStepRequest {
     /// The longest time that the receiver may take.
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
-    #[prost(oneof = "cut_step_request::Step", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "cut_step_request::Step", tags = "3, 4, 5, 6, 9")]
     pub step: ::core::option::Option<cut_step_request::Step>,
 }
 /// Nested message and enum types in `CutStepRequest`.
@@ -738,13 +738,22 @@ pub mod cut_step_request {
         Close(super::CutClose),
         #[prost(message, tag = "6")]
         Open(super::CutOpen),
+        /// As `coordinate`, for a snapshot scan of the keyspace with this name. Scans share their cuts.
+        #[prost(string, tag = "9")]
+        Share(::prost::alloc::string::String),
     }
 }
 /// Asks which of these ranges the receiver leads with the support of a quorum, and wakes them.
+/// The receiver also holds back the decisions of transactions, and waits for those that are decided.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutPrepare {
     #[prost(uint64, repeated, tag = "1")]
     pub range_ids: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, tag = "2")]
+    pub cut_id: u64,
+    /// The time after which decisions continue by themselves; 0 = they are not held back.
+    #[prost(uint64, tag = "3")]
+    pub drain_us: u64,
 }
 /// Closes the gates of these ranges.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -791,7 +800,7 @@ pub struct CutStepResponse {
     #[prost(uint64, tag = "5")]
     pub elapsed_us: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutRange {
     #[prost(uint64, tag = "1")]
     pub range_id: u64,
@@ -802,6 +811,11 @@ pub struct CutRange {
     /// open: the mark.
     #[prost(message, optional, tag = "4")]
     pub span: ::core::option::Option<super::super::v1::CutSpan>,
+    /// open: the attempts of transactions that have a part, or a decision, in the range at the mark.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub parts: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "6")]
+    pub decisions: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutFailure {
@@ -1419,7 +1433,7 @@ pub struct SnapshotResult {
 }
 /// One operation on one range, on its way from the node that was asked to a node that hosts the
 /// range. The receiver serves it from its own replica or refuses; it never sends it on.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
@@ -1439,12 +1453,16 @@ pub struct ForwardRequest {
     /// The last change of the cluster's users that the sender knows.
     #[prost(uint64, tag = "7")]
     pub users_revision: u64,
+    /// Whether `command` is for the coordinator at the leader: a transaction of several ranges, or the
+    /// question for its decision. Requires cluster version 6.
+    #[prost(bool, tag = "8")]
+    pub coordinate: bool,
     #[prost(oneof = "forward_request::Work", tags = "10, 11, 12")]
     pub work: ::core::option::Option<forward_request::Work>,
 }
 /// Nested message and enum types in `ForwardRequest`.
 pub mod forward_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Work {
         /// An encoded command of the state machine, limits already checked.
         #[prost(bytes, tag = "10")]
@@ -1457,7 +1475,7 @@ pub mod forward_request {
         LockWait(::prost::bytes::Bytes),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardRead {
     #[prost(enumeration = "super::super::v1::ReadLevel", tag = "1")]
     pub level: i32,
@@ -1485,15 +1503,18 @@ pub struct ForwardRead {
     /// is behind waits, and one that is ahead refuses.
     #[prost(uint64, tag = "24")]
     pub epoch: u64,
+    /// Part of a read of several ranges, which waits only for the claims that it finds first.
+    #[prost(bool, tag = "31")]
+    pub one_of_many: bool,
     #[prost(
         oneof = "forward_read::Query",
-        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22, 23"
+        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22, 23, 30"
     )]
     pub query: ::core::option::Option<forward_read::Query>,
 }
 /// Nested message and enum types in `ForwardRead`.
 pub mod forward_read {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Query {
         #[prost(message, tag = "10")]
         Get(super::ForwardGet),
@@ -1528,7 +1549,29 @@ pub mod forward_read {
         /// An encoded `BackupReadRequest`; likewise.
         #[prost(bytes, tag = "23")]
         Backup(::prost::bytes::Bytes),
+        #[prost(message, tag = "30")]
+        Unchanged(super::ForwardUnchanged),
     }
+}
+/// Asks whether keys are still as they were at a read point.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardUnchanged {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(uint64, tag = "2")]
+    pub clock_ms: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "4")]
+    pub intervals: ::prost::alloc::vec::Vec<ForwardInterval>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardInterval {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    /// Exclusive; empty = no upper bound.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
 }
 /// The name and password of a caller that asks for a token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1666,6 +1709,9 @@ pub struct ForwardResponse {
     /// backup: an encoded `BackupReadResponse`.
     #[prost(bytes = "bytes", tag = "19")]
     pub backup: ::prost::bytes::Bytes,
+    /// unchanged: whether the range confirms it.
+    #[prost(bool, tag = "30")]
+    pub unchanged: bool,
     /// Set if it failed; an outcome then says that a place may be left in a lock's queue.
     #[prost(message, optional, tag = "9")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,
@@ -1675,7 +1721,7 @@ pub struct ForwardResponse {
 pub struct ForwardOutcome {
     #[prost(
         oneof = "forward_outcome::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub kind: ::core::option::Option<forward_outcome::Kind>,
 }
@@ -1716,10 +1762,25 @@ pub mod forward_outcome {
         LeaseDigests(super::ForwardLeaseDigests),
         #[prost(message, tag = "15")]
         Refused(super::super::super::v1::ErrorInfo),
+        /// The encoded vote of a part of a transaction.
+        #[prost(bytes, tag = "16")]
+        Vote(::prost::bytes::Bytes),
+        #[prost(message, tag = "17")]
+        Resolved(super::ForwardResolved),
+        /// The operation has no result.
+        #[prost(bool, tag = "18")]
+        Noop(bool),
     }
 }
-/// The state of a range after it was marked, or marks were released.
+/// The decision of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardResolved {
+    /// Whether its compares held; absent = it is aborted.
+    #[prost(bool, optional, tag = "1")]
+    pub branch: ::core::option::Option<bool>,
+}
+/// The state of a range after it was marked, or marks were released.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardMarked {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
@@ -1730,6 +1791,14 @@ pub struct ForwardMarked {
     pub start: u64,
     #[prost(fixed64, tag = "4")]
     pub end: u64,
+    /// The attempts of transactions that have a part, or a decision, in the range.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub parts: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "6")]
+    pub decisions: ::prost::alloc::vec::Vec<u64>,
+    /// Whether a part keeps a key whose TTL has passed.
+    #[prost(bool, tag = "7")]
+    pub has_overdue_part: bool,
 }
 /// The state of a range after it was suspended, filled, advanced or resumed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1746,6 +1815,9 @@ pub struct ForwardFilled {
     pub is_empty: bool,
     #[prost(uint64, tag = "6")]
     pub compacted: u64,
+    /// The number of parts of transactions that the range stores.
+    #[prost(uint64, tag = "7")]
+    pub parts: u64,
 }
 /// A page of the leases of a range, by ID.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1885,6 +1957,9 @@ pub struct ForwardTxn {
     pub results: ::prost::alloc::vec::Vec<ForwardTxnResult>,
     #[prost(bool, tag = "5")]
     pub results_lost: bool,
+    /// The encoded revisions and read points, if the transaction covers several ranges.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub across: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardTxnResult {

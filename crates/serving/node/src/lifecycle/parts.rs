@@ -197,6 +197,7 @@ pub(super) fn gateway(
     registry: &Registry,
     system: &Arc<System>,
     metrics: &Arc<Metrics>,
+    tasks: &holdfast_runtime::Tasks,
 ) -> Gateway {
     let environment = &prepared.world.environment;
     Gateway::new(GatewayParts {
@@ -217,6 +218,7 @@ pub(super) fn gateway(
         backup_bytes_per_second: prepared.config.backup.bytes_per_second,
         pool: prepared.read_pool.clone(),
         password_pool: prepared.password_pool.clone(),
+        tasks: tasks.clone(),
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         http_names: http_names(&prepared.config),

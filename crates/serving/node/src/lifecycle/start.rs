@@ -63,7 +63,9 @@ impl Node {
         self.check_address().await?;
         self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
-        self.tasks.spawn(self.registry.clone().tend(self.tasks.stop_signal()));
+        let gateway = self.gateway.clone();
+        let visit = move |replica: &_| gateway.tend_transactions(replica);
+        self.tasks.spawn(self.registry.clone().tend(visit, self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
         self.system.users.know_users(self.transport.newest_map()).await;
         clients.into_iter().try_for_each(|port| self.serve_clients(port, &places))
@@ -115,7 +117,8 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let loads = NodeLoads::new(registry.clone());
     let system = system(&prepared, &map, &transport, &registry, &loads);
     let metrics = metrics(&prepared, &transport, &registry, &system);
-    let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics);
+    let tasks = Tasks::new();
+    let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
     system.participant.attach(gateway.shown_revisions());
     system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests());
@@ -136,7 +139,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
         gateway,
         metrics,
         map,
-        tasks: Tasks::new(),
+        tasks,
         clients: Tasks::new(),
         reactors,
         pool,

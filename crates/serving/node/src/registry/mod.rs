@@ -400,8 +400,9 @@ impl Registry {
 
     /// Tends the replicas until the node stops: parks quiet followers, takes out replicas that are
     /// damaged or have ended by themselves, opens those that lacked room at the start, and has each
-    /// reactor send the heartbeats of its calm ranges.
-    pub async fn tend(self, stop: Stop) {
+    /// reactor send the heartbeats of its calm ranges. `visit` is called whenever a replica is
+    /// tended, and must return at once.
+    pub async fn tend(self, visit: impl Fn(&Replica), stop: Stop) {
         let reactors = &self.inner.deps.reactors;
         let share = |reactor| {
             let registry = self.clone();
@@ -411,10 +412,10 @@ impl Registry {
             })
         };
         let sharing = futures_util::future::join_all((0..reactors.len()).map(share));
-        futures_util::join!(stop.or(self.look_after()), stop.or(self.open_late()), sharing);
+        futures_util::join!(stop.or(self.look_after(visit)), stop.or(self.open_late()), sharing);
     }
 
-    async fn look_after(&self) {
+    async fn look_after(&self, visit: impl Fn(&Replica)) {
         let mut beat = holdfast_runtime::interval(TEND_INTERVAL);
         for turn in (0..CALM_TURNS).cycle() {
             beat.tick().await;
@@ -425,6 +426,7 @@ impl Registry {
                     continue;
                 }
                 hosted.replica.tend();
+                visit(&hosted.replica);
                 if let Some(reason) = self.inner.store.jobs.corrupt(hosted.group) {
                     hosted.replica.report_damage(&reason);
                 }

@@ -87,22 +87,13 @@ async fn requests_that_make_no_sense_are_refused_before_anything_is_proposed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_keyspace_and_keys_of_several_ranges_are_told_apart() {
-    use v1::txn_operation::Operation;
+async fn unknown_keyspace_is_not_found() {
     let running = Running::single().await;
     let mut kv = running.kv().await;
     let request = v1::GetRequest { keyspace: "nowhere".into(), ..get("k") };
     let error = kv.get(request).await.unwrap_err();
     let info = refused(&error, Code::NotFound, ErrorCode::UnknownKeyspace);
     assert!(info.message.contains("nowhere") && !info.retryable);
-    let get = |key: String| {
-        let get = v1::TxnGet { key: key.into(), ..Default::default() };
-        v1::TxnOperation { operation: Some(Operation::Get(get)) }
-    };
-    let success = (0..20).map(|index| get(format!("k{index}"))).collect();
-    let error = kv.txn(v1::TxnRequest { success, ..Default::default() }).await.unwrap_err();
-    let info = refused(&error, Code::InvalidArgument, ErrorCode::Invalid);
-    assert!(info.message.contains("{tag}"), "{}", info.message);
     running.stop().await;
 }
 

@@ -18,5 +18,10 @@ mod replacement;
 mod returning;
 mod roles;
 mod schedules;
+mod snapshots;
+#[allow(dead_code)] // As `harness`.
+#[path = "../all/transacting.rs"]
+mod transacting;
+mod transactions;
 mod users;
 mod watches;

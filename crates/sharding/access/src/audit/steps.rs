@@ -206,7 +206,11 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
                 }
                 _ => None,
             };
-            return each_of_txn(txn, ran, verdict, visit);
+            let revision_of = |step| match ended {
+                Ended::Ran(_, kv::Outcome::Txn(ran)) => ran.revision_of(step).0,
+                _ => 0,
+            };
+            return each_of_txn(txn, ran, &revision_of, verdict, visit);
         }
         O::Etcd(txn) => {
             let ran = match ended {
@@ -242,8 +246,15 @@ fn interval<'a>(start: &'a Bytes, end: &'a Bytes) -> Keys<'a> {
 }
 
 /// Visits the compares and steps of a transaction. `ran` is the branch that ran, with its results;
-/// if it is unknown, both are visited. Decoding bounds the depth.
-fn each_of_txn(txn: &Txn, ran: Option<(bool, &[TxnResult])>, verdict: Verdict, visit: Visit<'_>) {
+/// if it is unknown, both are visited. `revision_of` returns the revision of a step's change in its
+/// own range, or 0. Decoding bounds the depth.
+fn each_of_txn(
+    txn: &Txn,
+    ran: Option<(bool, &[TxnResult])>,
+    revision_of: &dyn Fn(usize) -> u64,
+    verdict: Verdict,
+    visit: Visit<'_>,
+) {
     use TxnOperation as O;
     for compare in &txn.compares {
         let keys = match compare.end.is_empty() {
@@ -280,10 +291,14 @@ fn each_of_txn(txn: &Txn, ran: Option<(bool, &[TxnResult])>, verdict: Verdict, v
                         }
                         _ => None,
                     };
-                    each_of_txn(nested, ran, verdict, visit);
+                    each_of_txn(nested, ran, &|_| 0, verdict, visit);
                     continue;
                 }
                 None => continue,
+            };
+            let verdict = match revision_of(number) {
+                0 => verdict,
+                revision => Verdict { revision, ..verdict },
             };
             visit(&on(class, method, keys), verdict.if_any(removed));
         }

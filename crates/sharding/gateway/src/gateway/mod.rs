@@ -21,6 +21,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::Entropy;
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId};
+use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
 use holdfast_runtime::net::Ends;
 use holdfast_runtime::request::{Panicked, contain};
@@ -52,6 +53,7 @@ use crate::roles::Roles;
 use crate::router::Router;
 use crate::timing::RequestTimer;
 use crate::topology::Topology;
+use crate::transactions::{BlockedParts, RunningAttempts, TxnService};
 use crate::validation::Validator;
 use crate::watch::{WatchService, serve_forwarded};
 
@@ -75,6 +77,8 @@ pub(crate) struct Shared {
     timer: Arc<RequestTimer>,
     pub hot_keys: Arc<HotKeyCounter>,
     arrivals: Arrivals,
+    attempts: Arc<RunningAttempts>,
+    blocked: BlockedParts,
     /// The places of the counts of keys that are in progress.
     counts: Arc<Semaphore>,
     /// The places of the pages of backups that are being read.
@@ -110,6 +114,17 @@ impl Gateway {
     pub fn for_one_thread(&self) -> Self {
         let services = Services::new(&self.shared, self.services.router.for_one_thread());
         Self { shared: self.shared.clone(), services: Arc::new(services) }
+    }
+
+    /// Starts to complete the transactions that `replica` stores, if it leads. One task of the node
+    /// calls this for every replica several times per second. It never wakes an idle range.
+    pub fn tend_transactions(&self, replica: &Replica) {
+        self.services.kv.transactions.tend(replica);
+    }
+
+    /// Returns the parts of transactions that the leaders on this node cannot resolve.
+    pub fn blocked_parts(&self) -> BlockedParts {
+        self.shared.blocked.clone()
     }
 
     /// The limits of requests.
@@ -301,8 +316,12 @@ impl ForwardHandler for Gateway {
     }
 
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
-        let router = self.services.router.clone();
-        let serving = contain(Box::pin(async move { router.serve_forwarded(request).await }));
+        let serving = contain(if request.coordinate {
+            self.services.kv.transactions.clone().serve_forwarded(request).boxed()
+        } else {
+            let router = self.services.router.clone();
+            async move { router.serve_forwarded(request).await }.boxed()
+        });
         async move {
             let served = serving.await.unwrap_or_else(|Panicked(id)| Err(ApiError::Defect(id)));
             served.unwrap_or_else(|error| ForwardResponse {
@@ -336,6 +355,8 @@ impl Shared {
             timer: Arc::new(RequestTimer::new(&parts)),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: Arrivals::new(parts.arriving_bytes_max),
+            attempts: Arc::default(),
+            blocked: BlockedParts::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
             topology,
@@ -355,6 +376,20 @@ impl Shared {
             cluster: self.parts.admin.clone(),
             clock: self.parts.clock.clone(),
             pages: self.pages.clone(),
+        }
+    }
+
+    fn txn_service(&self, router: &Arc<Router>) -> TxnService {
+        TxnService {
+            router: router.clone(),
+            topology: self.topology.clone(),
+            validator: self.validator.clone(),
+            running: self.attempts.clone(),
+            blocked: self.blocked.clone(),
+            tasks: self.parts.tasks.clone(),
+            observer: self.parts.observer.clone(),
+            clock: self.parts.clock.clone(),
+            entropy: self.parts.entropy.clone(),
         }
     }
 
@@ -389,6 +424,9 @@ impl Services {
             validator: shared.validator.clone(),
             memory: shared.memory.clone(),
             timer: shared.timer.clone(),
+            transactions: Arc::new(shared.txn_service(&router)),
+            cluster: shared.parts.admin.clone(),
+            observer: shared.parts.observer.clone(),
         });
         let watches = Arc::new(WatchService {
             admission: admission.clone(),

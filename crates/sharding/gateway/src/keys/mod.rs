@@ -1,29 +1,41 @@
 //! Requests about keys and values: checked, split by range, and handed to the router.
 
+mod atomic_read;
+mod distant_leases;
 mod folding;
+mod merge;
 mod pinned;
 mod read;
 mod scan;
+mod snapshot;
 mod transactions;
 mod write;
 
 use std::sync::Arc;
 
 use crate::admission::Admission;
+use crate::api::{ClusterAdmin, Observer};
 use crate::memory::AnswerMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::timing::RequestTimer;
 use crate::topology::Topology;
+use crate::transactions::TxnService;
 use crate::validation::Validator;
+
+pub(crate) use distant_leases::DistantLease;
+pub(crate) use merge::read_interval;
 
 /// Serves reads, writes and scans of keys.
 pub(crate) struct KvService {
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
+    pub transactions: Arc<TxnService>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
     pub validator: Arc<Validator>,
     pub memory: Arc<AnswerMemory>,
     pub timer: Arc<RequestTimer>,
+    pub cluster: Arc<dyn ClusterAdmin>,
+    pub observer: Arc<dyn Observer>,
 }

@@ -1,174 +1,63 @@
-//! Transactions, whose keys must all be in one range.
-//!
-//! A keyspace that may split accepts what one with eight ranges accepts, also while it has fewer.
-//! So a transaction does not work only because the keyspace is still small.
+//! Transactions at the node that was asked: the choice between one range and several.
 
 use holdfast_kv as kv;
-use holdfast_kv::command::{Txn, TxnOperation};
-use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
-use holdfast_model::{hashed_part, position};
+use holdfast_kv::command::Txn;
 
 use super::KvService;
 use crate::api::{Answer, ApiError, Call, SessionTag};
-use crate::auth::Keys;
-use crate::permissions::{access_of, keys};
 use crate::topology::Locator;
-
-/// Longest part of a key that an error message shows.
-const QUOTED_BYTES_MAX: usize = 64;
-/// The shift that turns a position into the number of its eighth of the ring.
-const EIGHTH_SHIFT: u32 = u64::BITS - RANGES_PER_KEYSPACE_DEFAULT.ilog2();
-
-/// The reason why no range can run a transaction.
-struct Unplaced {
-    error: ApiError,
-    /// The position of its first key, if an earlier attempt may have been accepted.
-    accepted_at: Option<u64>,
-}
+use crate::transactions::{Extent, TRANSACTIONS_VERSION, check_flat};
 
 impl KvService {
-    /// Runs `operation`, a transaction that the caller is permitted.
+    /// Runs a transaction that the caller is permitted.
     pub(super) async fn transact(
         &self,
         call: &Call,
         keyspace: &str,
-        operation: kv::Operation,
+        txn: &Txn,
         session: Option<SessionTag>,
     ) -> Result<Answer<kv::Outcome>, ApiError> {
-        let kv::Operation::Txn(txn) = &operation else {
-            return Err(ApiError::Internal("the operation is not a transaction".into()));
-        };
-        let mut refused = None;
-        // It is sent again only to a narrower place, which bounds the number of attempts.
-        let unplaced = loop {
-            let place = match self.place_of_txn(keyspace, txn) {
-                Ok(place) => place,
-                Err(unplaced) => break unplaced,
-            };
-            if let Some((earlier, error)) = refused.take()
-                && (earlier == place || call.deadline.has_passed())
-            {
-                return Err(error);
-            }
-            match self.router.execute_operation(call, place, session, operation.clone()).await {
-                Ok((header, value)) => return Ok(Answer { header, value }),
-                Err(error) if error.is_split() => refused = Some((place, error)),
-                Err(error) => return Err(error),
-            }
-        };
-        if let (Some(session), Some(position)) = (session, unplaced.accepted_at) {
-            let place = Locator::Position { keyspace, position };
-            // An attempt may have run before the range split, or before it was allowed to.
-            let recalled = Box::pin(self.router.recall(call, place, session, operation)).await?;
-            if let Some((header, value)) = recalled {
-                return Ok(Answer { header, value });
-            }
+        let covers_all = txn.covers_all();
+        if covers_all {
+            let what = "reading an interval of all ranges in a transaction";
+            self.topology.require_version(TRANSACTIONS_VERSION, what)?;
         }
-        Err(unplaced.error)
-    }
-
-    /// Returns the place of a transaction. All of its keys must be in the range of the first one.
-    fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
-        let mut named = Named { eighths: kv::KeyEighths::of(txn), ..Named::default() };
-        named.collect(txn);
-        // An interval covers only the keys of the transaction's own range; it determines the range
-        // only if there is no single key.
-        let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
-        let Some(&first) = keys.first() else {
-            let error = ApiError::Invalid("transaction must refer to at least one key".into());
-            return Err(Unplaced { error, accepted_at: None });
-        };
-        let at = position(first);
-        let map = self.topology.routes();
-        let range = map.lookup(keyspace, at).ok();
-        let may_split = map.keyspace(keyspace).is_ok_and(|of| of.splits.may_split());
-        let has_split = range.is_some_and(|range| range.epoch.0 > 1);
-        let is_outside =
-            |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
-        // After a split, a `{tag}` that the transaction could read before must not turn out empty.
-        let tagged = named.tagged.iter().filter(|_| has_split);
-        if let Some(other) = tagged.chain(keys).find(|key| is_outside(key)) {
-            let accepted_at = has_split.then_some(at);
-            return Err(Unplaced { error: apart(first, other, "are in"), accepted_at });
+        // The other paths are boxed, so that the state of a transaction in one range stays small.
+        if self.topology.local.version() < TRANSACTIONS_VERSION {
+            return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
         }
-        let (mut low, mut high) = (at, at);
-        for other in keys.iter().skip(1) {
-            let other_at = position(other);
-            if may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
-                let error = apart(first, other, "can be split into");
-                return Err(Unplaced { error, accepted_at: Some(at) });
+        let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
+        let place = extent.together(keyspace);
+        let is_apart = || self.topology.resolve(place).is_err_and(|error| error.is_split());
+        match self.router.execute_operation(call, place, session, txn.clone()).await {
+            Err(error) if error.is_split() && is_apart() => {
+                Box::pin(self.transact_across(call, keyspace, txn, extent.home, session)).await
             }
-            (low, high) = (low.min(other_at), high.max(other_at));
-        }
-        if let Some(range) = range
-            && named.tagged.iter().any(|start| !(low..=high).contains(&position(start)))
-        {
-            // Any split may make the range refuse that tag, so the place has to be chosen again.
-            (low, high) = (range.span.start, range.span.end.wrapping_sub(1));
-        }
-        Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
-    }
-}
-
-/// The keys that a transaction names.
-#[derive(Default)]
-struct Named<'a> {
-    /// Reads that these exclude need no range, and are left out.
-    eighths: kv::KeyEighths,
-    keys: Vec<&'a [u8]>,
-    /// The first keys of intervals.
-    intervals: Vec<&'a [u8]>,
-    /// Those of the intervals that lie within one `{tag}`.
-    tagged: Vec<&'a [u8]>,
-}
-
-impl<'a> Named<'a> {
-    fn collect(&mut self, txn: &'a Txn) {
-        for compare in &txn.compares {
-            self.add(keys(&compare.key, &compare.end));
-        }
-        for step in txn.success.iter().chain(&txn.failure) {
-            match &step.operation {
-                Some(TxnOperation::Txn(nested)) => self.collect(nested),
-                Some(TxnOperation::Range(read)) if self.eighths.excludes(read) => {}
-                Some(operation) => self.add(access_of(operation).1),
-                None => {}
-            }
+            ran => ran.map(|(header, value)| Answer { header, value }),
         }
     }
 
-    fn add(&mut self, keys: Keys<'a>) {
-        match keys {
-            Keys::One(key) => self.keys.push(key.as_ref()),
-            Keys::Interval { start, end } => {
-                self.intervals.push(start.as_ref());
-                self.tagged.extend(is_within_tag(start, end).then_some(start.as_ref()));
+    /// Runs a valid transaction of several ranges, whose first key is at the position `home`.
+    async fn transact_across(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        txn: &Txn,
+        home: u64,
+        session: Option<SessionTag>,
+    ) -> Result<Answer<kv::Outcome>, ApiError> {
+        check_flat(txn)?;
+        // A retry in a session must return the same results, which requires a decision.
+        if session.is_none() {
+            if call.direct {
+                let target =
+                    self.topology.resolve(Locator::Position { keyspace, position: home })?;
+                self.transactions.term_of(&self.topology.hosted(target.range)?)?;
             }
-            Keys::None => {}
+            if let Some(answer) = Box::pin(self.read_atomically(call, keyspace, txn)).await? {
+                return Ok(answer);
+            }
         }
+        self.transactions.submit(call, keyspace, txn, home, session).await
     }
-}
-
-/// Whether all keys of `[start, end)` begin with the same text up to the end of a `{tag}`.
-fn is_within_tag(start: &[u8], end: &[u8]) -> bool {
-    let tag = hashed_part(start);
-    let open = start.iter().position(|byte| *byte == b'{').filter(|_| tag.len() < start.len());
-    let after_tag = open.and_then(|open| end.strip_prefix(start.get(..=open + tag.len())?));
-    // `~` follows `}`, so it ends the interval of all keys with the tag.
-    matches!(after_tag, Some([b'}', ..] | [b'~']))
-}
-
-/// Returns the error for two keys that no range is certain to hold together.
-fn apart(first: &[u8], other: &[u8], why: &str) -> ApiError {
-    let (first, other) = (quoted(first), quoted(other));
-    ApiError::Invalid(format!(
-        "transaction keys {first} and {other} {why} different ranges; give them the same {{tag}}"
-    ))
-}
-
-/// Formats a key for an error message, truncated to [`QUOTED_BYTES_MAX`].
-fn quoted(key: &[u8]) -> String {
-    let shown = key.get(..QUOTED_BYTES_MAX).unwrap_or(key);
-    let rest = if shown.len() < key.len() { "…" } else { "" };
-    format!("\"{}{rest}\"", shown.escape_ascii())
 }

@@ -49,8 +49,8 @@ impl KvService {
         self.topology.fits_kind(&keyspace, &operation)?;
         let place = match &operation {
             // In a box, so that the state of a put stays small.
-            kv::Operation::Txn(_) => {
-                return Box::pin(self.transact(call, &keyspace, operation, session)).await;
+            kv::Operation::Txn(txn) => {
+                return Box::pin(self.transact(call, &keyspace, txn, session)).await;
             }
             kv::Operation::Etcd(_) | kv::Operation::EtcdAuth(_) | kv::Operation::EtcdAlarm(_) => {
                 self.topology.etcd_range(&keyspace)?
@@ -58,9 +58,7 @@ impl KvService {
             kv::Operation::Compact(_) => self.topology.only_range(&keyspace)?,
             other => Locator::Position { keyspace: &keyspace, position: position(key_of(other)?) },
         };
-        let seq = session.map_or(0, |tag| tag.seq);
-        let items = vec![kv::Item { seq, operation: Some(operation) }];
-        let command = self.validator.command(call, session, items)?;
+        let command = self.validator.single(call, session, operation)?;
         let (header, value) = self.router.execute(call, place, command).await?.single()?;
         Ok(Answer { header, value })
     }

@@ -71,6 +71,8 @@ impl<'a> Attached<'a> {
             kv::Operation::Put(put) => attached.add(put.lease, &put.key),
             kv::Operation::Txn(txn) => attached.add_txn(txn),
             kv::Operation::Etcd(txn) => attached.add_etcd(txn),
+            kv::Operation::Prepare(prepare) => attached.add_txn(&prepare.share.txn),
+            kv::Operation::Decide(decide) => attached.add_txn(&decide.share.txn),
             _ => {}
         }
         attached

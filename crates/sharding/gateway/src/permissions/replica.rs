@@ -134,6 +134,10 @@ impl Authorizer {
             Query::Get(key) => caller.reads_one(key),
             Query::GetMany(keys) => keys.iter().try_for_each(|key| caller.reads_one(key)),
             Query::Scan(scan) => caller.reads(&scan.start, &scan.end),
+            Query::Unchanged(query) => {
+                query.keys.keys.iter().try_for_each(|key| caller.reads_one(key))?;
+                query.keys.intervals.iter().try_for_each(|(start, end)| caller.reads(start, end))
+            }
             Query::Lock(name) => caller.sees_locks(EtcdKeys::One(name.clone())),
             Query::Locks { prefix, .. } => {
                 let Interval { start, end } = Interval::prefix(prefix);
@@ -533,6 +537,11 @@ impl Caller<'_> {
                 self.deletes(&delete.start, &delete.end, delete.return_previous)
             }
             O::Txn(txn) => self.txn(txn),
+            O::Prepare(prepare) => self.txn(&prepare.share.txn),
+            O::Decide(decide) => self.txn(&decide.share.txn),
+            O::Replay(replay) => self.txn(&replay.share.txn),
+            // Only the cluster itself sends these, so a revoked permission tears no transaction.
+            O::Finish(_) | O::Resolve(_) | O::Forget(_) => Err(ApiError::PermissionDenied),
             O::Etcd(txn) => etcd_accesses(txn, &mut |access| self.may(&access)),
             // The keys of a lease are checked by `allow_leases`, or by apply.
             O::LeaseGrant(_) | O::LeaseRevoke(_) | O::Renew(_) => self.is_somebody(Verb::Write),

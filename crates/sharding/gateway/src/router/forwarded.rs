@@ -63,7 +63,11 @@ impl Router {
     }
 
     /// Decodes a command and checks it again, since the other node may be configured differently.
-    fn forwarded_command(&self, who: &Identity, bytes: Bytes) -> Result<kv::Command, ApiError> {
+    pub(super) fn forwarded_command(
+        &self,
+        who: &Identity,
+        bytes: Bytes,
+    ) -> Result<kv::Command, ApiError> {
         let command = kv::Command::decode(bytes).map_err(|error| {
             ApiError::Malformed(format!("cannot decode the forwarded command: {error}"))
         })?;

@@ -5,10 +5,12 @@
 //! up the range again, and it repeats only operations that certainly changed nothing.
 //! Invariants:
 //! * A mutation is sent a second time only after an answer that proves that it was not appended.
-//! * A `direct` call never leaves this node; only the question who its caller is may.
+//! * A `direct` call never leaves this node; only the question who its caller is may, and the
+//!   shares of a transaction that this node coordinates.
 //! * The map only says where to ask; whether the range owns the key is checked in its own state.
 
 mod backoff;
+mod coordinators;
 mod forwarded;
 mod leaderless;
 mod lock_wait;
@@ -54,6 +56,7 @@ use sessions::lacks_session;
 use suspension::{MapRefresher, SUSPENDED_WAIT};
 
 pub(crate) use backoff::Backoff;
+pub(crate) use coordinators::Coordinated;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
 pub(crate) use splits::fan_out;
@@ -117,6 +120,11 @@ impl Router {
         Self { executor: self.executor.for_one_thread(), ..self.clone() }
     }
 
+    /// Returns the topology by which requests are routed.
+    pub(crate) fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
     /// Executes one operation, without a session or under the number of `session`.
     pub(crate) async fn execute_operation(
         &self,
@@ -125,9 +133,7 @@ impl Router {
         session: Option<SessionTag>,
         operation: impl Into<kv::Operation>,
     ) -> Result<(Header, kv::Outcome), ApiError> {
-        let seq = session.map_or(0, |tag| tag.seq);
-        let items = vec![kv::Item { seq, operation: Some(operation.into()) }];
-        let command = self.validator.command(call, session, items)?;
+        let command = self.validator.single(call, session, operation.into())?;
         self.execute(call, place, command).await?.single()
     }
 
@@ -443,13 +449,28 @@ impl Router {
         node: NodeId,
         work: Work,
     ) -> Result<peer::ForwardResponse, ForwardError> {
-        assert!(!call.direct, "a direct request is forwarded");
         let left = call.deadline.remaining();
         let needs_leader = match &work {
             Work::Read(read) => convert::level_from(read.level()) != ReadLevel::Follower,
             _ => true,
         };
-        let request = peer::ForwardRequest {
+        let request = self.forward_request(call, range, work, left);
+        let answer = self.forward.forward(node, request, left).await;
+        if let (true, Ok(answer)) = (needs_leader, &answer) {
+            self.leaderless.note(range, node, answer);
+        }
+        answer
+    }
+
+    fn forward_request(
+        &self,
+        call: &Call,
+        range: RangeId,
+        work: Work,
+        left: Duration,
+    ) -> peer::ForwardRequest {
+        assert!(!call.direct, "a direct request is forwarded");
+        peer::ForwardRequest {
             range_id: range.0,
             deadline_ms: millis(left),
             user: self.authorizer.vouched(&call.identity).to_owned(),
@@ -457,12 +478,7 @@ impl Router {
             users_revision: self.authorizer.roles.revision(),
             work: Some(work),
             ..peer::ForwardRequest::default()
-        };
-        let answer = self.forward.forward(node, request, left).await;
-        if let (true, Ok(answer)) = (needs_leader, &answer) {
-            self.leaderless.note(range, node, answer);
         }
-        answer
     }
 }
 

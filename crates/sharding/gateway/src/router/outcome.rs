@@ -4,11 +4,13 @@
 //! stores less and reads the values from history. Messages also have to stay as nodes of the
 //! neighbouring release know them, while outcomes may change.
 
+use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{AuthPermission, EtcdAlarmKind};
 use holdfast_model::{LeaseId, Revision, Span};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_outcome::Kind;
+use prost::Message;
 
 use crate::convert;
 use crate::errors::ApiError;
@@ -37,13 +39,10 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         kv::Outcome::ConditionFailed { current } => {
             Kind::ConditionFailed(peer::ForwardFound { entry: current.map(convert::entry) })
         }
-        kv::Outcome::Txn(t) => Kind::Txn(peer::ForwardTxn {
-            succeeded: t.succeeded,
-            revision: t.revision.0,
-            changed: t.changed,
-            results: t.results.into_iter().map(step_message).collect(),
-            results_lost: t.results_lost,
-        }),
+        kv::Outcome::Txn(txn) => Kind::Txn(txn_message(txn)),
+        kv::Outcome::Voted(vote) => Kind::Vote(vote.encode_to_vec().into()),
+        kv::Outcome::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
+        kv::Outcome::Noop => Kind::Noop(true),
         kv::Outcome::Etcd(etcd) => Kind::Etcd(etcd_message(etcd)),
         kv::Outcome::Lease(l) => Kind::Lease(peer::ForwardLease {
             id: l.id.0,
@@ -65,10 +64,34 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         }
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Marked { revision, clock_ms, span: Span { start, end } } => {
-            Kind::Marked(peer::ForwardMarked { revision: revision.0, clock_ms, start, end })
+        kv::Outcome::Marked {
+            revision,
+            clock_ms,
+            span: Span { start, end },
+            parts,
+            decisions,
+            has_overdue_part,
+        } => {
+            let revision = revision.0;
+            Kind::Marked(peer::ForwardMarked {
+                revision,
+                clock_ms,
+                start,
+                end,
+                parts,
+                decisions,
+                has_overdue_part,
+            })
         }
-        kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted } => {
+        kv::Outcome::Filled {
+            suspended,
+            cursor,
+            revision,
+            clock_ms,
+            is_empty,
+            compacted,
+            parts,
+        } => {
             let (revision, compacted) = (revision.0, compacted.0);
             Kind::Filled(peer::ForwardFilled {
                 suspended,
@@ -77,13 +100,11 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
                 clock_ms,
                 is_empty,
                 compacted,
+                parts,
             })
         }
         kv::Outcome::LeaseDigests(leases) => Kind::LeaseDigests(digests_message(leases)),
-        kv::Outcome::Expired { .. }
-        | kv::Outcome::Configured(_)
-        | kv::Outcome::Split { .. }
-        | kv::Outcome::Noop => {
+        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Split { .. } => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
@@ -108,13 +129,10 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
         Kind::ConditionFailed(found) => {
             kv::Outcome::ConditionFailed { current: found.entry.map(convert::entry_from) }
         }
-        Kind::Txn(t) => kv::Outcome::Txn(kv::TxnOutcome {
-            succeeded: t.succeeded,
-            revision: Revision(t.revision),
-            changed: t.changed,
-            results: t.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
-            results_lost: t.results_lost,
-        }),
+        Kind::Txn(txn) => kv::Outcome::Txn(txn_from(txn)?),
+        Kind::Vote(vote) => kv::Outcome::Voted(decoded(vote)?),
+        Kind::Resolved(resolved) => kv::Outcome::Resolved(resolved.branch),
+        Kind::Noop(_) => kv::Outcome::Noop,
         Kind::Etcd(etcd) => kv::Outcome::Etcd(etcd_from(etcd)?),
         Kind::Lease(l) => kv::Outcome::Lease(kv::LeaseOutcome {
             id: LeaseId(l.id),
@@ -133,18 +151,69 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
             alarms.alarms.into_iter().map(alarm_from).collect::<Result<_, _>>()?,
         ),
         Kind::Auth(answer) => kv::Outcome::EtcdAuth(auth_from(answer)?),
-        Kind::Marked(peer::ForwardMarked { revision, clock_ms, start, end }) => {
+        Kind::Marked(peer::ForwardMarked {
+            revision,
+            clock_ms,
+            start,
+            end,
+            parts,
+            decisions,
+            has_overdue_part,
+        }) => {
             let span = Span { start, end };
-            kv::Outcome::Marked { revision: Revision(revision), clock_ms, span }
+            kv::Outcome::Marked {
+                revision: Revision(revision),
+                clock_ms,
+                span,
+                parts,
+                decisions,
+                has_overdue_part,
+            }
         }
         Kind::Filled(filled) => {
-            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, .. } = filled;
+            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, parts, .. } = filled;
             let (revision, compacted) = (Revision(filled.revision), Revision(filled.compacted));
-            kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted }
+            kv::Outcome::Filled {
+                suspended,
+                cursor,
+                revision,
+                clock_ms,
+                is_empty,
+                compacted,
+                parts,
+            }
         }
         Kind::LeaseDigests(page) => kv::Outcome::LeaseDigests(digests_from(page)),
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
+}
+
+fn txn_message(txn: kv::TxnOutcome) -> peer::ForwardTxn {
+    peer::ForwardTxn {
+        succeeded: txn.succeeded,
+        revision: txn.revision.0,
+        changed: txn.changed,
+        results: txn.results.into_iter().map(step_message).collect(),
+        results_lost: txn.results_lost,
+        across: txn.across.map(|across| across.encode_to_vec().into()),
+    }
+}
+
+fn txn_from(message: peer::ForwardTxn) -> Result<kv::TxnOutcome, ApiError> {
+    Ok(kv::TxnOutcome {
+        succeeded: message.succeeded,
+        revision: Revision(message.revision),
+        changed: message.changed,
+        results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
+        results_lost: message.results_lost,
+        across: message.across.map(decoded).transpose()?,
+    })
+}
+
+/// Decodes a part of an outcome for which `kv` defines the encoding.
+fn decoded<M: Message + Default>(bytes: Bytes) -> Result<M, ApiError> {
+    M::decode(bytes)
+        .map_err(|error| ApiError::BadResult(format!("cannot decode a forwarded result: {error}")))
 }
 
 fn step_message(result: kv::TxnResult) -> peer::ForwardTxnResult {
@@ -500,7 +569,12 @@ mod tests {
                 changed: true,
                 results: steps,
                 results_lost: false,
+                across: Some(Box::new(kv::Across { revisions: vec![0, 5], ..<_>::default() })),
             }),
+            kv::Outcome::Voted(Box::new(kv::command::Vote { holds: true, ..<_>::default() })),
+            kv::Outcome::Resolved(Some(false)),
+            kv::Outcome::Resolved(None),
+            kv::Outcome::Noop,
             kv::Outcome::Etcd(etcd()),
             kv::Outcome::Lease(kv::LeaseOutcome {
                 id: LeaseId(1),

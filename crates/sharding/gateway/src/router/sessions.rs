@@ -61,7 +61,7 @@ impl Router {
 
     /// Provides the session for a command that `range` has refused for lack of it. Returns whether
     /// to repeat the command.
-    pub(super) async fn provide_session(
+    pub(crate) async fn provide_session(
         &self,
         call: &Call,
         range: RangeId,
@@ -102,14 +102,16 @@ impl Router {
     /// Reports a session that a new child does not know as a split. A client with an older map has
     /// opened it at the parent, and would do so with every further ID unless it refreshes its map.
     pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
-        if proposed.items.iter().any(is_expired)
-            && self.topology.map.routes.is_new_child(range)
-            && !defect!(EXPIRED_AT_ONCE)
-        {
+        if proposed.items.iter().any(is_expired) && self.defers_expiry(range) {
             for item in proposed.items.iter_mut().filter(|item| is_expired(item)) {
                 *item = Err(ApiError::Split { epoch: proposed.header.epoch });
             }
         }
+    }
+
+    /// Whether [`Self::defer_expiry`] applies to `range`.
+    pub(super) fn defers_expiry(&self, range: RangeId) -> bool {
+        self.topology.map.routes.is_new_child(range) && !defect!(EXPIRED_AT_ONCE)
     }
 
     /// Marks the items of a batch as retryable that are refused for their session after a split.

@@ -114,6 +114,10 @@ impl ClusterAdmin for SystemRange {
         Box::pin(async { Ok(()) })
     }
 
+    fn shared_cut<'a>(&'a self, _: &'a Call, _: &'a str) -> Reply<'a, v1::CutResponse> {
+        Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
+    }
+
     fn catch_up<'a>(&'a self, _: &'a Call) -> Reply<'a, ()> {
         Box::pin(async { Ok(()) })
     }
@@ -206,6 +210,7 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         backup_bytes_per_second: 64 << 20,
         pool: Pool::inline(),
         password_pool: Pool::inline(),
+        tasks: holdfast_runtime::Tasks::new(),
         clock: Arc::new(SimClock::new(SimTime::new())),
         entropy: Arc::new(SimEntropy::new(1)),
         http_names: vec!["kv.example.org".to_owned()],

@@ -28,11 +28,19 @@ impl Topology {
         keyspace: &str,
         position: Option<u64>,
     ) -> Result<Vec<Part>, ApiError> {
-        let map = self.routes();
-        let Some(position) = position else { return all_ranges(&map, keyspace) };
-        let range = map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?;
-        Ok(vec![Part::of(range, Subject::Position(position))])
+        ranges_in(&self.routes(), keyspace, position)
     }
+}
+
+/// Returns [`Topology::ranges_at`] for one copy of the map.
+pub(crate) fn ranges_in(
+    map: &ClusterMap,
+    keyspace: &str,
+    position: Option<u64>,
+) -> Result<Vec<Part>, ApiError> {
+    let Some(position) = position else { return all_ranges(map, keyspace) };
+    let range = map.lookup(keyspace, position).map_err(|error| no_range(map, error))?;
+    Ok(vec![Part::of(range, Subject::Position(position))])
 }
 
 /// Every range of a keyspace, which must cover the ring in this copy of the map.

@@ -66,6 +66,11 @@ impl Topology {
             .is_ok_and(|of| of.splits.may_split() || of.ranges > RANGES_PER_KEYSPACE_MAX)
     }
 
+    /// Whether the ranges of `keyspace` may split; false if this node does not know it.
+    pub(crate) fn may_split(&self, keyspace: &str) -> bool {
+        self.map.peek().keyspace(keyspace).is_ok_and(|keyspace| keyspace.splits.may_split())
+    }
+
     /// Whether the map shows a keyspace as suspended.
     pub(crate) fn is_suspended(&self, keyspace: &str) -> bool {
         self.map.peek().keyspace(keyspace).is_ok_and(|keyspace| keyspace.suspended)

@@ -25,7 +25,7 @@ use crate::memory::Room;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
 
-pub(crate) use intervals::position_of_prefix;
+pub(crate) use intervals::{position_of_prefix, ranges_in};
 pub(crate) use parts::{Part, Subject};
 
 /// The first cluster version that has backups.
@@ -72,6 +72,8 @@ pub(crate) enum Locator<'a> {
         /// The range and its span.
         part: Part,
     },
+    /// The same, whatever the name of its keyspace is.
+    Share(Part),
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
     /// A point of the ring of a keyspace, whatever its name is.
@@ -184,7 +186,17 @@ impl Topology {
         }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
         let (room, is_admitted, epoch) = (Room::default(), read.is_admitted, RangeEpoch(0));
-        ReadSpec { level, max_staleness, min, routed_to, at, epoch, room, is_admitted }
+        ReadSpec {
+            level,
+            max_staleness,
+            min,
+            routed_to,
+            at,
+            epoch,
+            room,
+            is_admitted,
+            is_one_of_many: false,
+        }
     }
 
     /// Returns this node's replica of `range` if it votes. Any other counts as not hosted, since it
@@ -219,11 +231,16 @@ impl Topology {
 
     /// Refuses `what` unless all nodes have reached the cluster version that has backups.
     pub(crate) fn require_backups(&self, what: &str) -> Result<(), ApiError> {
-        if self.local.common_version() >= BACKUPS_VERSION {
+        self.require_version(BACKUPS_VERSION, what)
+    }
+
+    /// Refuses `what` unless all nodes have reached the cluster version `version`.
+    pub(crate) fn require_version(&self, version: u32, what: &str) -> Result<(), ApiError> {
+        if self.local.common_version() >= version {
             return Ok(());
         }
-        let needs = format!("{what} requires cluster version {BACKUPS_VERSION}");
-        Err(match self.local.version() >= BACKUPS_VERSION {
+        let needs = format!("{what} requires cluster version {version}");
+        Err(match self.local.version() >= version {
             // As for a moment after a start. Another node may know more.
             true => ApiError::NotReady(format!(
                 "{needs}, and this node has not heard from all nodes that they have reached it"
@@ -285,6 +302,10 @@ fn locate<'a>(
             (range, is_planned)
         }
         Locator::Part { keyspace, part } => (part.range_in(map, keyspace)?, true),
+        Locator::Share(part) => {
+            let found = map.keyspace_with_id(part.keyspace);
+            (part.range_in(map, &found.ok_or_else(|| no_keyspace(part.keyspace))?.name)?, true)
+        }
         Locator::Etcd(keyspace) => {
             keyspaces::check_etcd(keyspace, keyspace_of(map, keyspace)?.kind)?;
             (at(keyspace, 0)?, false)
@@ -319,7 +340,7 @@ fn may_be_of_successor(map: &ClusterMap, place: Locator<'_>, read: &ReadOptions)
         | Locator::Together { keyspace, .. }
         | Locator::Part { keyspace, .. }
         | Locator::Etcd(keyspace) => keyspace,
-        Locator::Span { .. } | Locator::Id(_) => return false,
+        Locator::Share(_) | Locator::Span { .. } | Locator::Id(_) => return false,
     };
     let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
     let known = || read.min_points.iter().filter_map(|(range, _)| map.ranges.get(range));

@@ -1,0 +1,105 @@
+//! The path of a command to the coordinator of transactions at the leader of a range.
+
+use std::time::Duration;
+
+use holdfast_kv as kv;
+use holdfast_model::RangeId;
+use holdfast_replica::Replica;
+use holdfast_runtime::BoxFuture;
+use holdfast_wire::peer::v1::forward_request::Work;
+use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
+
+use super::{Backoff, Destination, Router, answer_by, messages, unsent};
+use crate::api::{Answer, ApiError, Call};
+use crate::auth::Identity;
+use crate::query::Proposed;
+use crate::topology::Locator;
+
+/// The response of a coordinator.
+pub(crate) type Coordinated = Result<Answer<kv::Outcome>, ApiError>;
+
+/// Serves a command of one item as the coordinator at a replica of this node. An error that names
+/// a leader or an epoch must be about the range of that replica.
+pub(crate) type Coordinate<'a> =
+    &'a (dyn Fn(Replica, Call, kv::Command) -> BoxFuture<'static, Coordinated> + Sync);
+
+impl Router {
+    /// Takes `command` to the coordinator at the leader of `place`, which is `here` on this node.
+    /// It is repeated only if it certainly changed nothing.
+    pub(crate) async fn ask_coordinator(
+        &self,
+        call: &Call,
+        place: Locator<'_>,
+        command: &kv::Command,
+        here: Coordinate<'_>,
+    ) -> Coordinated {
+        let (mut backoff, mut hint) = (Backoff::new(call.deadline), None);
+        loop {
+            let attempt = async {
+                let target = self.topology.resolve(place)?;
+                let served = match self.route_to_leader(call, &target, hint)? {
+                    Destination::Local(home) => here(home, call.clone(), command.clone()).await,
+                    Destination::Remote(node) => {
+                        let work = Work::Command(command.to_bytes());
+                        let left = call.deadline.remaining();
+                        let request = self.forward_request(call, target.range, work, left);
+                        let request = ForwardRequest { coordinate: true, ..request };
+                        let sent = self.forward.forward(node, request, left);
+                        self.coordinated(sent.await.map_err(|error| unsent(error, call))?)
+                    }
+                };
+                match served {
+                    Err(ApiError::SessionExpired) if self.defers_expiry(target.range) => {
+                        Ok(Err(ApiError::Split { epoch: target.epoch }))
+                    }
+                    served => served.map(Ok).map_err(|e| self.note_refusal(target.range, e)),
+                }
+            };
+            match attempt.await {
+                Ok(response) => return response,
+                Err(error) => hint = self.again(call, &mut backoff, error).await?,
+            }
+        }
+    }
+
+    /// Serves a command that another node has forwarded to the coordinator `here`.
+    pub(crate) async fn serve_coordinated(
+        &self,
+        request: ForwardRequest,
+        here: Coordinate<'_>,
+    ) -> Result<ForwardResponse, ApiError> {
+        self.topology.local.admit()?;
+        let home = self.topology.hosted(RangeId(request.range_id))?;
+        let time = Duration::from_millis(request.deadline_ms);
+        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
+        let identity = Identity::of_peer(&request.user, request.token.as_deref());
+        let Some(Work::Command(bytes)) = request.work else {
+            return Err(ApiError::Malformed("a forwarded request has no command".into()));
+        };
+        let command = self.forwarded_command(&identity, bytes)?;
+        let call = Call { identity, deadline, direct: false };
+        let Answer { header, value } = here(home, call, command).await?;
+        Ok(messages::proposed_message(Proposed { header, items: vec![Ok(value)] }))
+    }
+
+    /// Proposes a command of one item at `replica`, once.
+    pub(crate) async fn propose_at(
+        &self,
+        replica: &Replica,
+        call: &Call,
+        mut command: kv::Command,
+    ) -> Coordinated {
+        let proposing = self.executor.propose(replica, &call.identity, &mut command, call.deadline);
+        let ran = Box::pin(proposing).await.and_then(Proposed::single);
+        let (header, value) = ran.map_err(|e| self.note_refusal(replica.options().range, e))?;
+        Ok(Answer { header, value })
+    }
+
+    fn coordinated(&self, response: ForwardResponse) -> Coordinated {
+        let proposed = messages::proposed(response)?;
+        // The revision of the outcome may be that of another range.
+        let header = proposed.header;
+        self.note_seen(&header);
+        Ok(Answer { header, value: proposed.single()?.1 })
+    }
+}

@@ -1,0 +1,229 @@
+//! One attempt to commit a transaction: `Prepare`, `Decide`, and `Finish`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{FuturesUnordered, TryStreamExt};
+use holdfast_env::{defect, sometimes};
+use holdfast_kv as kv;
+use holdfast_kv::command::{Attempt, Decide, Finish, Prepare, Vote};
+use holdfast_model::{KeyspaceId, RangeEpoch, RangeId};
+use holdfast_runtime::{Deadline, sleep, stall_point};
+use tokio::sync::oneshot::Sender;
+
+use super::coordinator::Request;
+use super::running::Listed;
+use super::shares::PlacedShare;
+use super::{TxnService, is_unavailable, system_call};
+use crate::api::{Answer, ApiError, Call, Header, TxnEvent};
+use crate::router::Coordinated;
+use crate::topology::Locator;
+
+/// Time for aborting parts, and the least time for finishing them. The resolver does the rest.
+const CLEANUP_WAIT: Duration = Duration::from_secs(1);
+/// Time limit of one `Finish` of a decision.
+const FINISH_WAIT: Duration = Duration::from_secs(10);
+/// Pause before such a `Finish` is sent again.
+const FINISH_PAUSE: Duration = Duration::from_millis(50);
+
+/// An attempt with its shares.
+pub(super) struct Plan {
+    pub attempt: Attempt,
+    /// The epoch of the home for which the shares were divided.
+    pub epoch: RangeEpoch,
+    pub home: PlacedShare,
+    pub parts: Vec<PlacedShare>,
+    pub vote_wait: Duration,
+}
+
+/// A transaction that has happened, in this attempt or an earlier one, and has been finished.
+pub(super) struct Decided {
+    pub plan: Arc<Plan>,
+    pub header: Header,
+    /// The outcome of `Decide`.
+    pub home: kv::TxnOutcome,
+    /// For each part, the results that its `Finish` has returned.
+    pub parts: Vec<Option<kv::TxnOutcome>>,
+}
+
+/// The reason why an attempt was not decided.
+pub(super) enum Failure {
+    /// It conflicts with a request that has priority.
+    GaveWay,
+    /// The shares have to be divided again.
+    Split,
+    /// The range of this position did not vote in time.
+    NoVote(u64, ApiError),
+    /// The request ends with this error. If that is an unknown outcome, `Decide` may be applied.
+    Final(ApiError),
+}
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
+        match error {
+            ApiError::GaveWay => Self::GaveWay,
+            ApiError::Split { .. } => Self::Split,
+            error => Self::Final(error),
+        }
+    }
+}
+
+impl TxnService {
+    /// Runs an attempt to its end. It reports nothing if a part does not confirm the decision.
+    pub(super) async fn run_attempt(
+        self: Arc<Self>,
+        request: Arc<Request>,
+        plan: Arc<Plan>,
+        listed: Listed,
+        report: Sender<Result<Decided, Failure>>,
+    ) {
+        // Not in order, so that the first failure ends the wait.
+        let votes: FuturesUnordered<_> =
+            plan.parts.iter().map(|part| self.prepare(&request, &plan, part)).collect();
+        let (result, refused_by) = match votes.try_collect().await {
+            Ok(votes) => (self.decide(&request, &plan, votes).await, None),
+            Err((failure, refused_by)) => (Err(failure), refused_by),
+        };
+        listed.stop_running();
+        let result = match result {
+            Ok(decided) if !decided.home.across.as_ref().is_some_and(|of| of.is_duplicate) => {
+                return self.commit(&request, decided, report).await;
+            }
+            result => result,
+        };
+        if matches!(result, Err(Failure::GaveWay)) {
+            sometimes!(TXN_GAVE_WAY);
+            self.observer.transaction(TxnEvent::Conflict);
+        } else {
+            self.observer.transaction(TxnEvent::Aborted);
+        }
+        let is_unknown = matches!(&result, Err(Failure::Final(error)) if error.is_unknown());
+        // A duplicate need not wait: its votes prove that the first attempt's writes are finished.
+        let _ = report.send(result);
+        if !is_unknown || defect!(ABORT_AFTER_UNKNOWN) {
+            self.abort(&request, &plan, refused_by).await;
+        }
+    }
+
+    /// Sends the `Finish` of a decision until it is confirmed, with the results if it ran the
+    /// part. The caller bounds the wait.
+    pub(super) async fn finish(
+        &self,
+        keyspace: KeyspaceId,
+        finish: Finish,
+    ) -> Option<kv::TxnOutcome> {
+        let place = Locator::Span { keyspace, position: finish.position };
+        loop {
+            stall_point("home sends a finish").await;
+            match self.execute(&system_call(FINISH_WAIT), place, finish.into()).await {
+                Ok((_, kv::Outcome::Txn(results))) => return Some(results),
+                Ok(_) => return None,
+                Err(_) => sleep(FINISH_PAUSE).await,
+            }
+        }
+    }
+
+    /// Returns the vote of a part. A failure names its range if that certainly stored nothing.
+    async fn prepare(
+        &self,
+        request: &Request,
+        plan: &Plan,
+        PlacedShare { part, share }: &PlacedShare,
+    ) -> Result<Vote, (Failure, Option<RangeId>)> {
+        let error = loop {
+            let deadline = request.call.deadline.min(Deadline::after(plan.vote_wait));
+            let call = Call { deadline, ..request.call.clone() };
+            let prepare =
+                Prepare { attempt: plan.attempt, home: request.home, share: share.clone() };
+            match self.execute(&call, Locator::Share(*part), prepare.into()).await {
+                Ok((_, kv::Outcome::Voted(vote))) => return Ok(*vote),
+                Ok((_, other)) => break ApiError::unexpected("prepare", &other),
+                Err(error) if request.call.deadline.has_passed() => break error,
+                Err(error) if error.is_unknown() && defect!(PREPARE_RESENT) => {}
+                Err(error) => break error,
+            }
+        };
+        let refused_by = (!error.is_unknown()).then_some(part.range);
+        match Failure::from(error) {
+            Failure::Final(error) if is_unavailable(&error) => {
+                Err((Failure::NoVote(part.span.start, error), refused_by))
+            }
+            failure => Err((failure, refused_by)),
+        }
+    }
+
+    /// Proposes `Decide`, and waits until it is applied or withdrawn or the term is over.
+    async fn decide(
+        &self,
+        request: &Request,
+        plan: &Arc<Plan>,
+        votes: Vec<Vote>,
+    ) -> Result<Decided, Failure> {
+        sometimes!(TXN_VOTED);
+        stall_point("coordinator has all votes").await;
+        if defect!(REFUSAL_NOT_DECIDED)
+            && let Some(refusal) = votes.iter().find_map(|vote| vote.trial(vote.holds).refusal())
+        {
+            return Err(crate::query::refused(&refusal).into());
+        }
+        let Request { call, session, payload, replica, .. } = request;
+        let share = plan.home.share.clone();
+        let decide = Decide { attempt: plan.attempt, payload: *payload, share, votes };
+        let Answer { header, value } = if defect!(DECIDE_FORWARDED) {
+            Box::pin(self.decide_anywhere(request, decide)).await?
+        } else {
+            let command = self.validator.single(call, *session, decide.into())?;
+            self.router.propose_at(replica, call, command.planned_for(plan.epoch)).await?
+        };
+        let kv::Outcome::Txn(home) = value else {
+            return Err(ApiError::unexpected("transaction", &value).into());
+        };
+        Ok(Decided { plan: plan.clone(), header, home, parts: vec![None; plan.parts.len()] })
+    }
+
+    /// The seeded defect that sends a decision to the current leader of the home.
+    async fn decide_anywhere(&self, request: &Request, mut decide: Decide) -> Coordinated {
+        let (call, place) = (&request.call, request.at(request.home));
+        decide.attempt.term = self.probe(place, call.deadline).await?.header.term.0;
+        let operation = kv::Operation::from(decide);
+        let decided = self.router.execute_operation(call, place, request.session, operation).await;
+        decided.map(|(header, value)| Answer { header, value })
+    }
+
+    /// Finishes all parts of a decision, and then reports it.
+    async fn commit(
+        &self,
+        request: &Request,
+        mut decided: Decided,
+        report: Sender<Result<Decided, Failure>>,
+    ) {
+        sometimes!(TXN_DECIDED);
+        self.observer.transaction(TxnEvent::Committed);
+        let attempt = decided.plan.attempt.id;
+        let branch = Some(decided.home.succeeded);
+        let until = request.call.deadline.max(Deadline::after(CLEANUP_WAIT));
+        if !defect!(ANSWER_BEFORE_FINISH) {
+            let finishes = decided.plan.parts.iter().map(|placed| {
+                let finish = Finish { attempt, position: placed.part.span.start, branch };
+                until.limit(self.finish(request.keyspace, finish))
+            });
+            let Ok(parts) = try_join_all(finishes).await else { return };
+            request.replica.note_finished(attempt);
+            decided.parts = parts;
+        }
+        let _ = report.send(Ok(decided));
+    }
+
+    /// Aborts the parts that may be stored.
+    async fn abort(&self, request: &Request, plan: &Plan, refused_by: Option<RangeId>) {
+        let call = system_call(CLEANUP_WAIT);
+        let mut aborts = Vec::new();
+        for placed in plan.parts.iter().filter(|placed| Some(placed.part.range) != refused_by) {
+            let position = placed.part.span.start;
+            let abort = Finish { attempt: plan.attempt.id, position, branch: None };
+            aborts.push(self.execute(&call, request.at(position), abort.into()));
+        }
+        join_all(aborts).await;
+    }
+}

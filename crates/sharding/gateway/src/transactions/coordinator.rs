@@ -1,0 +1,198 @@
+//! A request at the leader of its home: attempts follow each other until one is decided.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_kv as kv;
+use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
+use holdfast_model::{KeyspaceId, millis};
+use holdfast_replica::Replica;
+use holdfast_runtime::Deadline;
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::attempt::{Decided, Failure, Plan};
+use super::shares::{PlacedShare, divide};
+use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
+use crate::api::{ApiError, Call, SessionTag};
+use crate::local::compare_epochs;
+use crate::router::{Backoff, Coordinated, answer_by};
+use crate::topology::{Locator, epoch_of, not_hosted};
+
+/// Time for the votes of the first attempt. It doubles after each timeout.
+const VOTE_WAIT: Duration = Duration::from_secs(1);
+/// Added to that time for each MiB of the request.
+const VOTE_WAIT_PER_MIB: Duration = Duration::from_millis(500);
+
+/// A transaction at its coordinator.
+pub(super) struct Request {
+    /// The caller. Its deadline leaves time to report that an attempt has changed nothing.
+    pub call: Call,
+    pub session: Option<SessionTag>,
+    pub txn: Txn,
+    /// The hash by which the session recognizes the transaction.
+    pub payload: u64,
+    /// An ID, since the name can pass to another keyspace meanwhile.
+    pub keyspace: KeyspaceId,
+    /// Whether a read of an interval without a `{tag}` covers all ranges, or only the home.
+    pub reads_all_ranges: bool,
+    /// This node's replica of the home.
+    pub replica: Replica,
+    /// The position of the first key.
+    pub home: u64,
+    /// Wall time of the first attempt. Later ones keep it, so that the request cannot starve.
+    pub age_ms: u64,
+}
+
+impl Request {
+    /// Returns the place of a position in the request's keyspace.
+    pub(super) fn at(&self, position: u64) -> Locator<'static> {
+        Locator::Span { keyspace: self.keyspace, position }
+    }
+}
+
+impl TxnService {
+    /// Runs a transaction whose home `replica` leads.
+    pub(super) async fn coordinate(
+        self: &Arc<Self>,
+        replica: Replica,
+        call: Call,
+        txn: Txn,
+        session: Option<SessionTag>,
+    ) -> Coordinated {
+        check_flat(&txn)?;
+        let range = replica.options().range;
+        let keyspace = self.topology.routes().keyspace_of_range(range).cloned();
+        let known = keyspace.zip(replica.reader().range_config());
+        let (keyspace, config) = known.ok_or_else(|| not_hosted(range))?;
+        if config.apply_version < TRANSACTIONS_APPLY_VERSION {
+            if self.runs_as_before(&keyspace.name, &txn) {
+                let call = Call { direct: true, ..call };
+                return Box::pin(self.run_in_eighth(&call, &keyspace.name, &txn, session)).await;
+            }
+            return Err(ApiError::NotReady(format!(
+                "range {} accepts transactions across ranges once all nodes have reached cluster \
+                 version {TRANSACTIONS_VERSION}",
+                range.0
+            )));
+        }
+        let reads_all_ranges = keyspace.splits.may_split() || txn.covers_all();
+        let mut home = Extent::of(&txn, || reads_all_ranges)?.home;
+        if defect!(HOME_FOLLOWS_SESSION) && !config.span.contains(home) {
+            home = sessions::written(&txn).next().unwrap_or(home);
+        }
+        let due = call.deadline;
+        let request = Arc::new(Request {
+            call: Call { deadline: answer_by(due.remaining()), direct: false, ..call },
+            session,
+            payload: kv::Operation::Txn(txn.clone()).payload_hash(),
+            txn,
+            keyspace: keyspace.id,
+            reads_all_ranges,
+            replica,
+            home,
+            age_ms: millis(self.clock.wall()),
+        });
+        let decided = self.decide_eventually(&request, due).await?;
+        self.respond(&request, decided).await.map_err(|error| ApiError::OutcomeUnknown {
+            reason: format!("the transaction was decided, but its results are missing: {error}"),
+            deadline: error.is_late() || request.call.deadline.has_passed(),
+        })
+    }
+
+    /// Divides the request among the ranges of the current routes.
+    pub(super) fn shares_of(&self, request: &Request) -> Result<Vec<PlacedShare>, ApiError> {
+        let Request { keyspace, txn, home, reads_all_ranges, .. } = request;
+        divide(&self.topology.routes(), *keyspace, txn, *home, *reads_all_ranges)
+    }
+
+    /// Runs attempts until one is decided and finished, or the response is `due`.
+    async fn decide_eventually(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        due: Deadline,
+    ) -> Result<Decided, ApiError> {
+        let deadline = request.call.deadline;
+        let mib = u32::try_from(request.txn.encoded_len() >> 20).unwrap_or(u32::MAX);
+        let mut vote_wait = VOTE_WAIT + VOTE_WAIT_PER_MIB * mib;
+        let mut backoff = Backoff::new(deadline);
+        let mut may_provide = true;
+        loop {
+            let cause = match self.attempt(request, self.plan(request, vote_wait)?, due).await {
+                Ok(decided) => return Ok(decided),
+                Err(Failure::Final(ApiError::SessionExpired)) if may_provide => {
+                    may_provide = false;
+                    Box::pin(self.provide_session(request)).await?;
+                    continue;
+                }
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::GaveWay) => {
+                    ApiError::Deadline("other requests are using the transaction's keys".into())
+                }
+                Err(Failure::Split) => {
+                    ApiError::Deadline("a range of the transaction is splitting".into())
+                }
+                Err(Failure::NoVote(position, error)) => {
+                    vote_wait = vote_wait.saturating_mul(2);
+                    // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
+                    if !deadline.has_passed() {
+                        self.probe(request.at(position), deadline).await.map_err(not_committed)?;
+                    }
+                    not_committed(error)
+                }
+            };
+            if !backoff.pause(false, &*self.entropy).await {
+                return Err(cause);
+            }
+        }
+    }
+
+    /// Plans the next attempt, if this replica can still decide it.
+    fn plan(&self, request: &Request, vote_wait: Duration) -> Result<Plan, ApiError> {
+        let replica = &request.replica;
+        self.topology.local.admit()?;
+        let term = self.term_of(replica)?.0;
+        if replica.reader().is_suspended() {
+            return Err(ApiError::Suspended);
+        }
+        let range = replica.options().range;
+        let epoch = epoch_of(replica);
+        let split = || self.router.note_refusal(range, ApiError::Split { epoch });
+        let mut parts = self.shares_of(request)?;
+        let is_home =
+            |of: &PlacedShare| of.part.range == range && of.part.span.contains(request.home);
+        let home = parts.remove(parts.iter().position(is_home).ok_or_else(split)?);
+        let planned = self.topology.resolve(Locator::Share(home.part))?.epoch;
+        compare_epochs(range, epoch, planned).map_err(|e| self.router.note_refusal(range, e))?;
+        // The ID 0 stands for no attempt.
+        let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
+        Ok(Plan { attempt, epoch: planned, home, parts, vote_wait })
+    }
+
+    /// Runs one attempt in a task of its own, which continues if the client disconnects.
+    async fn attempt(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        plan: Plan,
+        due: Deadline,
+    ) -> Result<Decided, Failure> {
+        let listed = self.running.begin(plan.attempt.id)?;
+        let (report, reported) = oneshot::channel();
+        let running = self.clone().run_attempt(request.clone(), Arc::new(plan), listed, report);
+        let task = self.tasks.spawn_until_stop(running);
+        let Ok(Ok(result)) = due.limit(reported).await else {
+            let reason = "not all ranges of the transaction have confirmed it".into();
+            return Err(ApiError::OutcomeUnknown {
+                reason,
+                deadline: request.call.deadline.has_passed(),
+            }
+            .into());
+        };
+        if matches!(result, Err(Failure::GaveWay | Failure::Split)) {
+            // The next attempt would conflict with the parts of this one.
+            let _ = request.call.deadline.limit(task).await;
+        }
+        result
+    }
+}

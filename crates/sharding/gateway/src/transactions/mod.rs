@@ -1,0 +1,177 @@
+//! Transactions across ranges, by two-phase commit.
+//!
+//! The range of a transaction's first key is its *home*, whose leader coordinates. Every other
+//! range stores a *part*. A request is divided into `shares`, and the `coordinator` runs one
+//! `attempt` after the other until one is decided. It then merges the `results`. Whatever a
+//! coordinator leaves behind is completed by the `resolver`.
+//!
+//! Invariants:
+//! * An attempt counts as running from before its first `Prepare` until it can no longer decide.
+//!   Only then are its parts aborted, or is `Resolve` proposed for it. No clock decides that.
+//! * `Decide` is proposed only at the coordinator's own replica.
+//! * `Prepare` is repeated only after a refusal.
+//! * A response is sent, and a decision is deleted, only after all parts have finished.
+//! * Every error after the decision is an unknown outcome.
+
+mod attempt;
+mod coordinator;
+mod resolver;
+mod results;
+mod running;
+mod sessions;
+mod shares;
+mod wide_reads;
+mod workarounds;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::{Clock, Entropy, defect};
+use holdfast_kv as kv;
+use holdfast_kv::command::Txn;
+use holdfast_model::Term;
+use holdfast_replica::{Replica, Role};
+use holdfast_runtime::{BoxFuture, Deadline, Tasks};
+use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
+
+use crate::api::{ApiError, Call, Header, Observer, SessionTag};
+use crate::auth::Identity;
+use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::router::{Coordinated, Router};
+use crate::topology::{Locator, Topology};
+use crate::validation::Validator;
+
+pub use resolver::{BlockedPart, BlockedParts};
+pub(crate) use running::RunningAttempts;
+pub(crate) use shares::{Extent, check_flat};
+
+/// The first cluster version that has transactions across ranges.
+pub(crate) const TRANSACTIONS_VERSION: u32 = 6;
+
+/// Coordinates and completes transactions across ranges.
+pub(crate) struct TxnService {
+    pub router: Arc<Router>,
+    pub topology: Arc<Topology>,
+    pub validator: Arc<Validator>,
+    pub running: Arc<RunningAttempts>,
+    pub blocked: BlockedParts,
+    pub tasks: Tasks,
+    pub observer: Arc<dyn Observer>,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+}
+
+impl TxnService {
+    /// Runs `txn` at the leader of the position `home`.
+    pub(crate) async fn submit(
+        self: &Arc<Self>,
+        call: &Call,
+        keyspace: &str,
+        txn: &Txn,
+        home: u64,
+        session: Option<SessionTag>,
+    ) -> Coordinated {
+        let command = self.validator.single(call, session, txn.clone().into())?;
+        let ask = |position| self.ask(call, Locator::Position { keyspace, position }, &command);
+        match ask(home).await {
+            Err(ApiError::SessionExpired) if defect!(HOME_FOLLOWS_SESSION) => {
+                ask(sessions::written(txn).next().unwrap_or(home)).await
+            }
+            response => response,
+        }
+    }
+
+    /// Serves a request that another node has forwarded to the coordinator.
+    pub(crate) async fn serve_forwarded(
+        self: Arc<Self>,
+        request: ForwardRequest,
+    ) -> Result<ForwardResponse, ApiError> {
+        let here = |home, call, command| self.clone().serve(home, call, command);
+        self.router.serve_coordinated(request, &here).await
+    }
+
+    /// Returns the term in which `home` leads.
+    pub(crate) fn term_of(&self, home: &Replica) -> Result<Term, ApiError> {
+        let known = home.leader();
+        let range = home.options().range;
+        match (known.role, known.leader) {
+            (Role::Leader, _) => Ok(known.term),
+            (_, Some((_, node))) => Err(self.topology.not_leader(range, Some(node))),
+            (_, None) => Err(ApiError::NoQuorum(format!("range {} has no leader", range.0))),
+        }
+    }
+
+    async fn ask(
+        self: &Arc<Self>,
+        call: &Call,
+        place: Locator<'_>,
+        command: &kv::Command,
+    ) -> Coordinated {
+        let here = |home, call, command| self.clone().serve(home, call, command);
+        self.router.ask_coordinator(call, place, command, &here).await
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        home: Replica,
+        call: Call,
+        mut command: kv::Command,
+    ) -> BoxFuture<'static, Coordinated> {
+        Box::pin(async move {
+            self.term_of(&home)?;
+            let kv::Item { seq, operation } = command.items.pop().unwrap_or_default();
+            let session = command.session.and_then(|tag| {
+                Some(SessionTag { client: tag.client_id()?, seq, watermark: tag.watermark })
+            });
+            match operation {
+                Some(kv::Operation::Txn(txn)) => self.coordinate(home, call, txn, session).await,
+                Some(kv::Operation::Resolve(resolve)) if call.identity.is_system() => {
+                    self.serve_resolve(&home, &call, resolve).await
+                }
+                _ => Err(ApiError::PermissionDenied),
+            }
+        })
+    }
+
+    /// Executes an operation outside of any session. It is boxed to keep its callers small.
+    fn execute<'a>(
+        &'a self,
+        call: &'a Call,
+        place: Locator<'a>,
+        operation: kv::Operation,
+    ) -> BoxFuture<'a, Result<(Header, kv::Outcome), ApiError>> {
+        Box::pin(self.router.execute_operation(call, place, None, operation))
+    }
+
+    /// Waits until the range of `place` serves a linearizable read.
+    async fn probe(&self, place: Locator<'_>, deadline: Deadline) -> Result<ReadAnswer, ApiError> {
+        let call = Call { identity: Identity::system(), deadline, direct: false };
+        let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
+        Box::pin(self.router.read(&call, place, &spec, &query)).await
+    }
+}
+
+/// Returns a call of the cluster itself, which no change of permissions can stop.
+fn system_call(time: Duration) -> Call {
+    Call { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
+}
+
+/// Converts the error of a range other than the home before the decision. A client would take a
+/// leader or an epoch in it for the home's, and an unknown outcome for the transaction's.
+fn not_committed(error: ApiError) -> ApiError {
+    match is_unavailable(&error) {
+        true => {
+            let cause = error.to_string();
+            let cause = cause.trim_start_matches("outcome unknown: ");
+            let cause = cause.trim_start_matches("deadline exceeded: ");
+            let cause = cause.trim_end_matches("; nothing was proposed");
+            ApiError::Deadline(format!("the transaction waited for another range ({cause})"))
+        }
+        false => error,
+    }
+}
+
+/// Whether a range has failed to serve a request in time, as opposed to rejecting it.
+fn is_unavailable(error: &ApiError) -> bool {
+    *error != ApiError::Suspended && (error.is_elsewhere() || error.is_late() || error.is_unknown())
+}

@@ -1,0 +1,216 @@
+//! The completion of transactions by the leaders of their ranges, whoever coordinated them.
+//!
+//! A range has a resolver only while it is led here and stores parts or decisions. The resolver
+//! finishes the decisions that it finds, deletes finished ones, and asks the homes of old parts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use holdfast_env::lock::Mutex;
+use holdfast_env::{defect, sometimes};
+use holdfast_kv as kv;
+use holdfast_kv::command::{Finish, Forget, Resolve};
+use holdfast_model::RangeId;
+use holdfast_replica::Replica;
+use holdfast_runtime::{stall_point, timeout};
+
+use super::{TxnService, system_call};
+use crate::api::{Answer, Call};
+use crate::router::Coordinated;
+use crate::topology::Locator;
+
+/// Time between two rounds of a resolver, for which finished decisions are collected.
+const ROUND: Duration = Duration::from_millis(100);
+/// Age from which a part asks its home.
+const RESOLVE_AFTER: Duration = Duration::from_millis(200);
+/// Time limit of the first request for a part. It grows with the part's age.
+const REQUEST_WAIT_MIN: Duration = Duration::from_secs(1);
+/// Longest time limit of a request.
+const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of decisions that one `Forget` deletes.
+const FORGOTTEN_MAX: usize = 16_384;
+
+/// A part of a transaction that the leader of its range has failed to resolve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedPart {
+    /// The range that decides the transaction; `None` if this node's map lacks it.
+    pub home: Option<RangeId>,
+    /// The time for which this leader has known the part.
+    pub age: Duration,
+    /// The result of the last attempt to resolve it.
+    pub cause: String,
+}
+
+/// The blocked parts of the ranges that a node leads. Clones share their state.
+// It has an entry for each running resolver, and a lock because any thread may ask for the status.
+#[derive(Clone, Debug, Default)]
+pub struct BlockedParts(Arc<Mutex<BTreeMap<RangeId, Option<BlockedPart>>>>);
+
+impl BlockedParts {
+    /// Returns the oldest blocked part of `range`.
+    pub fn of(&self, range: RangeId) -> Option<BlockedPart> {
+        self.0.lock().get(&range)?.clone()
+    }
+}
+
+/// A piece of work that a resolver runs at most once at a time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Resolve { attempt: u64, home: u64 },
+    Finish { attempt: u64 },
+    Forget,
+}
+
+/// The history of a job that is still needed.
+#[derive(Default)]
+struct Progress {
+    age: Duration,
+    failure: Option<BlockedPart>,
+}
+
+impl TxnService {
+    /// Starts the resolver of a replica that needs one.
+    pub(crate) fn tend(self: &Arc<Self>, replica: &Replica) {
+        let range = replica.options().range;
+        if needs_resolver(replica) && !self.blocked.0.lock().contains_key(&range) {
+            self.blocked.0.lock().insert(range, None);
+            self.tasks.spawn_until_stop(self.clone().run_resolver(replica.clone()));
+        }
+    }
+
+    /// Responds to a part with the decision, or with `Noop` while its attempt is running.
+    pub(super) async fn serve_resolve(
+        &self,
+        home: &Replica,
+        call: &Call,
+        resolve: Resolve,
+    ) -> Coordinated {
+        if self.running.is_running(resolve.attempt) && !defect!(ABORT_WHILE_RUNNING) {
+            return Ok(Answer { header: self.topology.header_of(home), value: kv::Outcome::Noop });
+        }
+        self.router.propose_at(home, call, kv::Command::single(resolve)).await
+    }
+
+    async fn run_resolver(self: Arc<Self>, replica: Replica) {
+        let range = replica.options().range;
+        let mut needed: BTreeMap<Job, Progress> = BTreeMap::new();
+        let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        while needs_resolver(&replica) {
+            let mut before = std::mem::take(&mut needed);
+            for job in self.jobs_of(&replica) {
+                let Progress { age, failure } = before.remove(&job).unwrap_or_default();
+                let is_due = age >= RESOLVE_AFTER || !matches!(job, Job::Resolve { .. });
+                if is_due && started.insert(job) {
+                    running.push(self.run_job(&replica, job, age));
+                }
+                let failure = failure.map(|failure| BlockedPart { age, ..failure });
+                needed.insert(job, Progress { age: age + ROUND, failure });
+            }
+            let failures = needed.values().filter_map(|progress| progress.failure.as_ref());
+            let oldest = failures.max_by_key(|failure| failure.age).cloned();
+            self.blocked.0.lock().insert(range, oldest);
+            let work = async {
+                while let Some((job, failure)) = running.next().await {
+                    started.remove(&job);
+                    needed.entry(job).and_modify(|progress| progress.failure = failure);
+                }
+                pending::<()>().await;
+            };
+            let _ = timeout(ROUND, work).await;
+        }
+        self.blocked.0.lock().remove(&range);
+    }
+
+    /// Returns the jobs that the stored parts and decisions of a replica need.
+    fn jobs_of(&self, replica: &Replica) -> BTreeSet<Job> {
+        let mut jobs = BTreeSet::new();
+        for part in replica.reader().parts().iter().filter(|_| !defect!(NO_RESOLVER)) {
+            jobs.insert(Job::Resolve { attempt: part.attempt.id, home: part.home });
+        }
+        for &attempt in replica.reader().decisions().keys() {
+            if may_forget(replica, attempt) {
+                jobs.insert(Job::Forget);
+            } else if !self.running.contains(attempt) {
+                jobs.insert(Job::Finish { attempt });
+            }
+        }
+        jobs
+    }
+
+    /// Runs a job. The next round starts it again if it is still needed.
+    async fn run_job(
+        self: &Arc<Self>,
+        replica: &Replica,
+        job: Job,
+        age: Duration,
+    ) -> (Job, Option<BlockedPart>) {
+        let Some(config) = replica.reader().range_config() else { return (job, None) };
+        match job {
+            Job::Resolve { attempt, home } => {
+                let place = Locator::Span { keyspace: config.keyspace, position: home };
+                let finish = Finish { attempt, position: config.span.start, branch: None };
+                let wait = age.clamp(REQUEST_WAIT_MIN, REQUEST_WAIT_MAX);
+                let resolving =
+                    self.resolve(replica, place, Resolve { attempt, home }, finish, wait);
+                if let Err(cause) = resolving.await {
+                    let home = self.topology.resolve(place).ok().map(|target| target.range);
+                    return (job, Some(BlockedPart { home, age, cause }));
+                }
+            }
+            Job::Finish { attempt } => {
+                let decision = replica.reader().decisions().get(&attempt).cloned();
+                let Some(decision) = decision else { return (job, None) };
+                let branch = Some(decision.succeeded);
+                let finish =
+                    |position| self.finish(config.keyspace, Finish { attempt, position, branch });
+                join_all(decision.parts.iter().copied().map(finish)).await;
+                replica.note_finished(attempt);
+            }
+            Job::Forget => {
+                stall_point("home forgets decisions").await;
+                let mut attempts: Vec<u64> = replica.reader().decisions().keys().copied().collect();
+                attempts.retain(|attempt| may_forget(replica, *attempt));
+                attempts.truncate(FORGOTTEN_MAX);
+                let forget = kv::Command::single(Forget { attempts });
+                let _ =
+                    self.router.propose_at(replica, &system_call(REQUEST_WAIT_MAX), forget).await;
+            }
+        }
+        (job, None)
+    }
+
+    /// Asks the `home` for the decision, and finishes the part accordingly. Returns why it stays.
+    async fn resolve(
+        self: &Arc<Self>,
+        replica: &Replica,
+        home: Locator<'_>,
+        resolve: Resolve,
+        finish: Finish,
+        wait: Duration,
+    ) -> Result<(), String> {
+        stall_point("part asks its home").await;
+        let asked = self.ask(&system_call(wait), home, &kv::Command::single(resolve)).await;
+        let kv::Outcome::Resolved(branch) = asked.map_err(|error| error.to_string())?.value else {
+            return Err("its coordinator has not decided yet".into());
+        };
+        sometimes!(TXN_RESOLVED);
+        let finish = kv::Command::single(Finish { branch, ..finish });
+        let finished = self.router.propose_at(replica, &system_call(wait), finish).await;
+        finished.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+fn needs_resolver(replica: &Replica) -> bool {
+    let reader = replica.reader();
+    replica.is_leader()
+        && (reader.has_parts() || !reader.decisions().is_empty())
+        && !replica.has_ended()
+}
+
+fn may_forget(replica: &Replica, attempt: u64) -> bool {
+    replica.is_finished(attempt) || defect!(FORGOTTEN_EARLY)
+}

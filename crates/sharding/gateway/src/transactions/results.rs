@@ -1,0 +1,149 @@
+//! The response to a decided transaction, from the results of its shares.
+
+use holdfast_env::{defect, sometimes};
+use holdfast_kv as kv;
+use holdfast_kv::command::{Replay, Share, SpanPoint, TxnOperation};
+use holdfast_runtime::stall_point;
+
+use super::TxnService;
+use super::attempt::Decided;
+use super::coordinator::Request;
+use super::shares::PlacedShare;
+use crate::api::{Answer, ApiError};
+use crate::router::{Coordinated, fan_out};
+use crate::topology::Locator;
+
+/// The outcome of one share.
+struct ShareOutcome {
+    /// For each result, the index of its step in the whole branch.
+    steps: Vec<u32>,
+    outcome: kv::TxnOutcome,
+}
+
+impl ShareOutcome {
+    fn new(share: &Share, outcome: kv::TxnOutcome) -> Self {
+        let steps = if outcome.succeeded { &share.success_steps } else { &share.failure_steps };
+        Self { steps: steps.clone(), outcome }
+    }
+}
+
+impl TxnService {
+    /// Collects the results of all shares, and merges them.
+    pub(super) async fn respond(&self, request: &Request, decided: Decided) -> Coordinated {
+        let Decided { plan, header, home, parts } = decided;
+        let kv::TxnOutcome { succeeded, revision, .. } = home;
+        let bases = home.across.as_ref().map(|across| across.bases.clone()).unwrap_or_default();
+        let mut shares = vec![ShareOutcome::new(&plan.home.share, home)];
+        let mut replays = Vec::new();
+        for (placed, outcome) in plan.parts.iter().zip(parts) {
+            match outcome {
+                Some(outcome) => shares.push(ShareOutcome::new(&placed.share, outcome)),
+                None if defect!(MISSING_PART_SUCCEEDS) || defect!(ANSWER_BEFORE_FINISH) => {}
+                None => replays.push(self.replay(request, placed, succeeded, &bases)),
+            }
+        }
+        if !replays.is_empty() {
+            stall_point("coordinator replays results").await;
+            for replayed in fan_out(replays).await {
+                shares.extend(replayed?);
+            }
+            sometimes!(TXN_REPLAYED);
+            // A forced recovery may have lost the decision, so that the parts were aborted.
+            let home = Locator::Id(plan.home.part.range);
+            if !defect!(REPLAYED_AFTER_TERM)
+                && self.probe(home, request.call.deadline).await?.header.term.0 != plan.attempt.term
+            {
+                let text = format!("range {} has elected another leader", header.range.0);
+                return Err(ApiError::NotHere(text));
+            }
+        }
+        let mut outcome = kv::TxnOutcome { succeeded, revision, ..kv::TxnOutcome::default() };
+        merge(&mut outcome, request.txn.branch(succeeded).len(), shares);
+        let mut steps = request.txn.branch(succeeded).iter();
+        let reads = steps.any(|step| matches!(step.operation, Some(TxnOperation::Range(_))));
+        if reads && request.reads_all_ranges && !outcome.results_lost {
+            match Box::pin(self.read_wide(request, &bases, &mut outcome)).await {
+                Err(ApiError::Compacted { .. }) => outcome.results_lost = true,
+                read => read?,
+            }
+        }
+        if outcome.results_lost {
+            outcome.results.clear();
+        }
+        Ok(Answer { header, value: kv::Outcome::Txn(outcome) })
+    }
+
+    /// Rebuilds the results of a share from history, in the halves of its range if that has split.
+    /// Each division narrows a span, which bounds the number of attempts.
+    async fn replay(
+        &self,
+        request: &Request,
+        placed: &PlacedShare,
+        succeeded: bool,
+        bases: &[SpanPoint],
+    ) -> Result<Vec<ShareOutcome>, ApiError> {
+        let Some(base) = bases.iter().find(|base| base.span().covers(placed.part.span)) else {
+            let outcome = kv::TxnOutcome { results_lost: true, ..kv::TxnOutcome::default() };
+            return Ok(vec![ShareOutcome { steps: Vec::new(), outcome }]);
+        };
+        let (mut open, mut replayed) = (vec![placed.clone()], Vec::new());
+        while let Some(PlacedShare { part, share }) = open.pop() {
+            let replay = Replay { share: share.clone(), succeeded, base: *base };
+            match self.execute(&request.call, Locator::Share(part), replay.into()).await {
+                Ok((_, kv::Outcome::Txn(outcome))) => {
+                    replayed.push(ShareOutcome::new(&share, outcome));
+                }
+                Ok((_, other)) => return Err(ApiError::unexpected("replay", &other)),
+                Err(error) => {
+                    let mut halves = self.shares_of(request)?;
+                    halves.retain(|of| part.span.covers(of.part.span) && of.part.span != part.span);
+                    if !error.is_split() || halves.is_empty() {
+                        return Err(error);
+                    }
+                    open.extend(halves);
+                }
+            }
+        }
+        Ok(replayed)
+    }
+}
+
+/// Adds the outcomes of all shares to `whole`, whose branch has `steps` steps.
+///
+/// Of several revisions the lowest counts. As a condition it can only fail, whereas a higher one
+/// could match a later write of another client.
+fn merge(whole: &mut kv::TxnOutcome, steps: usize, shares: Vec<ShareOutcome>) {
+    let mut across = kv::Across { revisions: vec![0; steps], ..kv::Across::default() };
+    whole.results = vec![kv::TxnResult::Put { previous: None }; steps];
+    for ShareOutcome { steps, outcome } in shares {
+        whole.results_lost |= outcome.results_lost;
+        if outcome.changed && (!whole.changed || outcome.revision < whole.revision) {
+            (whole.changed, whole.revision) = (true, outcome.revision);
+        }
+        across.points.extend_from_slice(outcome.points());
+        for (index, step) in steps.iter().enumerate() {
+            let revision = outcome.revision_of(index).0;
+            let lowest = &mut across.revisions[*step as usize];
+            if revision != 0 && (*lowest == 0 || revision < *lowest) {
+                *lowest = revision;
+            }
+        }
+        for (step, result) in steps.into_iter().zip(outcome.results) {
+            add_result(&mut whole.results[step as usize], result);
+        }
+    }
+    whole.across = Some(Box::new(across));
+}
+
+/// Sets the result of a step. Only the deletion of an interval has results in several ranges.
+fn add_result(merged: &mut kv::TxnResult, result: kv::TxnResult) {
+    use kv::TxnResult::Delete;
+    match (merged, result) {
+        (Delete { count: total, previous: all }, Delete { count, previous }) => {
+            *total += count;
+            all.extend(previous);
+            all.sort_by(|a, b| a.key.cmp(&b.key));
+        }
+        (merged, result) => *merged = result,
+    }
+}

@@ -1,0 +1,69 @@
+//! Sessions that a client has opened at a written key instead of the home.
+//!
+//! Up to 0.2.0, the SDK for Python uses the first written key, and the one for Go the last. The
+//! home cannot follow the session, since a retry could then find another home and run again.
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_kv::command::{SessionClose, SessionKeepAlive, SessionOpen, Txn};
+use holdfast_model::position;
+
+use super::coordinator::Request;
+use super::shares::visit;
+use super::{TxnService, not_committed};
+use crate::api::ApiError;
+use crate::auth::{Keys, Verb};
+
+impl TxnService {
+    /// Opens the request's session at the home, if an ancestor or a written key's range has it.
+    ///
+    /// # Errors
+    /// [`ApiError::SessionExpired`] if none has, or if it has ended at the home.
+    pub(super) async fn provide_session(&self, request: &Request) -> Result<(), ApiError> {
+        let call = &request.call;
+        let session = request.session.ok_or(ApiError::SessionExpired)?;
+        let client = Bytes::from_owner(session.client.to_bytes());
+        if self.router.provide_session(call, request.replica.options().range, &client).await {
+            return Ok(());
+        }
+        let mut open_at = Vec::new();
+        for place in written(&request.txn).map(|position| request.at(position)) {
+            let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
+            match self.execute(call, place, keep.into()).await {
+                Ok(_) => open_at.push(place),
+                Err(ApiError::SessionExpired) => {}
+                Err(error) => return Err(not_committed(error)),
+            }
+        }
+        if open_at.is_empty() || defect!(SESSION_NOT_PROVIDED) || defect!(HOME_FOLLOWS_SESSION) {
+            return Err(ApiError::SessionExpired);
+        }
+        let home = request.at(request.home);
+        let mut opened = self.execute(call, home, SessionOpen::new(client.clone()).into()).await;
+        if opened == Err(ApiError::SessionExpired) {
+            // A new child also refuses to open a session that it has just inherited.
+            let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
+            opened = self.execute(call, home, keep.into()).await;
+        }
+        if opened == Err(ApiError::SessionExpired) && !defect!(END_NOT_PASSED_ON) {
+            // The client draws a new ID only if it cannot open the session at its key.
+            for place in open_at {
+                let close = SessionClose { client: client.clone() };
+                self.execute(call, place, close.into()).await.map_err(not_committed)?;
+            }
+        }
+        opened.map(drop).map_err(not_committed)
+    }
+}
+
+/// Returns the positions of the first and the last key that a transaction may write.
+pub(super) fn written(txn: &Txn) -> impl Iterator<Item = u64> + use<> {
+    let (mut first, mut last) = (None, None);
+    visit(txn, &mut |verb, keys| {
+        if let (Verb::Write, Keys::One(key)) = (verb, keys) {
+            last = Some(position(key));
+            first = first.or(last);
+        }
+    });
+    first.into_iter().chain(last.filter(|_| last != first))
+}

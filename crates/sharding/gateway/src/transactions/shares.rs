@@ -1,0 +1,141 @@
+//! The positions of a transaction, and its division into one share for each range.
+
+use std::collections::BTreeMap;
+
+use holdfast_kv::command::{Share, Txn, TxnOperation, tag_position};
+use holdfast_model::{ClusterMap, KeyspaceId, position};
+
+use crate::api::ApiError;
+use crate::auth::{Keys, Verb};
+use crate::permissions::{access_of, keys};
+use crate::topology::{Locator, Part, no_keyspace, ranges_in};
+
+/// The section of the ring that a transaction refers to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent {
+    /// The position of its first single key, or else of the start of its first interval.
+    pub home: u64,
+    low: u64,
+    high: u64,
+    has_intervals: bool,
+}
+
+/// A share with the range and the span that it was divided for.
+#[derive(Clone, Debug)]
+pub(super) struct PlacedShare {
+    pub part: Part,
+    pub share: Share,
+}
+
+impl Extent {
+    /// Returns the extent of `txn`. An interval without a `{tag}` covers the whole ring if it is
+    /// deleted, or if `reads_all_ranges`. Cost: one hash per key.
+    pub(crate) fn of(txn: &Txn, reads_all_ranges: impl Fn() -> bool) -> Result<Self, ApiError> {
+        let (mut first_key, mut first_interval) = (None, None);
+        let (mut low, mut high) = (u64::MAX, 0);
+        visit(txn, &mut |verb, keys| {
+            let at = position_of(keys);
+            match keys {
+                Keys::Interval { start, .. } => {
+                    first_interval = first_interval.or_else(|| Some(position(start)));
+                }
+                _ => first_key = first_key.or(at),
+            }
+            match at {
+                Some(at) => (low, high) = (low.min(at), high.max(at)),
+                None if verb == Verb::Write || reads_all_ranges() => (low, high) = (0, u64::MAX),
+                None => {}
+            }
+        });
+        let home = first_key.or(first_interval).ok_or_else(no_keys)?;
+        let has_intervals = first_interval.is_some();
+        Ok(Self { home, low: low.min(home), high: high.max(home), has_intervals })
+    }
+
+    /// Returns the place at which one range can run the whole transaction.
+    pub(crate) fn together(self, keyspace: &str) -> Locator<'_> {
+        let Self { low, high, has_intervals, .. } = self;
+        Locator::Together { keyspace, low, high, is_planned: has_intervals }
+    }
+}
+
+/// Refuses the forms of transactions that cannot be divided. No public API has them.
+pub(crate) fn check_flat(txn: &Txn) -> Result<(), ApiError> {
+    let mut steps = txn.success.iter().chain(&txn.failure);
+    if steps.any(|step| matches!(step.operation, Some(TxnOperation::Txn(_))))
+        || txn.compares.iter().any(|compare| !compare.end.is_empty())
+    {
+        let text = "a transaction across ranges cannot be nested or compare an interval; give its \
+                    keys the same {tag}";
+        return Err(ApiError::Invalid(text.into()));
+    }
+    Ok(())
+}
+
+/// Divides a flat transaction among the ranges of `map`, in ring order. The range of `home` always
+/// has a share. Unless `reads_all_ranges`, it alone reads the intervals without a `{tag}`.
+pub(super) fn divide(
+    map: &ClusterMap,
+    keyspace: KeyspaceId,
+    txn: &Txn,
+    home: u64,
+    reads_all_ranges: bool,
+) -> Result<Vec<PlacedShare>, ApiError> {
+    let name = &map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?.name;
+    let mut shares = BTreeMap::new();
+    let mut add = |at: Option<u64>, change: &dyn Fn(&mut Share)| {
+        for part in ranges_in(map, name, at)? {
+            let share = Share { defers_wide_reads: reads_all_ranges, ..Share::default() };
+            change(&mut shares.entry(part.span.start).or_insert(PlacedShare { part, share }).share);
+        }
+        Ok::<(), ApiError>(())
+    };
+    for compare in &txn.compares {
+        add(Some(position(&compare.key)), &|share| share.txn.compares.push(compare.clone()))?;
+    }
+    for succeeded in [true, false] {
+        for (index, step) in (0..).zip(txn.branch(succeeded)) {
+            let Some((verb, keys)) = step.operation.as_ref().map(access_of) else { continue };
+            let is_local = verb == Verb::Read && !reads_all_ranges;
+            add(position_of(keys).or(is_local.then_some(home)), &|share| {
+                let (steps, indexes) = match succeeded {
+                    true => (&mut share.txn.success, &mut share.success_steps),
+                    false => (&mut share.txn.failure, &mut share.failure_steps),
+                };
+                steps.push(step.clone());
+                indexes.push(index);
+            })?;
+        }
+    }
+    Ok(shares.into_values().collect())
+}
+
+/// Visits the keys of all compares and steps, in order. Decoding bounds the depth.
+pub(super) fn visit<'a>(txn: &'a Txn, each: &mut impl FnMut(Verb, Keys<'a>)) {
+    for compare in &txn.compares {
+        each(Verb::Read, keys(&compare.key, &compare.end));
+    }
+    for step in txn.success.iter().chain(&txn.failure) {
+        match &step.operation {
+            Some(TxnOperation::Txn(nested)) => visit(nested, each),
+            Some(operation) => {
+                let (verb, keys) = access_of(operation);
+                each(verb, keys);
+            }
+            None => {}
+        }
+    }
+}
+
+pub(super) fn no_keys() -> ApiError {
+    ApiError::Invalid("transaction must refer to at least one key".into())
+}
+
+/// Returns the position that all of `keys` have; `None` if they may be anywhere.
+fn position_of(keys: Keys<'_>) -> Option<u64> {
+    match keys {
+        Keys::One(key) => Some(position(key)),
+        Keys::Interval { start, end } => tag_position(start, end),
+        Keys::None => None,
+    }
+}
