@@ -15,6 +15,7 @@ pub mod limits;
 mod map;
 pub mod migration;
 mod position;
+mod prefix;
 pub mod setting;
 mod size;
 mod span;
@@ -31,6 +32,7 @@ pub use map::{
     NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits, two_replicas_warning,
 };
 pub use position::{hashed_part, position};
+pub use prefix::prefix_end;
 pub use size::{SIZE_UNITS, SizeError, parse_size};
 pub use span::Span;
 

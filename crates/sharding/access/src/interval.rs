@@ -1,6 +1,7 @@
 //! Intervals of keys.
 
 use bytes::{Bytes, BytesMut};
+use holdfast_model::prefix_end;
 
 /// Keys `[start, end)`; an empty end is the end of the keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,7 +15,7 @@ pub struct Interval {
 impl Interval {
     /// All keys that start with `prefix`.
     pub fn prefix(prefix: &Bytes) -> Self {
-        Self { start: prefix.clone(), end: after_prefix(prefix) }
+        Self { start: prefix.clone(), end: prefix_end(prefix).into() }
     }
 
     /// The interval of a single key.
@@ -34,16 +35,6 @@ impl Interval {
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.end <= self.start
     }
-}
-
-/// The first key after all keys that start with `prefix`; empty if there is none.
-fn after_prefix(prefix: &[u8]) -> Bytes {
-    let kept = prefix.iter().rposition(|byte| *byte != u8::MAX).map_or(0, |last| last + 1);
-    let mut end = BytesMut::from(prefix.get(..kept).unwrap_or_default());
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end.freeze()
 }
 
 #[cfg(test)]
