@@ -134,6 +134,9 @@ impl Surroundings {
             ("etcdserverpb.LeaseGrantRequest", "ID") => None,
             // It names its range already.
             ("holdfast.v1.SessionOpenRequest", "key") => None,
+            // Without bounds, it would overlap the other writes of its transaction.
+            ("holdfast.v1.TxnDeleteRange", "start") => bytes(b"z"),
+            ("holdfast.v1.TxnDeleteRange", "end") => bytes(b"zz"),
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
             ("holdfast.v1.ReplaceKeyspaceRequest", "name") => text(&self.keyspace),
             // It does not exist: a replacement would take the keys away from the other requests.

@@ -271,12 +271,7 @@ impl Service {
             kv::Outcome::Txn(txn) if txn.results_lost => {
                 Err(ApiError::ResultsLost { revision: txn.revision.0, succeeded: txn.succeeded })
             }
-            kv::Outcome::Txn(txn) => Ok(v1::TxnResponse {
-                header: Some(convert::header(&answer.header)),
-                succeeded: txn.succeeded,
-                results: txn.results.into_iter().map(messages::txn_result).collect(),
-                revision: if txn.changed { txn.revision.0 } else { 0 },
-            }),
+            kv::Outcome::Txn(txn) => Ok(messages::txn_response(&answer.header, txn)),
             other => Err(ApiError::unexpected("transaction", &other)),
         }
     }
@@ -373,6 +368,7 @@ fn scan(request: v1::ScanRequest) -> Result<Scan, ApiError> {
         range: RangeId(request.range_id),
         page_keys: request.page_keys as usize,
         delimiter: Default::default(),
+        snapshot: request.snapshot,
     })
 }
 
@@ -384,5 +380,7 @@ fn scan_response(page: ScanPage) -> v1::ScanResponse {
         points: page.points.into_iter().map(|(id, point)| convert::point(id, point)).collect(),
         staleness: page.staleness.map(convert::staleness),
         now_ms: page.now_ms,
+        watch_token: page.watch_token,
+        snapshot: page.snapshot,
     }
 }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Point, ReadOptions, SessionTag};
+use holdfast_gateway::api::{ApiError, Header, Point, ReadOptions, SessionTag};
 use holdfast_gateway::{convert, limits};
 use holdfast_kv as kv;
 use holdfast_kv::command::{
-    Compare, CompareTarget, Comparison, Condition, Delete, Get, Increment, Put, RangeRead, Txn,
-    TxnOperation, TxnStep,
+    Compare, CompareTarget, Comparison, Condition, Delete, DeleteRange, Get, Increment, Put,
+    RangeRead, Txn, TxnOperation, TxnStep,
 };
 use holdfast_model::{ClientId, RangeId, Revision, limits as ceiling};
 use holdfast_wire::v1;
@@ -102,18 +102,17 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
             TxnOperation::Get(Get { key: get.key })
         }
         Some(Operation::Get(get)) => {
-            let limit = if get.limit == 0 { TXN_RANGE_KEYS } else { get.limit };
-            limits::at_most("number of keys to read", ceiling::SCAN_PAGE_KEYS_MAX, limit as usize)?;
-            TxnOperation::Range(RangeRead {
-                start: get.key,
-                end: get.range_end,
-                limit,
-                ..RangeRead::default()
-            })
+            TxnOperation::Range(range_read(get.key, get.range_end, get.limit)?)
+        }
+        Some(Operation::GetRange(v1::TxnGetRange { start, end, limit })) => {
+            TxnOperation::Range(RangeRead { covers_all: true, ..range_read(start, end, limit)? })
         }
         Some(Operation::Put(put)) => TxnOperation::Put(txn_put(put, None)?),
         Some(Operation::Delete(v1::TxnDelete { key, return_previous })) => {
             TxnOperation::Delete(Delete { key, return_previous, condition: None })
+        }
+        Some(Operation::DeleteRange(v1::TxnDeleteRange { start, end })) => {
+            TxnOperation::DeleteRange(DeleteRange { start, end, return_previous: false })
         }
         Some(Operation::Increment(v1::TxnIncrement { key, delta })) => {
             TxnOperation::Increment(Increment { key, delta, ttl_ms: 0 })
@@ -121,6 +120,12 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
         None => return Err(ApiError::Invalid("transaction step has no operation".into())),
     };
     Ok(TxnStep { operation: Some(operation) })
+}
+
+fn range_read(start: Bytes, end: Bytes, limit: u32) -> Result<RangeRead, ApiError> {
+    let limit = if limit == 0 { TXN_RANGE_KEYS } else { limit };
+    limits::at_most("number of keys to read", ceiling::SCAN_PAGE_KEYS_MAX, limit as usize)?;
+    Ok(RangeRead { start, end, limit, ..RangeRead::default() })
 }
 
 fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
@@ -150,7 +155,34 @@ fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
     Ok(Compare { key, end, comparison: comparison.into(), target: Some(target) })
 }
 
-pub(super) fn txn_result(result: kv::TxnResult) -> v1::TxnResult {
+pub(super) fn txn_response(header: &Header, mut txn: kv::TxnOutcome) -> v1::TxnResponse {
+    let header = convert::header(header);
+    let point = |range_id, revision, clock_ms| v1::ReadPoint { revision, clock_ms, range_id };
+    let revision = if txn.changed { txn.revision.0 } else { 0 };
+    let points = match txn.points() {
+        // The header of a retry can have a later revision than the change.
+        [] if txn.changed => vec![point(header.range_id, revision, header.clock_ms)],
+        [] => vec![point(header.range_id, header.revision, header.clock_ms)],
+        several => several.iter().map(|at| point(at.range, at.revision, at.clock_ms)).collect(),
+    };
+    let unchanged = txn.points().iter().filter(|at| txn.changed && !at.changed);
+    let unchanged_range_ids = unchanged.map(|at| at.range).collect();
+    let results = (0..txn.results.len()).map(|step| {
+        let revision = txn.revision_of(step).0;
+        let result = std::mem::replace(&mut txn.results[step], kv::TxnResult::Get(None));
+        v1::TxnResult { revision, ..txn_result(result) }
+    });
+    v1::TxnResponse {
+        header: Some(header),
+        results: results.collect(),
+        succeeded: txn.succeeded,
+        revision,
+        points,
+        unchanged_range_ids,
+    }
+}
+
+fn txn_result(result: kv::TxnResult) -> v1::TxnResult {
     let entries = |entry: Option<kv::Entry>| entry.map(convert::entry).into_iter().collect();
     match result {
         kv::TxnResult::Get(entry) => {
