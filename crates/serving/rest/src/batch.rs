@@ -5,10 +5,11 @@ use std::fmt;
 use axum::response::Response;
 use bytes::Bytes;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, ItemWritten, Operation,
+    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, ItemWritten, Operation, ReadLevel,
+    Write,
 };
-use holdfast_kv::Outcome;
-use holdfast_kv::command::{Condition, Put};
+use holdfast_kv::command::{Condition, Get, Put, Txn, TxnOperation};
+use holdfast_kv::{Outcome, TxnResult};
 use holdfast_model::limits::BATCH_OPERATIONS_MAX;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
@@ -19,6 +20,7 @@ use crate::forms::{self, EntryJson, Few};
 use crate::once::{FIRST, session};
 use crate::problem::Problem;
 use crate::serve::keeping;
+use crate::txn::ahead_of_entries;
 use crate::write::ttl_from;
 
 /// A key: as text, or as an object with the field `key_base64`.
@@ -90,6 +92,12 @@ struct ReadResult<'a> {
     problem: Option<Problem>,
 }
 
+impl<'a> ReadResult<'a> {
+    fn of(entry: Option<EntryJson<'a>>) -> Self {
+        Self { status: if entry.is_some() { 200 } else { 404 }, entry, problem: None }
+    }
+}
+
 /// `POST /v1/mget`.
 pub(crate) async fn read(mut asked: ApiRequest) -> Result<Response, Problem> {
     let started = asked.gateway.now();
@@ -97,6 +105,12 @@ pub(crate) async fn read(mut asked: ApiRequest) -> Result<Response, Problem> {
     let level = Some(read.level);
     let Keys { keys: Few(keys) } = forms::read(&asked.take_body().0)?;
     let keys = keys.into_iter().map(GivenKey::bytes).collect::<Result<Vec<_>, _>>()?;
+    if asked.parameters.flag("atomic")? {
+        if read.level != ReadLevel::Linearizable {
+            return Err(Problem::invalid("atomic requires read=linearizable"));
+        }
+        return Box::pin(read_together(&asked, keys)).await;
+    }
     let get = BatchGet { keyspace: asked.keyspace.clone(), keys, read };
     let answer = asked.gateway.batch_get(&asked.call, get).await;
     let mut found = asked.done(Operation::BatchGet, level, started, answer)?.value;
@@ -105,8 +119,7 @@ pub(crate) async fn read(mut asked: ApiRequest) -> Result<Response, Problem> {
         Ok(found) => {
             let ahead_ms = asked.gateway.ahead_ms(found.now_ms);
             let shown = |entry| EntryJson { ahead_ms, ..EntryJson::of(entry) };
-            let entry = found.entry.as_ref().map(shown);
-            ReadResult { status: if entry.is_some() { 200 } else { 404 }, entry, problem: None }
+            ReadResult::of(found.entry.as_ref().map(shown))
         }
         Err(error) => {
             let problem = asked.problem(error);
@@ -116,6 +129,30 @@ pub(crate) async fn read(mut asked: ApiRequest) -> Result<Response, Problem> {
     });
     let response = forms::json(&Results { results: results.collect() })?;
     Ok(keeping(held, response))
+}
+
+/// Reads `keys` at one moment, in a transaction without writes.
+async fn read_together(asked: &ApiRequest, keys: Vec<Bytes>) -> Result<Response, Problem> {
+    let started = asked.gateway.now();
+    let success = keys.into_iter().map(|key| TxnOperation::Get(Get { key }).into()).collect();
+    let operation = Txn { success, ..Txn::default() }.into();
+    let write = Write { keyspace: asked.keyspace.clone(), operation, session: None };
+    let answer = asked.gateway.write(&asked.call, write).await;
+    let Answer { header, value } = asked.done(Operation::Txn, None, started, answer)?;
+    let ran = match value {
+        Outcome::Txn(ran) if ran.results_lost => {
+            let text = "the history was compacted during the read";
+            return Err(asked.problem(&ApiError::NotReady(text.into())));
+        }
+        Outcome::Txn(ran) => ran,
+        other => return Err(asked.problem(&ApiError::unexpected("transaction", &other))),
+    };
+    let ahead_ms = ahead_of_entries(&asked.gateway, &header, &ran);
+    let results = ran.results.iter().map(|result| {
+        let TxnResult::Get(Some(entry)) = result else { return ReadResult::of(None) };
+        ReadResult::of(Some(EntryJson { ahead_ms: ahead_ms(entry), ..EntryJson::of(entry) }))
+    });
+    forms::json(&Results { results: results.collect() })
 }
 
 /// An entry to write.

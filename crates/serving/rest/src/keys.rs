@@ -14,6 +14,7 @@ use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
 use crate::serve::keeping;
 use crate::tags::{Tag, Tags};
+use crate::watch;
 
 /// Header: revision of an entry.
 pub(crate) const REVISION: &str = "holdfast-revision";
@@ -90,6 +91,9 @@ struct Listing<'a> {
     /// The prefixes that are not UTF-8.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     prefixes_base64: Vec<String>,
+    /// On the first page, the ID after which a watch delivers exactly the later changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    watch_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
@@ -106,6 +110,7 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
         read: asked.read_options()?,
         keys_only,
         reverse: parameters.flag("reverse")?,
+        snapshot: parameters.flag("snapshot")?,
         resume_token: forms::token_from(parameters.text("page")?)?,
         page_keys,
         ..Scan::default()
@@ -114,7 +119,7 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
     let page = page.transpose().map_err(|error| asked.problem(&error))?;
     let page = page.ok_or_else(|| Problem::defect("the scan returned no page"))?;
     let ahead_ms = asked.gateway.ahead_of_entries(&page);
-    let ScanPage { entries, prefixes, resume_token, .. } = page;
+    let ScanPage { entries, prefixes, resume_token, watch_token, .. } = page;
     let shown = entries.iter().map(|entry| {
         let ahead_ms = if entry.expires_at_ms == 0 { 0 } else { ahead_ms(entry) };
         EntryJson { keys_only, ahead_ms, ..EntryJson::of(entry) }
@@ -125,6 +130,7 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
         entries: shown.collect(),
         prefixes: texts.collect(),
         prefixes_base64: others.map(|prefix| forms::encoded(prefix)).collect(),
+        watch_id: watch::id_of(&watch_token).map_err(|error| asked.problem(&error))?,
         next: forms::token(&resume_token),
     })
 }

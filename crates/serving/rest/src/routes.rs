@@ -75,6 +75,7 @@ pub const ROUTES: [Route; 17] = [
             "page",
             "keys_only",
             "reverse",
+            "snapshot",
             "read",
             "max_staleness",
             "keyspace",
@@ -92,7 +93,7 @@ pub const ROUTES: [Route; 17] = [
         "POST",
         "/v1/mget",
         Endpoint::ReadMany,
-        &["read", "max_staleness", "keyspace", "timeout"],
+        &["atomic", "read", "max_staleness", "keyspace", "timeout"],
     ),
     route("POST", "/v1/mset", Endpoint::WriteMany, &["keyspace", "timeout"]),
     route(

@@ -1,13 +1,17 @@
-//! Transactions: tests, then one of two lists of steps, all in one range and one revision.
+//! Transactions: tests, then one of two lists of steps, on any keys of a keyspace.
+
+use std::collections::BTreeMap;
 
 use axum::response::Response;
 use bytes::Bytes;
-use holdfast_gateway::api::{Answer, ApiError, Operation};
+use holdfast_gateway::api::{Answer, ApiError, Gateway, Header, Operation};
 use holdfast_kv::command::{
-    Compare, CompareTarget, Comparison, Delete, Get, Increment, Put, Txn, TxnOperation, TxnStep,
+    Compare, CompareTarget, Comparison, Delete, DeleteRange, Get, Increment, Put, RangeRead, Txn,
+    TxnOperation, TxnStep,
 };
-use holdfast_kv::{Entry, Outcome, TxnResult};
-use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
+use holdfast_kv::{Entry, Outcome, TxnOutcome, TxnResult};
+use holdfast_model::limits::{SCAN_PAGE_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
+use holdfast_model::{RangeId, Revision, position, prefix_end};
 use serde::{Deserialize, Serialize};
 
 use crate::asked::ApiRequest;
@@ -83,14 +87,29 @@ struct OneIncrement {
     by: Option<i64>,
 }
 
+/// The keys with a prefix, or those from `start` up to `end`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Interval {
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    start: Option<String>,
+    start_base64: Option<String>,
+    end: Option<String>,
+    end_base64: Option<String>,
+    limit: Option<u32>,
+}
+
 /// A step.
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 enum Step {
     Get(OneKey),
     Put(OnePut),
     Delete(OneKey),
     Increment(OneIncrement),
+    GetRange(Interval),
+    DeleteRange(Interval),
 }
 
 impl GivenTxn {
@@ -131,12 +150,50 @@ impl Test {
     }
 }
 
+impl Interval {
+    fn read(self) -> Result<RangeRead, Problem> {
+        let limit = self.limit.unwrap_or(SCAN_PAGE_KEYS_MAX as u32);
+        if !(1..=SCAN_PAGE_KEYS_MAX).contains(&(limit as usize)) {
+            let text = format!("limit must be between 1 and {SCAN_PAGE_KEYS_MAX}, got {limit}");
+            return Err(Problem::invalid(text));
+        }
+        let (start, end) = self.bounds()?;
+        Ok(RangeRead { start, end, limit, keys_only: false, covers_all: true })
+    }
+
+    fn delete(self) -> Result<DeleteRange, Problem> {
+        if self.limit.is_some() {
+            return Err(Problem::invalid("delete_range cannot have a limit"));
+        }
+        // An empty prefix most often comes from an unset variable.
+        if self.prefix.iter().chain(&self.prefix_base64).any(String::is_empty) {
+            return Err(Problem::invalid(
+                "prefix is empty; to delete all keys, use an empty start",
+            ));
+        }
+        let (start, end) = self.bounds()?;
+        Ok(DeleteRange { start, end, return_previous: false })
+    }
+
+    fn bounds(self) -> Result<(Bytes, Bytes), Problem> {
+        let prefix = forms::given("prefix", self.prefix, self.prefix_base64)?;
+        let start = forms::given("start", self.start, self.start_base64)?;
+        match (prefix, start, forms::given("end", self.end, self.end_base64)?) {
+            (Some(prefix), None, None) => Ok((prefix.clone(), prefix_end(&prefix).into())),
+            (None, Some(start), end) => Ok((start, end.unwrap_or_default())),
+            _ => Err(Problem::invalid("an interval needs prefix, or start and an optional end")),
+        }
+    }
+}
+
 impl Step {
     fn operation(self) -> Result<TxnOperation, Problem> {
         Ok(match self {
             Self::Get(OneKey { key, key_base64 }) => {
                 TxnOperation::Get(Get { key: forms::key(key, key_base64)? })
             }
+            Self::GetRange(interval) => TxnOperation::Range(interval.read()?),
+            Self::DeleteRange(interval) => TxnOperation::DeleteRange(interval.delete()?),
             Self::Put(put) => {
                 let value = forms::given("value", put.value, put.value_base64)?;
                 TxnOperation::Put(Put {
@@ -163,9 +220,15 @@ fn steps(Few(steps): Steps) -> Result<Vec<TxnStep>, Problem> {
     steps.into_iter().map(|step| step.operation().map(TxnStep::from)).collect()
 }
 
-/// Returns a key of a transaction. All of them are in one range.
+/// Returns the key of the home range, which has the session for an `Idempotency-Key`: the first
+/// single key, or else the start of the first interval.
 fn key_of(txn: &Txn) -> Option<Bytes> {
     let steps = txn.success.iter().chain(&txn.failure).filter_map(|step| step.operation.as_ref());
+    let mut starts = steps.clone().filter_map(|operation| match operation {
+        TxnOperation::Range(read) => Some(&read.start),
+        TxnOperation::DeleteRange(delete) => Some(&delete.start),
+        _ => None,
+    });
     let mut keys = steps.filter_map(|operation| match operation {
         TxnOperation::Get(get) => Some(&get.key),
         TxnOperation::Put(put) => Some(&put.key),
@@ -173,7 +236,11 @@ fn key_of(txn: &Txn) -> Option<Bytes> {
         TxnOperation::Increment(increment) => Some(&increment.key),
         _ => None,
     });
-    txn.compares.first().map(|compare| &compare.key).or_else(|| keys.next()).cloned()
+    txn.compares
+        .first()
+        .map(|compare| &compare.key)
+        .or_else(|| keys.next().or(starts.next()))
+        .cloned()
 }
 
 /// The answer, as the command line prints it.
@@ -189,23 +256,46 @@ struct StepResult<'a> {
     count: u64,
     value: i64,
     entries: Vec<EntryJson<'a>>,
+    more: bool,
+    revision: u64,
 }
 
 impl<'a> StepResult<'a> {
-    /// Returns the result in JSON; `ahead_ms` is that of the entries.
-    fn of(result: &'a TxnResult, ahead_ms: i64) -> Self {
-        let shown = |entry| EntryJson { ahead_ms, ..EntryJson::of(entry) };
+    /// Returns the result in JSON; `ahead_ms` is that of [`ahead_of_entries`].
+    fn of(result: &'a TxnResult, revision: Revision, ahead_ms: impl Fn(&Entry) -> i64) -> Self {
+        let shown = |entry| EntryJson { ahead_ms: ahead_ms(entry), ..EntryJson::of(entry) };
         let found = |entry: &'a Option<Entry>| entry.iter().map(shown).collect::<Vec<_>>();
         let (count, value, entries) = match result {
             TxnResult::Get(entry) => (u64::from(entry.is_some()), 0, found(entry)),
             TxnResult::Put { previous } => (1, 0, found(previous)),
             TxnResult::Delete { count, .. } => (*count, 0, Vec::new()),
             TxnResult::Increment(value) => (1, *value, Vec::new()),
-            // There is no step with these results.
-            TxnResult::Range { .. } | TxnResult::Txn { .. } => (0, 0, Vec::new()),
+            TxnResult::Range { entries, .. } => {
+                (entries.len() as u64, 0, entries.iter().map(shown).collect())
+            }
+            // There is no step with this result.
+            TxnResult::Txn { .. } => (0, 0, Vec::new()),
         };
-        Self { count, value, entries }
+        let more = matches!(result, TxnResult::Range { more: true, .. });
+        Self { count, value, entries, more, revision: revision.0 }
     }
+}
+
+/// Returns, for an entry of `ran`, the time by which the wall clock is ahead of the entry's range.
+pub(crate) fn ahead_of_entries(
+    gateway: &Gateway,
+    header: &Header,
+    ran: &TxnOutcome,
+) -> impl Fn(&Entry) -> i64 + use<> {
+    // A transaction moves the clocks of its ranges to the present, unless it only reads several.
+    let home = gateway.ahead_ms(header.clock_ms);
+    let ranges = ran.points().iter().map(|at| {
+        let header = Header { range: RangeId(at.range), clock_ms: at.clock_ms, ..*header };
+        let now_ms = if ran.changed { at.clock_ms } else { gateway.range_time_ms(&header, 0) };
+        (at.span_start, gateway.ahead_ms(now_ms))
+    });
+    let by_start: BTreeMap<u64, i64> = ranges.collect();
+    move |entry| by_start.range(..=position(&entry.key)).next_back().map_or(home, |(_, ms)| *ms)
 }
 
 /// `POST /v1/txn`.
@@ -213,18 +303,20 @@ pub(crate) async fn run(mut asked: ApiRequest) -> Result<Response, Problem> {
     let txn = forms::read::<GivenTxn>(&asked.take_body().0)?.txn()?;
     let key = key_of(&txn).ok_or_else(|| Problem::invalid("transaction has no keys"))?;
     let Answer { header, value } = write(&asked, Operation::Txn, &key, txn).await?;
-    // The transaction itself has moved this clock to the present.
-    let ahead_ms = asked.gateway.ahead_ms(header.clock_ms);
     match value {
         Outcome::Txn(ran) if ran.results_lost => {
             let text = "the transaction already ran, but its results are no longer in the history";
             Err(Problem::forgotten(text))
         }
-        Outcome::Txn(ran) => forms::json(&Ran {
-            succeeded: ran.succeeded,
-            revision: if ran.changed { ran.revision.0 } else { 0 },
-            results: ran.results.iter().map(|step| StepResult::of(step, ahead_ms)).collect(),
-        }),
+        Outcome::Txn(ran) => {
+            let ahead_ms = ahead_of_entries(&asked.gateway, &header, &ran);
+            let result = |(step, result)| StepResult::of(result, ran.revision_of(step), &ahead_ms);
+            forms::json(&Ran {
+                succeeded: ran.succeeded,
+                revision: if ran.changed { ran.revision.0 } else { 0 },
+                results: ran.results.iter().enumerate().map(result).collect(),
+            })
+        }
         other => Err(asked.problem(&ApiError::unexpected("transaction", &other))),
     }
 }
@@ -249,6 +341,11 @@ mod tests {
             r#"{"if": [{"key": "a", "value": "1", "revision": 3}]}"#,
             r#"{"if": [{"value": "1"}]}"#,
             r#"{"when": []}"#,
+            r#"{"then": [{"delete_range": {}}]}"#,
+            r#"{"then": [{"delete_range": {"prefix": ""}}]}"#,
+            r#"{"then": [{"delete_range": {"prefix": "a", "limit": 1}}]}"#,
+            r#"{"then": [{"get_range": {"prefix": "a", "end": "b"}}]}"#,
+            r#"{"then": [{"get_range": {"prefix": "a", "limit": 1001}}]}"#,
             r#"{"then": [{"jump": {"key": "a"}}]}"#,
             r#"{"then": [{"put": {"key": "a"}}]}"#,
         ] {
@@ -257,10 +354,13 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_placed_by_any_of_its_keys() {
+    fn home_is_the_first_key_or_else_the_first_interval() {
         let key = |text| key_of(&txn(text).unwrap());
         assert_eq!(key(r#"{"then": [{"increment": {"key": "n"}}]}"#), Some("n".into()));
         assert_eq!(key(r#"{"else": [{"get": {"key": "g"}}]}"#), Some("g".into()));
+        assert_eq!(key(r#"{"then": [{"delete_range": {"prefix": "p"}}]}"#), Some("p".into()));
+        let both = r#"{"then": [{"get_range": {"start": "s"}}, {"get": {"key": "g"}}]}"#;
+        assert_eq!(key(both), Some("g".into()));
         assert_eq!(key(r#"{}"#), None);
     }
 }

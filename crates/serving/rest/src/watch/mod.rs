@@ -32,6 +32,11 @@ pub(crate) async fn open(asked: ApiRequest) -> Result<Response, Problem> {
     }
 }
 
+/// Returns the event ID after which a watch delivers the changes since a scan with this token.
+pub(crate) fn id_of(token: &Bytes) -> Result<Option<String>, ApiError> {
+    (!token.is_empty()).then(|| Ok(Place::of(token)?.id())).transpose()
+}
+
 /// The place at which a watch begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Start {
