@@ -1,7 +1,7 @@
 //! Follows configuration changes without polling and without missing any.
 //!
-//! The service starts a watch, reads the current entries, and then processes the watch's events.
-//! A change made between the first two steps is seen twice, so the newer revision of a key wins.
+//! The service reads the current entries, and then watches exactly the changes after that scan.
+//! To see only whole states of keys without a common `{tag}`, use `Client::follow` instead.
 //!
 //! Start a cluster with `make cluster`, and then run
 //! `cargo run --release -p holdfast-examples --example config_watch`.
@@ -10,11 +10,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, Event, EventKind, Revision};
+use holdfast_client::{Client, Event, EventKind};
 use tokio::sync::oneshot;
 
-/// A service's copy of the configuration: the value and revision of each setting.
-type Settings = BTreeMap<String, (String, Revision)>;
+/// A service's copy of the configuration: the value of each setting.
+type Settings = BTreeMap<String, String>;
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -34,7 +34,7 @@ async fn main() -> Result<()> {
     client.put(format!("{place}stop"), "now").await?;
 
     let settings = service.await??;
-    ensure!(settings.get("rate").is_some_and(|(value, _)| value == "250"));
+    ensure!(settings.get("rate").is_some_and(|value| value == "250"));
     ensure!(!settings.contains_key("region"));
     client.delete_prefix(place).await?;
     println!("config_watch: done, {settings:?}");
@@ -43,11 +43,12 @@ async fn main() -> Result<()> {
 
 /// Runs a service that follows the configuration until the setting `stop` appears.
 async fn follow(client: Client, place: String, ready: oneshot::Sender<()>) -> Result<Settings> {
-    let mut watch = client.watch_prefix(place.clone()).start().await?;
+    let (entries, changes) = client.scan(place.clone()).collect_and_watch().await?;
+    let mut watch = changes.start().await?;
     let mut settings = Settings::new();
-    for entry in client.scan(place.clone()).collect().await? {
+    for entry in entries {
         let value = String::from_utf8_lossy(&entry.value).into_owned();
-        settings.insert(name_of(&place, &entry.key), (value, entry.revision));
+        settings.insert(name_of(&place, &entry.key), value);
     }
     println!("started with {settings:?}");
     // Sending fails only if `main` has already returned.
@@ -62,15 +63,11 @@ async fn follow(client: Client, place: String, ready: oneshot::Sender<()>) -> Re
 
 fn apply(settings: &mut Settings, place: &str, event: Event) {
     let name = name_of(place, &event.entry.key);
-    let known = settings.get(&name).map_or(Revision(0), |(_, revision)| *revision);
-    if event.entry.revision <= known {
-        return;
-    }
     println!("{:?} {name} at revision {}", event.kind, event.entry.revision);
     match event.kind {
         EventKind::Put => {
             let value = String::from_utf8_lossy(&event.entry.value).into_owned();
-            settings.insert(name, (value, event.entry.revision));
+            settings.insert(name, value);
         }
         EventKind::Delete => {
             settings.remove(&name);

@@ -5,7 +5,7 @@
 #![allow(clippy::print_stdout)]
 
 use anyhow::{Result, ensure};
-use holdfast_client::{Client, Compare, Operation, ReadLevel, Relation};
+use holdfast_client::{Client, Compare, Operation, ReadLevel};
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -55,17 +55,19 @@ async fn several_keys(client: &Client, place: &str) -> Result<()> {
         ensure!(result?.applied);
     }
 
-    // Keys with the same {tag} are in the same range, so one transaction can change them.
-    let (a, b) = (format!("{place}/{{bank}}/a"), format!("{place}/{{bank}}/b"));
-    client.put(a.clone(), "100").await?;
-    let paid = client
+    // A transaction checks and changes any keys atomically.
+    let (ann, bob) = (format!("{place}/accounts/ann"), format!("{place}/accounts/bob"));
+    let opened = client
         .txn()
-        .when(Compare::value(a.clone(), Relation::Equal, "100"))
-        .then(Operation::put(a, "70"))
-        .then(Operation::put(b, "30"))
+        .when(Compare::missing(ann.clone()))
+        .then(Operation::put(ann.clone(), "100"))
+        .then(Operation::put(bob.clone(), "0"))
         .await?;
-    ensure!(paid.succeeded);
-    println!("transferred 30 from a to b at revision {}", paid.revision);
+    ensure!(opened.succeeded);
+    transfer(client, &ann, &bob, 30).await?;
+    ensure!(transfer(client, &ann, &bob, 71).await.is_err());
+    let accounts = client.get_together([ann, bob]).await?;
+    ensure!(accounts.into_iter().flatten().map(|entry| entry.value).eq(["70", "30"]));
 
     let entries = client.scan(format!("{place}/")).collect().await?;
     for entry in &entries {
@@ -73,6 +75,19 @@ async fn several_keys(client: &Client, place: &str) -> Result<()> {
     }
     ensure!(entries.len() == 6);
     Ok(())
+}
+
+/// Moves `amount` between two accounts. The closure runs again if another client changes one of
+/// them meanwhile, and writes nothing if it fails.
+async fn transfer(client: &Client, from: &str, to: &str, amount: i64) -> Result<()> {
+    client
+        .transact(|mut tx| async move {
+            let balance = tx.increment(from.to_owned(), -amount).await?;
+            ensure!(balance >= 0, "insufficient funds");
+            tx.increment(to.to_owned(), amount).await?;
+            Ok(())
+        })
+        .await
 }
 
 fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {

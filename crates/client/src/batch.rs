@@ -387,7 +387,8 @@ impl Batch {
     pub async fn send(self) -> Result<Vec<Result<BatchAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
         if self.items.iter().any(|item| item.operation.is_none()) {
-            return Err(Error::Invalid("a batch cannot contain reads; use batch_get".to_owned()));
+            let text = "a batch cannot contain reads or intervals; use batch_get or txn";
+            return Err(Error::Invalid(text.to_owned()));
         }
         let Self { client, items } = self;
         let count = items.len();

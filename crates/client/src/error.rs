@@ -54,14 +54,18 @@ pub enum Error {
         /// The oldest readable revision.
         oldest: Revision,
     },
-    /// The range has not reached this revision yet.
-    #[error("future revision: the newest revision is {newest}")]
+    /// The range has not reached this revision yet. It may be a revision of another range.
+    #[error(
+        "future revision: the newest revision is {newest} (each range counts its own; to watch a \
+         prefix without a {{tag}}, start from the watch token of a scan)"
+    )]
     FutureRevision {
         /// The newest revision of the range.
         newest: Revision,
     },
-    /// The lease does not exist. It may have expired or been revoked.
-    #[error("no such lease: {0}")]
+    /// The lease does not exist. It may have expired or been revoked. If the message asks for a
+    /// `{tag}`, the lease exists but the key cannot be attached to it.
+    #[error("{}{}", if .0.ends_with("{tag}") { "" } else { "no such lease: " }, .0)]
     LeaseNotFound(String),
     /// The lock is not held with this fencing token. Stop the work that it protects.
     #[error("lock not held: {0}")]
@@ -301,6 +305,8 @@ mod tests {
             (ErrorCode::PermissionDenied, "permission denied", "permission denied"),
             (ErrorCode::PermissionDenied, "ask anna", "permission denied: ask anna"),
             (ErrorCode::Unauthenticated, "not authenticated: who?", "unauthenticated: who?"),
+            (ErrorCode::LeaseNotFound, "gone", "no such lease: gone"),
+            (ErrorCode::LeaseNotFound, "use the same {tag}", "use the same {tag}"),
             (ErrorCode::Overloaded, "overloaded: reads", "overloaded: reads"),
             (ErrorCode::OutcomeUnknown, "outcome unknown: late", "outcome unknown: late"),
             (ErrorCode::OutcomeUnknown, "no answer", "outcome unknown: no answer"),

@@ -427,7 +427,7 @@ pub(crate) fn item_of(
         Kind::Put(put) => Some(Item::Put(put)),
         Kind::Delete(delete) => Some(Item::Delete(delete)),
         Kind::Increment(increment) => Some(Item::Increment(increment)),
-        Kind::Get(_) => None,
+        Kind::Get(_) | Kind::GetRange(_) | Kind::DeleteRange(_) => None,
     };
     v1::BatchWriteItem { operation, condition, seq: 0 }
 }

@@ -26,9 +26,11 @@
 //! |---|---|
 //! | read or write one key | [`Client::get`], [`Client::put`], [`Client::delete`] |
 //! | update one key atomically | [`Client::cas`], [`Client::increment`] |
-//! | update several keys atomically | [`Client::txn`] |
+//! | update several keys atomically | [`Client::transact`], [`Client::txn`] |
+//! | read several keys at one moment | [`Client::get_together`], [`ScanBuilder::snapshot`] |
 //! | read or write many keys | [`Client::scan`], [`Client::batch_get`], [`Client::batch`] |
 //! | follow changes | [`Client::watch`], [`Client::watch_prefix`] |
+//! | keep a copy of some keys | [`Client::follow`], [`ScanBuilder::collect_and_watch`] |
 //! | tie keys to the life of a process | [`Client::grant_lease`] |
 //! | coordinate processes | [`Client::lock`], [`Client::semaphore`], [`Client::election`] |
 //! | manage keyspaces and nodes | [`Client::cluster`] |
@@ -74,6 +76,7 @@ mod endpoint;
 mod environment;
 mod error;
 mod fair_queue;
+mod follow;
 mod home;
 mod items;
 mod lease;
@@ -94,6 +97,8 @@ mod session;
 mod splits;
 mod streams;
 mod tenure;
+mod together;
+mod transact;
 mod transport;
 mod txn;
 mod types;
@@ -115,6 +120,7 @@ pub use environment::Environment;
 #[doc(hidden)]
 pub use environment::Environment as Doors;
 pub use error::Error;
+pub use follow::Follow;
 pub use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, LeaseId,
     NodeId, RangeEpoch, RangeId, Revision, Splits,
@@ -129,7 +135,9 @@ pub use recovery::{
 };
 pub use scan::{Scan, ScanBuilder, ScanPage};
 pub use semaphore::{Holder, Permit, Semaphore, SemaphoreState};
-pub use txn::{Txn, TxnAnswer, TxnResult};
+pub use together::GetTogether;
+pub use transact::Transaction;
+pub use txn::{Txn, TxnAnswer, TxnDetails, TxnResult};
 pub use types::{Condition, Entry, FollowerChoice, Origin, ReadLevel, ReadPoint, Staleness};
 pub use watch::{Event, EventKind, Watch, WatchBatch, WatchBuilder};
 pub use write::{Delete, DeleteAnswer, Increment, IncrementAnswer, Put, PutAnswer};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{LeaseId, Revision, millis};
+use holdfast_model::{LeaseId, Revision, millis, prefix_end};
 use holdfast_wire::v1;
 
 /// One operation of a transaction or a batch.
@@ -38,11 +38,45 @@ impl Operation {
 
     /// Reads up to `limit` keys from `start` up to `end`, where a limit of 0 means 1,000.
     ///
-    /// Only keys that are stored in the transaction's range are returned. Allowed only in
-    /// transactions.
+    /// Prefer [`Operation::get_interval`]: in a keyspace that never splits, this covers only the
+    /// range of the transaction's first key, unless the interval is within one `{tag}`.
     pub fn get_range(start: impl Into<Bytes>, end: impl Into<Bytes>, limit: u32) -> Self {
         let get = v1::TxnGet { key: start.into(), range_end: end.into(), limit };
         Self(v1::txn_operation::Operation::Get(get))
+    }
+
+    /// Reads up to `limit` keys from `start` (inclusive) to `end` (exclusive), in all ranges. An
+    /// empty `end` means no upper bound, and a limit of 0 means 1,000.
+    ///
+    /// Allowed only in transactions. Unless the interval is within one `{tag}`, every range takes
+    /// part in the transaction.
+    pub fn get_interval(start: impl Into<Bytes>, end: impl Into<Bytes>, limit: u32) -> Self {
+        let get = v1::TxnGetRange { start: start.into(), end: end.into(), limit };
+        Self(v1::txn_operation::Operation::GetRange(get))
+    }
+
+    /// Reads up to `limit` keys that start with `prefix`. See [`Operation::get_interval`].
+    pub fn get_prefix(prefix: impl Into<Bytes>, limit: u32) -> Self {
+        let prefix = prefix.into();
+        let end = prefix_end(&prefix);
+        Self::get_interval(prefix, end, limit)
+    }
+
+    /// Deletes the keys from `start` (inclusive) to `end` (exclusive), in all ranges. An empty
+    /// `end` means no upper bound.
+    ///
+    /// Allowed only in transactions. With more than 100,000 keys, the transaction fails with
+    /// [`Error::TooLarge`](crate::Error::TooLarge).
+    pub fn delete_range(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
+        let delete = v1::TxnDeleteRange { start: start.into(), end: end.into() };
+        Self(v1::txn_operation::Operation::DeleteRange(delete))
+    }
+
+    /// Deletes every key that starts with `prefix`. See [`Operation::delete_range`].
+    pub fn delete_prefix(prefix: impl Into<Bytes>) -> Self {
+        let prefix = prefix.into();
+        let end = prefix_end(&prefix);
+        Self::delete_range(prefix, end)
     }
 
     /// Makes the key of a put expire after `ttl`. Has no effect on other operations.
@@ -75,13 +109,15 @@ impl Operation {
     }
 }
 
-/// Returns the key of an operation; of a range, the first.
+/// Returns the key of an operation; of an interval, its start.
 pub(crate) fn key_of(operation: &v1::txn_operation::Operation) -> &Bytes {
     use v1::txn_operation::Operation as Kind;
     match operation {
         Kind::Get(get) => &get.key,
         Kind::Put(put) => &put.key,
         Kind::Delete(delete) => &delete.key,
+        Kind::GetRange(get) => &get.start,
+        Kind::DeleteRange(delete) => &delete.start,
         Kind::Increment(increment) => &increment.key,
     }
 }

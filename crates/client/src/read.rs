@@ -82,6 +82,9 @@ impl Get {
     with_read_options!();
 
     /// Reads the key as of an earlier revision of its range, as far back as history is retained.
+    ///
+    /// The revision must come from the same key or `{tag}`, because each range counts its own. To
+    /// read any keys at one moment, use [`Client::get_together`].
     pub fn at_revision(mut self, revision: Revision) -> Self {
         self.revision = revision;
         self

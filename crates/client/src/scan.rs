@@ -19,7 +19,8 @@ use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
 use crate::streams::{Break, Way, open, shared_position};
 use crate::transport::Failure;
-use crate::types::{Entry, ReadPoint, Staleness};
+use crate::types::{Entry, ReadLevel, ReadPoint, Staleness};
+use crate::watch::WatchBuilder;
 
 impl Client {
     /// Reads all keys that start with `prefix`, in key order. An empty prefix matches all keys.
@@ -79,6 +80,16 @@ impl ScanBuilder {
         self
     }
 
+    /// Reads all ranges as they were at one moment, so that every transaction appears whole or not
+    /// at all. Otherwise, each range is read at a moment of its own.
+    ///
+    /// This makes the scan linearizable. If the keys change constantly, its first page can take a
+    /// second longer. With a server that has no snapshots, it fails with [`Error::Unimplemented`].
+    pub fn snapshot(mut self) -> Self {
+        self.request.snapshot = true;
+        self.level(ReadLevel::Linearizable)
+    }
+
     /// Sets the maximum number of keys per page, from 1 to 1,000, where 0 means 1,000. A page is
     /// also limited to 4 MiB.
     pub fn page_keys(mut self, keys: u32) -> Self {
@@ -124,6 +135,7 @@ impl ScanBuilder {
             is_timed: true,
             is_done: false,
             failure: None,
+            watch_token: None,
         })
     }
 
@@ -132,12 +144,29 @@ impl ScanBuilder {
     /// # Errors
     /// See [`Scan::next_page`].
     pub async fn collect(self) -> Result<Vec<Entry>, Error> {
+        self.start()?.remaining().await
+    }
+
+    /// Reads all entries into memory, and returns them with a watch that delivers exactly the later
+    /// changes to keys with the prefix.
+    ///
+    /// ```no_run
+    /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+    /// let (entries, changes) = client.scan("services/").collect_and_watch().await?;
+    /// let mut changes = changes.start().await?;
+    /// println!("{entries:?}, and then {:?}", changes.next().await?.events);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`Scan::next_page`] and [`Scan::watch_token`].
+    pub async fn collect_and_watch(self) -> Result<(Vec<Entry>, WatchBuilder), Error> {
+        let watch = self.client.watch_prefix(self.request.prefix.clone());
+        let watch = watch.range_id(RangeId(self.request.range_id));
         let mut scan = self.start()?;
-        let mut entries = Vec::new();
-        while let Some(page) = scan.next_page().await? {
-            entries.extend(page.entries);
-        }
-        Ok(entries)
+        let entries = scan.remaining().await?;
+        Ok((entries, watch.resume(scan.watch_token()?)))
     }
 }
 
@@ -182,6 +211,8 @@ pub struct Scan {
     is_done: bool,
     /// The error that ended the scan before its last page.
     failure: Option<Error>,
+    /// The watch token of the first page of a new prefix scan; empty if the server sent none.
+    watch_token: Option<Bytes>,
 }
 
 impl Scan {
@@ -248,6 +279,21 @@ impl Scan {
         })
     }
 
+    /// Returns a token for [`WatchBuilder::resume`], with which a watch of the same prefix delivers
+    /// exactly the changes after this scan, even in another process.
+    ///
+    /// # Errors
+    /// * [`Error::Invalid`] before the first page, and if the scan was resumed or has no prefix.
+    /// * [`Error::Unimplemented`] if the server is too old to send a token.
+    pub fn watch_token(&self) -> Result<Bytes, Error> {
+        let text = "a watch token requires the first page of a prefix scan";
+        match self.watch_token.clone() {
+            None => Err(Error::Invalid(text.to_owned())),
+            Some(token) if token.is_empty() => Err(needs_upgrade("watch tokens of scans")),
+            Some(token) => Ok(token),
+        }
+    }
+
     /// Returns when an entry of this scan expires by this machine's wall clock, in milliseconds
     /// since the Unix epoch, or `None` if it does not expire.
     ///
@@ -280,6 +326,14 @@ impl Scan {
         Box::pin(stream::unfold(Some(self), step))
     }
 
+    async fn remaining(&mut self) -> Result<Vec<Entry>, Error> {
+        let mut entries = Vec::new();
+        while let Some(page) = self.next_page().await? {
+            entries.extend(page.entries);
+        }
+        Ok(entries)
+    }
+
     /// Returns the next page as it arrives; `None` at the end. A wait in progress continues.
     async fn page(&mut self, limit: Limit) -> Result<Option<v1::ScanResponse>, Break> {
         let coming = self.coming.get_or_insert_with(|| {
@@ -297,6 +351,14 @@ impl Scan {
         let (pages, way, page) = ended?;
         (self.pages, self.way) = (pages, way);
         let page = page?;
+        if let Some(first) = page.as_ref().filter(|_| self.request.resume_token.is_empty()) {
+            // Later pages are read at the same points, whichever node serves them.
+            if self.request.snapshot && !first.snapshot {
+                return Err(Break::Final(needs_upgrade("snapshot scans")));
+            }
+            let is_prefix = self.request.start.is_empty() && self.request.end.is_empty();
+            self.watch_token = is_prefix.then(|| Bytes::copy_from_slice(&first.watch_token));
+        }
         self.is_done |= page.is_none();
         Ok(page)
     }
@@ -342,6 +404,10 @@ impl Scan {
             staleness: page.staleness.map(Staleness::from),
         }
     }
+}
+
+fn needs_upgrade(feature: &str) -> Error {
+    Error::Unimplemented(format!("{feature} require a version after 0.2.0; upgrade the cluster"))
 }
 
 /// Returns the next page of `pages`, `None` at the end; opens the stream if there is none.
@@ -409,7 +475,13 @@ async fn is_served_elsewhere(
 ) -> bool {
     let there = way.elsewhere(client, limit).await;
     let Some((here, there)) = way.asked().zip(there) else { return false };
-    let first = v1::ScanRequest { limit: 1, page_keys: 1, keys_only: true, ..scan.clone() };
+    let first = v1::ScanRequest {
+        limit: 1,
+        page_keys: 1,
+        keys_only: true,
+        snapshot: false,
+        ..scan.clone()
+    };
     let patience = way.patience().min(limit.deadline.remaining() / 2);
     let gives = async |connection| {
         let page = async {

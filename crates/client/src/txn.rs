@@ -1,20 +1,23 @@
-//! Transactions: several keys of one range, changed in one revision.
+//! Transactions: conditions and operations on any keys of a keyspace, in one request.
 
 use holdfast_model::{Revision, position};
 use holdfast_wire::v1;
+use holdfast_wire::v1::txn_operation::Operation as Step;
 
+use crate::call::{Kind, Plan, Prefer, Target};
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::operation::{Compare, Operation, key_of};
 use crate::options::{awaitable, with_deadline};
-use crate::types::{Entry, Origin};
+use crate::types::{Entry, Origin, ReadPoint};
 
 impl Client {
     /// Starts building a transaction, which atomically checks conditions and runs operations.
     ///
-    /// All keys must be in the same range. Give them the same `{tag}`, or use a keyspace that has
-    /// only one range.
+    /// It takes any keys of the keyspace, and is strictly serializable. If all keys have the same
+    /// `{tag}`, it is faster and all its changes have one revision. To compute writes from values
+    /// that you read, use [`Client::transact`].
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -53,7 +56,7 @@ pub struct TxnResult {
     pub count: u64,
     /// For an increment, the new value.
     pub value: i64,
-    /// For [`Operation::get_range`], whether the limit cut the result short.
+    /// For a read of an interval, whether it has more keys than were returned.
     pub more: bool,
 }
 
@@ -64,10 +67,24 @@ pub struct TxnAnswer {
     pub succeeded: bool,
     /// One result per operation that ran.
     pub results: Vec<TxnResult>,
-    /// The revision of the change, or 0 if nothing changed.
+    /// The revision of the change, or 0 if nothing changed. If several ranges changed, the lowest
+    /// of their revisions; use [`TxnDetails::revisions`] in a later condition.
     pub revision: Revision,
-    /// The node that responded, and the point in history at which the transaction ran.
+    /// The node that responded, and the point at which the range of the first key ran it.
     pub origin: Origin,
+}
+
+/// The response to a transaction, with its revisions in all ranges.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TxnDetails {
+    /// The response that [`Txn::send`] returns.
+    pub answer: TxnAnswer,
+    /// For each result, the revision of its change, or 0 if it changed nothing.
+    pub revisions: Vec<Revision>,
+    /// A read point for each range of the transaction. A follower read that is given all of them
+    /// with [`Get::at_least`](crate::Get::at_least) sees the changes.
+    pub points: Vec<ReadPoint>,
 }
 
 impl Txn {
@@ -94,45 +111,95 @@ impl Txn {
     /// Runs the transaction.
     ///
     /// # Errors
-    /// * [`Error::Invalid`] if the keys are in different ranges, a key is written twice, or there
-    ///   is no operation.
+    /// * [`Error::Invalid`] if a key is written twice, or there is no key.
     /// * [`Error::Unknown`] if the transaction may have been applied. After any other error, it was
     ///   not applied and never will be.
     pub async fn send(self) -> Result<TxnAnswer, Error> {
-        check_deadline(self.client.deadline)?;
-        let Self { client, mut request } = self;
-        let place = first_key(&request).map(|key| position(key)).ok_or_else(|| {
-            Error::Invalid("transaction must contain at least one key".to_owned())
-        })?;
-        request.keyspace = client.wire_keyspace();
-        request.direct = client.inner.config.direct;
-        let limit = client.limit();
-        let answer = client.mutate(&method::TXN, request, place, limit).await?;
-        let result = |result: v1::TxnResult| TxnResult {
-            entries: result.entries.into_iter().map(Entry::from).collect(),
-            count: result.count,
-            value: result.value,
-            more: result.more,
+        self.execute().await.map(answer_of)
+    }
+
+    /// Runs the transaction, and also returns the revision of each write and the read points.
+    ///
+    /// # Errors
+    /// See [`Txn::send`].
+    pub async fn send_detailed(self) -> Result<TxnDetails, Error> {
+        let is_write = |step: &v1::TxnOperation| !matches!(step.operation, Some(Step::Get(_)));
+        let [success, failure]: [Vec<bool>; 2] = [&self.request.success, &self.request.failure]
+            .map(|steps| steps.iter().map(is_write).collect());
+        let mut response = self.execute().await?;
+        let mut points: Vec<ReadPoint> = response.points.iter().map(ReadPoint::from).collect();
+        if points.is_empty() {
+            // An earlier server has run it in one range, at one revision.
+            points.extend(response.header.as_ref().map(ReadPoint::from));
+            let writes = if response.succeeded { success } else { failure };
+            for (result, is_write) in response.results.iter_mut().zip(writes) {
+                result.revision = if is_write && result.count > 0 { response.revision } else { 0 };
+            }
+        }
+        let revisions = response.results.iter().map(|result| Revision(result.revision)).collect();
+        Ok(TxnDetails { answer: answer_of(response), revisions, points })
+    }
+
+    /// Runs the transaction exactly once.
+    pub(crate) async fn execute(mut self) -> Result<v1::TxnResponse, Error> {
+        let home = self.address()?;
+        self.client.mutate(&method::TXN, self.request, home, self.client.limit()).await
+    }
+
+    /// Runs a transaction without writes, which needs no session and can be repeated.
+    pub(crate) async fn read(mut self) -> Result<TxnAnswer, Error> {
+        let home = self.address()?;
+        let plan = Plan {
+            target: Target::Position(&self.client.keyspace, home),
+            prefer: Prefer::Leader,
+            kind: Kind::Read,
+            limit: self.client.limit(),
+            waits: false,
         };
-        Ok(TxnAnswer {
-            succeeded: answer.succeeded,
-            results: answer.results.into_iter().map(result).collect(),
-            revision: Revision(answer.revision),
-            origin: Origin::from(answer.header.as_ref()),
+        let response = self.client.inner.call(&method::TXN, &self.request, plan).await;
+        response.map(answer_of).map_err(|ended| match ended.error {
+            Error::Unknown(reason) => Error::Unavailable(reason),
+            error => error,
         })
+    }
+
+    /// Completes the request, and returns the position of its home range.
+    fn address(&mut self) -> Result<u64, Error> {
+        check_deadline(self.client.deadline)?;
+        self.request.keyspace = self.client.wire_keyspace();
+        self.request.direct = self.client.inner.config.direct;
+        let home = first_key(&self.request).map(|key| position(key));
+        home.ok_or_else(|| Error::Invalid("transaction must contain at least one key".to_owned()))
     }
 }
 
 awaitable!(Txn => TxnAnswer, send);
 
-/// Returns the key by which nodes choose the range of a transaction, and so that of its session.
+fn answer_of(response: v1::TxnResponse) -> TxnAnswer {
+    let result = |result: v1::TxnResult| TxnResult {
+        entries: result.entries.into_iter().map(Entry::from).collect(),
+        count: result.count,
+        value: result.value,
+        more: result.more,
+    };
+    TxnAnswer {
+        succeeded: response.succeeded,
+        results: response.results.into_iter().map(result).collect(),
+        revision: Revision(response.revision),
+        origin: Origin::from(response.header.as_ref()),
+    }
+}
+
+/// Returns the key by which nodes choose the home range of a transaction, which has its session.
 /// The start of an interval counts only if there is no single key.
 fn first_key(request: &v1::TxnRequest) -> Option<&bytes::Bytes> {
-    use v1::txn_operation::Operation as Kind;
     let compared = request.compares.first().map(|compare| &compare.key);
     let steps = request.success.iter().chain(&request.failure);
     let operations = steps.filter_map(|step| step.operation.as_ref());
-    let is_interval = |kind: &&Kind| matches!(kind, Kind::Get(get) if !get.range_end.is_empty());
+    let is_interval = |step: &&Step| match step {
+        Step::Get(get) => !get.range_end.is_empty(),
+        other => matches!(other, Step::DeleteRange(_) | Step::GetRange(_)),
+    };
     compared.or_else(|| operations.min_by_key(is_interval).map(key_of))
 }
 
@@ -146,7 +213,8 @@ mod tests {
             let get = v1::TxnGet { key: key.into(), range_end: end.into(), limit: 0 };
             v1::TxnOperation { operation: Some(v1::txn_operation::Operation::Get(get)) }
         };
-        let success = vec![get("a", "b"), get("c", "d")];
+        let delete = v1::TxnOperation { operation: Some(Operation::delete_prefix("b").0) };
+        let success = vec![get("a", "b"), delete, get("c", "d")];
         let mut request = v1::TxnRequest { success, ..v1::TxnRequest::default() };
         assert_eq!(first_key(&request).unwrap(), "a");
         request.failure = vec![get("k", ""), get("l", "")];

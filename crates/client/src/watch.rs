@@ -76,14 +76,19 @@ impl WatchBuilder {
 
     /// Starts at `revision` instead of at the current state.
     ///
-    /// The revision applies to every range of the watch, although each range counts its own. Use
-    /// this for keys in one range, and [`WatchBuilder::resume`] for several ranges.
+    /// Use this only for one key, one `{tag}` or one range.
+    ///
+    /// **Deprecated for other prefixes**, and logged as a warning if the keyspace can have several
+    /// ranges. Each range counts its own revisions, so such a watch skips changes or fails with
+    /// [`Error::FutureRevision`]. Use [`collect_and_watch`](crate::ScanBuilder::collect_and_watch)
+    /// or [`WatchBuilder::resume`] instead.
     pub fn from_revision(mut self, revision: Revision) -> Self {
         self.create.from_revision = revision.0;
         self
     }
 
-    /// Resumes an earlier watch after the batch that returned `token`.
+    /// Resumes an earlier watch after the batch that returned `token`, or starts after the scan
+    /// whose [`watch_token`](crate::Scan::watch_token) it is.
     pub fn resume(mut self, token: impl Into<Bytes>) -> Self {
         self.create.resume_token = token.into();
         self
@@ -120,6 +125,18 @@ impl WatchBuilder {
         self
     }
 
+    /// Returns whether this watch starts at one revision although it can cover several ranges, now
+    /// or after a split. See [`WatchBuilder::from_revision`].
+    pub fn may_skip_changes(&self) -> bool {
+        let v1::WatchCreate { key, prefix, from_revision, resume_token, range_id, .. } =
+            &self.create;
+        let is_wide = *prefix && *range_id == 0 && shared_position(key).is_none();
+        let routes = self.client.inner.cache.routes();
+        let keyspace = routes.map.keyspace(self.client.keyspace_name());
+        let is_one_range = keyspace.is_ok_and(|of| of.ranges == 1 && !of.splits.may_split());
+        is_wide && !is_one_range && *from_revision > 1 && resume_token.is_empty()
+    }
+
     /// Starts the watch.
     ///
     /// The watch sees every change that is made after this method returns. It may also see changes
@@ -132,6 +149,12 @@ impl WatchBuilder {
     /// * Other errors if the request is rejected.
     pub async fn start(self) -> Result<Watch, Error> {
         check_deadline(self.client.deadline)?;
+        if self.may_skip_changes() {
+            tracing::warn!(
+                "from_revision is deprecated for a prefix without a {{tag}}, because it can skip \
+                 changes; resume from the watch token of a scan"
+            );
+        }
         let Self { client, mut create, progress } = self;
         create.keyspace = client.wire_keyspace();
         create.direct = client.inner.config.direct;
@@ -247,8 +270,8 @@ impl Watch {
     ///
     /// # Errors
     /// Any error stops the watch.
-    /// * [`Error::Compacted`] if the watch has fallen too far behind. Read the current state, and
-    ///   then start a new watch.
+    /// * [`Error::Compacted`] if the watch has fallen too far behind. Start again with
+    ///   [`collect_and_watch`](crate::ScanBuilder::collect_and_watch), which leaves no gap.
     /// * [`Error::StreamLost`] if the stream was interrupted before it had a resume token. Recover
     ///   in the same way.
     /// * [`Error::TooLarge`] if a server of an older version sent a revision that exceeds the

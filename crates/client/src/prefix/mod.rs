@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::map::Range;
 use crate::method;
 use crate::mutate::SESSIONS_MAX;
+use crate::operation::Operation;
 use crate::options::awaitable;
 use crate::session::{RangeSession, Ticket};
 use crate::streams::shared_position;
@@ -32,7 +33,7 @@ impl Client {
     ///
     /// The delete proceeds in steps of at most 100,000 keys per range, and each step is one
     /// revision of its range. It is therefore atomic only if all keys have the same `{tag}` and fit
-    /// in one step.
+    /// in one step, or with [`DeletePrefix::atomic`].
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -45,6 +46,7 @@ impl Client {
         DeletePrefix {
             client: self.clone(),
             prefix: prefix.into(),
+            is_atomic: false,
             progress: Callback(None),
             points: Callback(None),
         }
@@ -57,6 +59,7 @@ impl Client {
 pub struct DeletePrefix {
     client: Client,
     prefix: Bytes,
+    is_atomic: bool,
     /// Called with the number of keys deleted so far.
     progress: Callback<u64>,
     /// Called with each revision that deleted keys.
@@ -81,6 +84,13 @@ impl DeletePrefix {
     /// client waits up to twice that time in addition.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.client.deadline = deadline;
+        self
+    }
+
+    /// Deletes all keys in one transaction. With more than 100,000 keys, the request fails with
+    /// [`Error::TooLarge`] and deletes nothing.
+    pub fn atomic(mut self) -> Self {
+        self.is_atomic = true;
         self
     }
 
@@ -132,6 +142,9 @@ impl DeletePrefix {
 
     /// Deletes as many keys as the servers delete in one call.
     async fn step(&self) -> Result<v1::DeleteResponse, Error> {
+        if self.is_atomic {
+            return Box::pin(self.in_transaction()).await;
+        }
         let mut sessions = 1;
         loop {
             match self.step_in_session(sessions > 1).await {
@@ -143,6 +156,16 @@ impl DeletePrefix {
                 Err(ended) => return Err(ended.error),
             }
         }
+    }
+
+    /// Deletes all keys in one step.
+    async fn in_transaction(&self) -> Result<v1::DeleteResponse, Error> {
+        let txn = self.client.txn().then(Operation::delete_prefix(self.prefix.clone()));
+        let v1::TxnResponse { results, mut points, unchanged_range_ids, .. } =
+            txn.execute().await?;
+        let deleted = results.first().map_or(0, |result| result.count);
+        points.retain(|point| deleted > 0 && !unchanged_range_ids.contains(&point.range_id));
+        Ok(v1::DeleteResponse { deleted, points, ..Default::default() })
     }
 
     /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity,

@@ -14,3 +14,4 @@ mod simulated;
 mod sleepers;
 mod splits;
 mod streams;
+mod transactions;

@@ -55,6 +55,7 @@ pub enum Reply {
     Put(v1::PutResponse),
     BatchGet(v1::BatchGetResponse),
     Delete(v1::DeleteResponse),
+    Txn(v1::TxnResponse),
     BatchWrite(v1::BatchWriteResponse),
     Acquire(v1::LockAcquireResponse),
     LeaseAlive(v1::LeaseKeepAliveResponse),
@@ -301,7 +302,7 @@ fn serve_keys(node: &mut Node<Member>) {
         Reply::Delete(deleted) => One(deleted));
     scripted!(node, "Kv/Txn", Txn, |_| {
         v1::TxnResponse { succeeded: true, revision: 9, ..<_>::default() }
-    });
+    }, Reply::Txn(ran) => One(ran));
     scripted!(node, "Kv/BatchGet", BatchGet, |batch| {
         v1::BatchGetResponse { header: None, items: vec![<_>::default(); batch.keys.len()] }
     }, Reply::BatchGet(got) => One(got));
