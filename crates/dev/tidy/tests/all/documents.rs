@@ -13,11 +13,11 @@ const WORDS_MAX: usize = 68_000;
 /// The words of each directory. They add up to more than the total, so that a part can grow a
 /// little at the expense of another.
 const DIRECTORY_WORDS_MAX: [(&str, usize); 5] = [
-    ("docs", 6_900),
-    ("docs/concepts", 6_200),
-    ("docs/how-to", 28_500),
+    ("docs", 7_700),
+    ("docs/concepts", 5_800),
+    ("docs/how-to", 27_600),
     ("docs/internals", 14_500),
-    ("docs/reference", 13_500),
+    ("docs/reference", 14_000),
 ];
 
 /// Generated pages, which do not count towards the budget.
