@@ -88,7 +88,7 @@ fn is_known(operation: Option<&Operation>) -> bool {
         Some(Operation::Txn(txn)) => is_known_txn(txn),
         Some(Operation::Etcd(txn)) => is_known_etcd(txn),
         Some(Operation::Configure(configure)) => configure.apply_version <= APPLY_VERSION,
-        Some(_) => true,
+        Some(other) => other.share().is_none_or(|share| is_known_txn(&share.txn)),
     }
 }
 

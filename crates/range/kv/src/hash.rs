@@ -3,9 +3,10 @@
 //! Covered: revision and clock; the newest version of every key in the span; sessions with their
 //! remembered answers; leases with their attachments, locks with their queues, the expiry index;
 //! the range's configuration, compacted revision, marks, suspension, alarms, users and roles, its
-//! splits and its loose attachments. Left out, since it may differ between replicas with the same
-//! state: old versions and foreign records (compaction drops them at any time), record numbers, the
-//! division of answers into chunks, and the log position of the state.
+//! splits, its loose attachments, and the parts and decisions of transactions. Left out, since it
+//! may differ between replicas with the same state: old versions and foreign records (compaction
+//! drops them at any time), record numbers, the division of answers into chunks, and the log
+//! position of the state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -87,6 +88,12 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     }
     if let Some(loose) = published.loose.to_record() {
         field(hash, &loose.encode_to_vec());
+    }
+    for part in published.transactions.parts.iter() {
+        field(hash, &part.encode_to_vec());
+    }
+    for decision in published.transactions.decisions.values() {
+        field(hash, &decision.encode_to_vec());
     }
 }
 

@@ -3,7 +3,8 @@
 //! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTL by
 //! range time, leases, locks with fencing tokens, client sessions, history and its marks, watch
 //! events, users and their permissions, the size of live data, the reading and filling of a range
-//! for backups, its splits, and the layout of all this in the engine's families.
+//! for backups, its splits, its side of transactions across ranges, and the layout of all this in
+//! the engine's families.
 //! Must never know: openraft, tonic, a wall clock, randomness, floating point, the network.
 //! Invariants:
 //! * The state after an entry depends only on the entries up to it: not on how they were divided
@@ -20,8 +21,10 @@
 
 mod apply;
 mod arena;
+pub mod audit;
 pub mod auth;
 mod backup_state;
+mod claims;
 pub mod command;
 mod decode;
 mod deletion_times;
@@ -46,12 +49,14 @@ mod records;
 mod sessions;
 mod swept;
 mod tally;
+mod transactions;
 mod validate;
 mod working;
 
-pub use apply::KeyEighths;
+pub use apply::{KeyEighths, fit_wide_reads};
 pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
+pub use claims::Claims;
 pub use command::{Command, Envelope, Item, Operation};
 pub use deletion_times::TimeMark;
 pub use digest::{
@@ -67,7 +72,7 @@ pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
 pub use machine::{Seed, StateMachine};
 pub use outcome::{
-    Alarm, EtcdOutcome, EtcdResult, LeaseDigest, LeaseOutcome, LockGrant, LockOutcome,
+    Across, Alarm, EtcdOutcome, EtcdResult, LeaseDigest, LeaseOutcome, LockGrant, LockOutcome,
     LockStanding, LockState, Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome,
     TxnResult,
 };
@@ -75,10 +80,11 @@ pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;
 pub use reader::{
     At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
-    HistoryHash, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
+    HistoryHash, KeySet, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 pub use tally::{Counted, Precision};
+pub use transactions::{Decision, Parts, TxnPart};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 
 /// The result of a call of this crate.

@@ -76,6 +76,14 @@ pub struct ApplyResult {
     pub ends_watches: bool,
     /// Whether an entry split the range. All watches and all waits for locks must end then.
     pub has_split: bool,
+    /// Whether an entry stored a part of a transaction.
+    pub has_new_parts: bool,
+    /// Whether an entry deleted a part: wake the callers that wait for claims.
+    pub has_ended_parts: bool,
+    /// Whether an entry stored a decision.
+    pub has_new_decisions: bool,
+    /// Whether an entry deleted a decision.
+    pub has_ended_decisions: bool,
     /// The earliest range time at which anything that these entries added or resumed may be due;
     /// none if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
     pub due_ms: Option<u64>,

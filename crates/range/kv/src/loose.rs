@@ -7,7 +7,8 @@
 //!
 //! A transaction is loose if its positions differ in the same way. Nothing tells when a program
 //! has sent its last one, so it marks its eighth until a split divides that. The mark holds back
-//! only automatic splits, including one that was planned before it was set.
+//! only automatic splits, including one that was planned before it was set. From apply behaviour 4
+//! on, transactions cross ranges and set no marks. Existing marks stay.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.

@@ -29,6 +29,7 @@ use crate::records::{
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::tally::{ARCS, Tally};
+use crate::transactions::Transactions;
 use crate::working::Working;
 use crate::{
     Applied, ApplyResult, Error, Lineage, LogEntry, LogPosition, Outcome, PerCommand, PerEntry,
@@ -100,6 +101,7 @@ impl StateMachine {
     /// snapshot's state.
     pub fn withdraw(&self) {
         self.shared.published.store(Arc::new(Published::withdrawn()));
+        self.shared.parts.show(None);
         self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
     }
 
@@ -163,6 +165,8 @@ impl StateMachine {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
             published.loose = Loose::of(unseal("meta", value)?).ok_or(bad)?;
         }
+        published.transactions = Transactions::load(&self.engine, point)?;
+        self.shared.parts.show(Some(published.transactions.parts.clone()));
         self.engine.set_watermark(published.backup.watermark(published.compacted), point.index);
         self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
         self.shared.published.store(Arc::new(published));
@@ -289,7 +293,8 @@ impl StateMachine {
             counts: self.progress.tally.counts(),
         };
         let decoded = (decoded, is_answered);
-        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, &self.sessions, scope)
+        let in_memory = (&self.sessions, &*published.transactions.parts);
+        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, in_memory, scope)
     }
 
     /// Returns the state of the child if `entry`, the next one to apply, is a split that will be
@@ -387,7 +392,7 @@ impl StateMachine {
         let mut members = self.progress.membership_index();
         for Decoded { position, body } in decoded {
             let (answered, at) = match body {
-                Body::Envelope(envelope) => applier.envelope(envelope, position.index.0)?,
+                Body::Envelope(envelope) => applier.envelope(envelope, position)?,
                 Body::Split(entry) => {
                     match applier.split_entry(&entry, position.index, members, Half::Parent)? {
                         outcome if is_answered => (
@@ -427,6 +432,10 @@ impl StateMachine {
             compacted: changes.compacted,
             ends_watches: changes.ends_watches,
             has_split: changes.has_split,
+            has_new_parts: changes.commits.has_new_parts,
+            has_ended_parts: changes.commits.has_ended_parts,
+            has_new_decisions: changes.commits.has_new_decisions,
+            has_ended_decisions: changes.commits.has_ended_decisions,
             due_ms: changes.due_ms,
             urgent_due_ms: changes.urgent_due_ms,
             point: changes.point,
@@ -447,6 +456,11 @@ impl StateMachine {
             // Imported versions become visible one by one, even if the batch resumes the range.
             if published.backup.is_suspended || changes.has_imported {
                 self.shared.is_suspended.store(true, Ordering::Release);
+            }
+            if changes.commits.has_new_parts {
+                let before = self.shared.published.load();
+                let both = before.transactions.parts.union(&published.transactions.parts);
+                self.shared.parts.show(Some(Arc::new(both)));
             }
             self.shared.published.store(published.clone());
         }
@@ -471,6 +485,9 @@ impl StateMachine {
             holdfast_env::sometimes!(SPLIT_APPLIED);
         }
         if let Some(published) = published {
+            if changes.commits.has_ended_parts {
+                self.shared.parts.show(Some(published.transactions.parts.clone()));
+            }
             let watermark = published.backup.watermark(published.compacted);
             self.engine.set_watermark(watermark, changes.point.index);
             self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};
 
 use crate::auth::{AuthAnswer, AuthRefusal};
-use crate::command::EtcdAlarmKind;
+use crate::command::{EtcdAlarmKind, PARTS_BYTES_MAX, PARTS_MAX, SpanPoint, Vote};
 use crate::{Entry, RangeConfig};
 
 /// The outcome of one item of a command.
@@ -20,6 +20,10 @@ pub enum Outcome {
     },
     /// A transaction ran one of its branches.
     Txn(TxnOutcome),
+    /// A part of a transaction was stored.
+    Voted(Box<Vote>),
+    /// The decision of an attempt: whether its compares held, or `None` for an abort.
+    Resolved(Option<bool>),
     /// An etcd transaction ran.
     Etcd(EtcdOutcome),
     /// A lease was granted or revoked.
@@ -64,6 +68,13 @@ pub enum Outcome {
         clock_ms: u64,
         /// The range's span.
         span: Span,
+        /// The IDs of the attempts that have a part in the range.
+        parts: Vec<u64>,
+        /// The IDs of the attempts whose decision the range stores.
+        decisions: Vec<u64>,
+        /// Whether a key has expired that a part has read. A read at this point hides the key,
+        /// although a transaction that requires it may still commit.
+        has_overdue_part: bool,
     },
     /// The state of the range after a `Suspend`, `Import`, `Advance` or `Resume`, which may have
     /// been ignored.
@@ -82,6 +93,8 @@ pub enum Outcome {
         is_empty: bool,
         /// The revision up to which history is compacted.
         compacted: Revision,
+        /// The number of stored parts of transactions. Each may still change the range.
+        parts: u64,
     },
     /// A page of leases, by ID.
     LeaseDigests(Vec<LeaseDigest>),
@@ -145,6 +158,42 @@ pub struct TxnOutcome {
     pub results: Vec<TxnResult>,
     /// Whether this answers a retry, and history no longer has the data for the results.
     pub results_lost: bool,
+    /// Present for a transaction of several ranges, and for each of its shares.
+    pub across: Option<Box<Across>>,
+}
+
+/// The details of a transaction across ranges.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Across {
+    /// The revision of each step, or 0 if it changed nothing. Empty for a single share.
+    #[prost(uint64, repeated, tag = "1")]
+    pub revisions: Vec<u64>,
+    /// A point of each range, which includes the changes.
+    #[prost(message, repeated, tag = "2")]
+    pub points: Vec<SpanPoint>,
+    /// For a `Decide`, the states on which the shares run, the home's first. A duplicate has those
+    /// of the attempt that committed, as far as the session has stored them.
+    #[prost(message, repeated, tag = "3")]
+    pub bases: Vec<SpanPoint>,
+    /// Whether the session had a result for this `Decide`. Its own attempt must then be aborted.
+    #[prost(bool, tag = "4")]
+    pub is_duplicate: bool,
+}
+
+impl TxnOutcome {
+    /// Returns the revision of a step's change; 0 if it changed nothing.
+    pub fn revision_of(&self, step: usize) -> Revision {
+        match self.across.as_ref().and_then(|across| across.revisions.get(step)) {
+            Some(revision) => Revision(*revision),
+            None if self.results.get(step).is_some_and(TxnResult::is_change) => self.revision,
+            None => Revision(0),
+        }
+    }
+
+    /// Returns a point of each range; none for a transaction of one range.
+    pub fn points(&self) -> &[SpanPoint] {
+        self.across.as_ref().map_or(&[], |across| &across.points)
+    }
 }
 
 /// The result of one step of a transaction.
@@ -180,6 +229,35 @@ pub enum TxnResult {
         /// One result per step of the branch that ran.
         results: Vec<TxnResult>,
     },
+}
+
+impl TxnResult {
+    /// Whether the step changed a key.
+    pub fn is_change(&self) -> bool {
+        match self {
+            Self::Get(_) | Self::Range { .. } => false,
+            Self::Put { .. } | Self::Increment(_) => true,
+            Self::Delete { count, .. } => *count > 0,
+            Self::Txn { results, .. } => results.iter().any(Self::is_change),
+        }
+    }
+
+    /// Returns the size that counts toward the limit of a transaction's results, bytes.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Txn { results, .. } => results.iter().map(Self::weight).sum(),
+            _ => self.entries().iter().map(Entry::weight).sum(),
+        }
+    }
+
+    /// Returns its entries, without those of a nested transaction.
+    pub(crate) fn entries(&self) -> &[Entry] {
+        match self {
+            Self::Get(entry) | Self::Put { previous: entry } => entry.as_slice(),
+            Self::Range { entries, .. } | Self::Delete { previous: entries, .. } => entries,
+            Self::Increment(_) | Self::Txn { .. } => &[],
+        }
+    }
 }
 
 /// An etcd transaction that ran.
@@ -466,6 +544,28 @@ pub enum Refusal {
         /// The range's epoch.
         epoch: RangeEpoch,
     },
+    /// A transaction has claimed something that the item needs. A session does not remember this
+    /// refusal, or the next three.
+    #[error("a transaction in progress has claimed the key or lease")]
+    Claimed {
+        /// The ID of the oldest such attempt; 0 if an overdue lease has to end first.
+        by: u64,
+        /// Whether the item's own attempt must be aborted, since waiting could cause a deadlock.
+        /// Otherwise, propose the item again when that part has finished.
+        gives_way: bool,
+    },
+    /// The entry of a `Decide` has another term than its attempt, which is therefore aborted.
+    #[error("the leader changed before the transaction was decided")]
+    TermEnded,
+    /// The sender and the range disagree about whether transactions cross ranges; try again.
+    #[error("an upgrade that changes transactions has not reached all nodes and ranges yet")]
+    NotReady,
+    /// The range cannot store another part; try again later.
+    #[error(
+        "the range has reached the limit of {PARTS_MAX} transactions in progress, or of \
+         {PARTS_BYTES_MAX} bytes for them"
+    )]
+    TooManyParts,
     /// The range cannot split now.
     #[error("the range cannot split: {0}")]
     Unsplittable(SplitObstacle),
@@ -492,6 +592,9 @@ pub enum SplitObstacle {
     /// The halves would be narrower than the positions of one lease.
     #[error("the range's span is too narrow to be divided")]
     TooNarrow,
+    /// The range stores a part of a transaction.
+    #[error("a transaction across ranges is in progress")]
+    Parts,
     /// An automatic split could separate the keys of a transaction that has run.
     #[error("keys that a transaction has used without a common {{tag}} could be separated")]
     LooseTransactions,

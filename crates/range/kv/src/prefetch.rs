@@ -14,8 +14,8 @@ use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
 use holdfast_model::{LeaseId, Span};
 
 use crate::command::{
-    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Import, Item, Operation,
-    SessionTag, Txn, TxnOperation, TxnStep,
+    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
+    Operation, SessionTag, Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{Body, Decoded};
 use crate::entry::unread_record;
@@ -30,7 +30,7 @@ use crate::swept::Swept;
 use crate::working::{
     Room, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
 };
-use crate::{Entry, PerEntry, Result};
+use crate::{Entry, Parts, PerEntry, Result};
 
 /// Maximum number of keys examined for one operation that names an interval, a lease or a time.
 /// Apply itself reads those beyond it.
@@ -171,7 +171,7 @@ impl Prepared {
         (decoded, is_answered): (PerEntry<Decoded>, bool),
         floors: Floors,
         swept: &Swept,
-        sessions: &Sessions,
+        (sessions, parts): (&Sessions, &Parts),
         scope: Scope,
     ) -> Result<Self> {
         let rooms = Rooms::default();
@@ -190,7 +190,7 @@ impl Prepared {
             for command in &envelope.commands {
                 look.again.has_value |= repeats_from_history(command, sessions);
                 for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
-                    look.operation(operation, floors, clock_ms)?;
+                    look.operation(operation, parts, floors, clock_ms)?;
                 }
             }
         }
@@ -277,7 +277,7 @@ fn repeats_from_history(command: &Command, sessions: &Sessions) -> bool {
     let returns_entry = |item: &&Item| match &item.operation {
         Some(Operation::Put(put)) => put.return_previous || put.condition.is_some(),
         Some(Operation::Delete(delete)) => delete.return_previous || delete.condition.is_some(),
-        Some(Operation::Txn(_)) => true,
+        Some(Operation::Txn(_) | Operation::Decide(_)) => true,
         _ => false,
     };
     command.items.iter().filter(returns_entry).any(|item| sessions.has_answer(client, item.seq))
@@ -312,7 +312,13 @@ impl<'a> Look<'a> {
         Self { engine, base, waits, known, cold, again, rooms, swept, scope, is_answered }
     }
 
-    fn operation(&mut self, operation: &Operation, floors: Floors, clock_ms: u64) -> Result<()> {
+    fn operation(
+        &mut self,
+        operation: &Operation,
+        parts: &Parts,
+        floors: Floors,
+        clock_ms: u64,
+    ) -> Result<()> {
         match operation {
             Operation::Put(put) => {
                 let needs_value = self.needs_value(put.return_previous, put.condition.as_ref());
@@ -328,6 +334,9 @@ impl<'a> Look<'a> {
                 self.interval(&self.swept.skip(&delete.start), &delete.end)
             }
             Operation::Txn(txn) => self.txn(txn),
+            Operation::Prepare(prepare) => self.txn(&prepare.share.txn),
+            Operation::Decide(decide) => self.txn(&decide.share.txn),
+            Operation::Finish(finish) => self.finish(finish, parts, clock_ms),
             Operation::Etcd(txn) => self.etcd(txn),
             Operation::LeaseGrant(grant) => self.lease_of(grant.id),
             Operation::LeaseRevoke(revoke) => {
@@ -356,8 +365,8 @@ impl<'a> Look<'a> {
             Operation::ConfirmLeases(confirm) => {
                 confirm.leases.iter().try_for_each(|id| self.lease_of(*id))
             }
-            // It scans the range to find out whether that is empty.
-            Operation::Suspend(_) => {
+            // They scan the range to find out whether it is empty, or read older versions.
+            Operation::Suspend(_) | Operation::Replay(_) => {
                 self.again.has_value |= self.is_answered;
                 Ok(())
             }
@@ -370,6 +379,15 @@ impl<'a> Look<'a> {
             // the range itself.
             _ => Ok(()),
         }
+    }
+
+    /// A part that is not stored yet was looked up for its `Prepare`, among the same entries.
+    fn finish(&mut self, finish: &Finish, parts: &Parts, clock_ms: u64) -> Result<()> {
+        let Some(part) = parts.get(finish.attempt) else { return Ok(()) };
+        // It searches for the keys that have expired under its claims.
+        self.again.has_value |= part.claims.is_overdue(clock_ms);
+        let mut steps = finish.branch.iter().flat_map(|branch| part.share.txn.branch(*branch));
+        steps.try_for_each(|step| self.step(step))
     }
 
     fn import(&mut self, import: &Import) -> Result<()> {

@@ -19,6 +19,8 @@
 //! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "split"                                SplitRecord: absent before the first split
 //! meta     "loose"                                LooseRecord: absent while nothing is loose
+//! meta     "part/" ‖ attempt 8                    `TxnPart`
+//! meta     "decision/" ‖ attempt 8                `Decision`
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
 //! meta     "etcd/auth/role/" ‖ name               AuthRoleRecord
@@ -35,7 +37,7 @@ use prost::encoding::message;
 
 use crate::arena::Arena;
 use crate::auth::{AuthPart, AuthRole, AuthStore, AuthUser};
-use crate::command::{AuthPermission, EtcdAlarmKind};
+use crate::command::{AuthPermission, EtcdAlarmKind, SpanPoint};
 use crate::{Alarm, Error, LiveData, Result};
 
 const FORMAT: u8 = 1;
@@ -58,6 +60,10 @@ pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
 /// `meta`: loose attachments and transactions.
 pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
+/// `meta`: the prefix of the parts of transactions.
+pub(crate) const PART: &[u8] = b"part/";
+/// `meta`: the prefix of the decisions of transactions.
+pub(crate) const DECISION: &[u8] = b"decision/";
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
 /// `meta`: the authentication state of an etcd keyspace, without its users and roles.
@@ -327,6 +333,11 @@ impl AuthRoleRecord {
     }
 }
 
+/// The key of a [`PART`] or a [`DECISION`].
+pub(crate) fn attempt_key(prefix: &[u8], attempt: u64) -> Bytes {
+    [prefix, &attempt.to_be_bytes()].concat().into()
+}
+
 /// The key of a user's record.
 pub(crate) fn auth_user_key(name: &str) -> Bytes {
     [AUTH_USER, name.as_bytes()].concat().into()
@@ -361,7 +372,7 @@ pub(crate) struct LeaseRecord {
     #[prost(uint64, tag = "2")]
     pub expires_at_ms: u64,
     /// Its time in the expiry index: at or before `expires_at_ms`, so that a renewal need not move
-    /// the index entry.
+    /// the index entry. It is later while the lease is overdue and claimed.
     #[prost(uint64, tag = "3")]
     pub indexed_ms: u64,
     /// Number of attached keys and locks.
@@ -448,6 +459,16 @@ pub(crate) struct Remembered {
     pub payload: u64,
     #[prost(message, required, tag = "3")]
     pub answer: Answer,
+    /// Present if a `Decide` gave the answer.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub votes: Option<Box<VotesRecord>>,
+}
+
+/// The bases of the votes of a transaction; none if it had too many parts.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct VotesRecord {
+    #[prost(message, repeated, tag = "1")]
+    pub bases: Vec<SpanPoint>,
 }
 
 /// The data from which an outcome is rebuilt for a retry; values are read from history.
@@ -548,7 +569,7 @@ impl Floors {
 }
 
 /// One entry of the expiry index. A key has one exactly while its newest version expires
-/// at that time.
+/// at that time, unless it is overdue and a part of a transaction preserves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Due {
     pub at_ms: u64,
@@ -753,8 +774,12 @@ mod tests {
         let mut arena = Arena::default();
         let answer = |seq| Answer { revision: seq, ..Answer::default() };
         for count in [0, 1, 2, 1_000] {
-            let answers =
-                (0..count).map(|seq| Remembered { seq, payload: !seq, answer: answer(seq) });
+            let answers = (0..count).map(|seq| Remembered {
+                seq,
+                payload: !seq,
+                answer: answer(seq),
+                votes: None,
+            });
             let chunk = ChunkRecord { answers: answers.collect() };
             assert_eq!(seal_in(&mut arena, &chunk), seal(&chunk));
             assert_eq!(seal_chunk(&mut arena, chunk.answers.iter()), seal(&chunk));

@@ -28,10 +28,10 @@ use holdfast_model::{ClientId, LeaseId, RangeId};
 use smallvec::SmallVec;
 
 use crate::arena::Arena;
-use crate::command::{SPLIT_LIMITS_APPLY_VERSION, SPLITS_APPLY_VERSION};
+use crate::command::{SPLIT_LIMITS_APPLY_VERSION, SPLITS_APPLY_VERSION, Vote};
 use crate::records::{
-    Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, chunk_key, seal_chunk, seal_in,
-    session_from_key, session_key, unseal,
+    Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, VotesRecord, chunk_key,
+    seal_chunk, seal_in, session_from_key, session_key, unseal,
 };
 use crate::working::Working;
 use crate::{Refusal, Result};
@@ -44,6 +44,10 @@ const ENDED_KEPT: Duration = Duration::from_secs(300);
 pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
 /// Bytes counted for a remembered answer.
 const ANSWER_BYTES: u64 = 128;
+/// Bytes counted for the base of a vote in an answer.
+const VOTE_BYTES: u64 = 64;
+/// Maximum number of votes that an answer stores. With more parts, a retry gets no results.
+const VOTES_MAX: usize = 128;
 /// Bytes counted for a session, without its answers.
 const SESSION_BYTES: u64 = 256;
 /// Number of answers up to which a session can count as sequential.
@@ -69,6 +73,8 @@ const ENDED_KEPT_MS: u64 = ENDED_KEPT.as_secs() * 1_000;
 pub(crate) struct Sessions {
     table: BTreeMap<ClientId, Session>,
     answers: u64,
+    /// Number of votes in the answers.
+    votes: u64,
     /// The apply behaviour of the range.
     pub apply_version: u32,
     /// Sessions that the entries being applied have changed, once for each change.
@@ -85,18 +91,28 @@ struct Session {
     chunks: BTreeMap<u64, u32>,
 }
 
-struct Kept {
+/// A remembered answer.
+#[derive(Clone)]
+pub(crate) struct Kept {
     payload: u64,
-    index: u64,
-    answer: Answer,
+    /// The index of the entry that gave it.
+    pub index: u64,
+    pub answer: Answer,
+    pub votes: Option<Box<VotesRecord>>,
+}
+
+impl Kept {
+    fn vote_count(&self) -> u64 {
+        self.votes.as_ref().map_or(0, |votes| votes.bases.len() as u64)
+    }
 }
 
 /// The table's decision about an operation.
 pub(crate) enum Verdict {
     /// It has not been executed: execute it, then call [`Sessions::remember`].
     Execute,
-    /// The entry with this index has executed it: return its answer again.
-    Answered(Answer, u64),
+    /// It has been executed: return its answer again.
+    Answered(Kept),
 }
 
 impl Sessions {
@@ -134,9 +150,11 @@ impl Sessions {
     fn adopt(&mut self, client: ClientId, index: u64, chunk: ChunkRecord) {
         // A session's record sorts before its chunks.
         let Some(session) = self.table.get_mut(&client) else { return };
-        for Remembered { seq, payload, answer } in chunk.answers {
+        for Remembered { seq, payload, answer, votes } in chunk.answers {
             if seq >= session.record.watermark {
-                session.answers.insert(seq, Kept { payload, index, answer });
+                let kept = Kept { payload, index, answer, votes };
+                self.votes += kept.vote_count();
+                session.answers.insert(seq, kept);
                 *session.chunks.entry(index).or_default() += 1;
                 self.answers += 1;
             }
@@ -155,7 +173,7 @@ impl Sessions {
 
     /// Size of the table, bytes.
     pub fn bytes(&self) -> u64 {
-        self.len() * SESSION_BYTES + self.answers * ANSWER_BYTES
+        self.len() * SESSION_BYTES + self.answers * ANSWER_BYTES + self.votes * VOTE_BYTES
     }
 
     /// Whether the table has a session that another range than `range` opened.
@@ -249,7 +267,7 @@ impl Sessions {
         session.record.active_at_ms = work.clock_ms;
         if watermark > session.record.watermark {
             session.record.watermark = watermark;
-            self.answers -= session.forget(client, ..watermark, work);
+            self.answers -= session.forget(client, ..watermark, &mut self.votes, work);
         }
         self.dirty.push(client);
         Ok(())
@@ -271,7 +289,7 @@ impl Sessions {
         let bytes_max = self.scaled(SESSION_TABLE_BYTES_MAX);
         let known = session.answers.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {
-            Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.answer, kept.index)),
+            Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.clone())),
             Some(_) => Err(Refusal::SessionPayload),
             None if session.answers.len() as u64 >= answers_max => {
                 Err(Refusal::SessionUnanswered { limit: answers_max })
@@ -281,6 +299,16 @@ impl Sessions {
             }
             None => Ok(Verdict::Execute),
         }
+    }
+
+    /// Returns the record of `votes` for the next answer, if the table has space for both.
+    pub fn record_of(&self, votes: &[Vote]) -> std::result::Result<VotesRecord, Refusal> {
+        let stored = if votes.len() <= VOTES_MAX { votes } else { &[] };
+        let limit = self.scaled(SESSION_TABLE_BYTES_MAX);
+        if self.bytes() + ANSWER_BYTES + stored.len() as u64 * VOTE_BYTES > limit {
+            return Err(Refusal::SessionMemory { limit });
+        }
+        Ok(VotesRecord { bases: stored.iter().map(|vote| vote.base).collect() })
     }
 
     /// Whether a session exists and is bound to `user`.
@@ -296,8 +324,10 @@ impl Sessions {
     /// Remembers an answer that entry `index` gave.
     pub fn remember(&mut self, client: ClientId, index: u64, remembered: Remembered) {
         let Some(session) = self.table.get_mut(&client) else { return };
-        let Remembered { seq, payload, answer } = remembered;
-        session.answers.insert(seq, Kept { payload, index, answer });
+        let Remembered { seq, payload, answer, .. } = remembered;
+        let kept = Kept { payload, index, answer, votes: remembered.votes.clone() };
+        self.votes += kept.vote_count();
+        session.answers.insert(seq, kept);
         *session.chunks.entry(index).or_default() += 1;
         self.answers += 1;
         self.fresh.push(((client, index), remembered));
@@ -340,8 +370,8 @@ impl Sessions {
         let Some(session) = self.table.get_mut(&client) else { return };
         self.answers -= match self.apply_version {
             // This keeps an answer with the number 2^64 - 1. Replicas must not differ in that.
-            0 | 1 => session.forget(client, ..u64::MAX, work),
-            _ => session.forget(client, .., work),
+            0 | 1 => session.forget(client, ..u64::MAX, &mut self.votes, work),
+            _ => session.forget(client, .., &mut self.votes, work),
         };
         if session.answers.is_empty() {
             // Empty maps keep a kilobyte, and the session stays for minutes.
@@ -395,16 +425,18 @@ impl Session {
     }
 
     /// Forgets the answers of `seqs`, which has no lower bound, and the chunks left without
-    /// answers. Returns the number of answers.
+    /// answers. Returns the number of answers, and subtracts their votes from `votes`.
     fn forget(
         &mut self,
         client: ClientId,
         seqs: impl RangeBounds<u64>,
+        votes: &mut u64,
         work: &mut Working<'_>,
     ) -> u64 {
         let before = self.answers.len();
         while let Some(first) = self.answers.first_entry().filter(|e| seqs.contains(e.key())) {
-            let Kept { index, .. } = first.remove();
+            let kept @ Kept { index, .. } = first.remove();
+            *votes -= kept.vote_count();
             let Some(left) = self.chunks.get_mut(&index) else { continue };
             *left -= 1;
             if *left == 0 {
@@ -430,16 +462,17 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.table.insert(client, Session::default());
         let answer = Answer { revision: 7, ..Answer::default() };
-        sessions.remember(client, 1, Remembered { seq: 1, payload: 9, answer });
+        sessions.remember(client, 1, Remembered { seq: 1, payload: 9, answer, votes: None });
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
         let room = (SESSION_TABLE_BYTES_MAX - SESSION_BYTES) / ANSWER_BYTES;
         sessions.answers = room - 1;
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
+        assert!(sessions.record_of(&[]).is_ok() && sessions.record_of(&[Vote::default()]).is_err());
         sessions.answers = room;
         let refused = Refusal::SessionMemory { limit: SESSION_TABLE_BYTES_MAX };
         assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
         let retried = sessions.verdict(client, 1, 9);
-        assert!(matches!(retried, Ok(Verdict::Answered(given, 1)) if given == answer));
+        assert!(matches!(retried, Ok(Verdict::Answered(kept)) if kept.answer == answer));
         sessions.apply_version = SPLIT_LIMITS_APPLY_VERSION;
         assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
     }

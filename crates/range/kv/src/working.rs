@@ -444,6 +444,24 @@ impl<'a> Working<'a> {
         Ok(newest.first().is_some_and(|deletion| deletion.revision >= revision))
     }
 
+    /// Returns the revision of the first change of `key` after `after`, which must not be
+    /// compacted. Cost: a binary search, since the engine lists the newest versions first.
+    pub fn next_change(&self, key: &Bytes, after: Revision) -> Result<Option<Revision>> {
+        let (mut low, mut high, mut next) = (after.0, self.base.revision.0, None);
+        // The key has no version in `(after, low]`, and none between `high` and `next`.
+        while low < high {
+            let probe = high - (high - low) / 2;
+            let found = self.engine.versions(key, self.base.at_revision(Revision(probe)), 1, 1)?;
+            match found.first().map(|change| change.revision).filter(|found| *found > after) {
+                Some(revision) => (high, next) = (revision.0 - 1, Some(revision)),
+                None => low = probe,
+            }
+        }
+        let mut unstored = self.writes.iter().map(|write| &write.entry);
+        let is_next = |entry: &&Entry| entry.revision > after && entry.key == *key;
+        Ok(next.or_else(|| unstored.find(is_next).map(|entry| entry.revision)))
+    }
+
     /// Records a version under its own revision, without an event. It must be newer than all
     /// versions of its key. `existed` is whether [`Working::newest`] finds the key.
     pub fn import(&mut self, kind: EventKind, entry: Entry, ordinal: u32, existed: bool) {

@@ -73,6 +73,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::DeleteRange(_)
         | Operation::Increment(_)
         | Operation::Txn(_)
+        | Operation::Prepare(_)
+        | Operation::Decide(_)
         | Operation::Etcd(_)
         | Operation::LeaseGrant(_)
         | Operation::LeaseRevoke(_)
@@ -97,6 +99,10 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Import(_)
         | Operation::Advance(_)
         | Operation::Split(_)
+        | Operation::Finish(_)
+        | Operation::Resolve(_)
+        | Operation::Forget(_)
+        | Operation::Replay(_)
         | Operation::Noop(()) => false,
     }
 }
@@ -110,6 +116,8 @@ fn stores(operation: &Operation) -> bool {
         | Operation::LockAcquire(_) => true,
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
+        Operation::Prepare(prepare) => prepare.share.txn.stores(),
+        Operation::Decide(decide) => decide.share.txn.stores(),
         _ => false,
     }
 }

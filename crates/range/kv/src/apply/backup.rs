@@ -91,7 +91,14 @@ impl Applier<'_> {
 
     fn marked(&self) -> OrStop<Outcome> {
         let span = self.configured()?.span;
-        Ok(Outcome::Marked { revision: self.work.revision, clock_ms: self.work.clock_ms, span })
+        Ok(Outcome::Marked {
+            revision: self.work.revision,
+            clock_ms: self.work.clock_ms,
+            span,
+            parts: self.transactions.parts.iter().map(|part| part.attempt.id).collect(),
+            has_overdue_part: self.transactions.parts.has_overdue(self.work.clock_ms),
+            decisions: self.transactions.decisions.keys().copied().collect(),
+        })
     }
 
     /// Drops the kept marks whose time has passed.
@@ -178,6 +185,7 @@ impl Applier<'_> {
             clock_ms: self.work.clock_ms,
             is_empty,
             compacted: self.compacted,
+            parts: self.transactions.parts.len() as u64,
         }
     }
 

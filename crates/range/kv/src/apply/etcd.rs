@@ -98,7 +98,7 @@ impl Applier<'_> {
     }
 
     fn run_etcd(&mut self, txn: &EtcdTxn) -> OrStop<Option<EtcdOutcome>> {
-        let mut live = Live { applier: self, ordinal: 0 };
+        let mut live = Live::new(self);
         let Some((succeeded, results)) = etcd_walk(&mut live, txn)? else { return Ok(None) };
         let changed = live.ordinal > 0;
         if changed {

@@ -61,6 +61,8 @@ impl Applier<'_> {
     fn handle(&mut self, due: &Due, lease: LeaseId) -> Result<u64> {
         self.work.unindex(due);
         match &due.subject {
+            // The end of the part removes it.
+            Subject::Key(key) if self.is_preserved(key, due.at_ms) => Ok(0),
             Subject::Key(key) => self.key_due(key, lease),
             Subject::Lease(lease) => self.lease_due(*lease),
             Subject::Lock(name) => self.lock_due(name).map(|()| 0),

@@ -39,6 +39,9 @@ impl Applier<'_> {
         if !self.backup.is_suspended {
             return Err(Refusal::NotSuspended.into());
         }
+        if let Some(part) = self.transactions.parts.iter().next() {
+            return Err(Refusal::Claimed { by: part.attempt.id, gives_way: false }.into());
+        }
         let malformed = |_| Refusal::Malformed { what: "import breaks a limit or a rule" };
         Limits::default().import(import).map_err(malformed)?;
         let highest = import.versions.iter().map(|version| version.revision).max().unwrap_or(0);

@@ -20,6 +20,8 @@ use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
 
 /// Keys of a lease that are read together.
 pub(super) const FETCH_KEYS: usize = 1_000;
+/// Range time after which an overdue lease that a transaction has claimed is examined again.
+const CLAIMED_DELAY_MS: u64 = 100;
 
 impl Applier<'_> {
     pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OrStop<Outcome> {
@@ -181,9 +183,13 @@ impl Applier<'_> {
     pub(super) fn lease_due(&mut self, id: LeaseId) -> Result<u64> {
         let Some(mut record) = self.lease(id)? else { return Ok(0) };
         if record.expires_at_ms <= self.work.clock_ms || defect!(LEASE_ENDS_AT_FIRST_EXPIRY) {
-            return self.end_lease(id, &record);
+            if !self.is_lease_claimed(id) {
+                return self.end_lease(id, &record);
+            }
+            record.indexed_ms = self.work.clock_ms.saturating_add(CLAIMED_DELAY_MS);
+        } else {
+            record.indexed_ms = record.expires_at_ms;
         }
-        record.indexed_ms = record.expires_at_ms;
         self.work.index(&Due::new(record.indexed_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         Ok(0)

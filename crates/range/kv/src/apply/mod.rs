@@ -12,6 +12,8 @@
 mod alarm;
 mod auth;
 mod backup;
+mod commit;
+mod confined;
 mod data;
 mod etcd;
 mod expire;
@@ -29,6 +31,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_lsm::{Batch, Family, ReadPoint};
 use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_model::{RangeEpoch, Revision};
@@ -44,15 +47,18 @@ use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, seal};
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::tally::Tally;
+use crate::transactions::Transactions;
 use crate::working::Working;
+use commit::CommitChanges;
+pub use confined::KeyEighths;
 pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
-pub use reach::KeyEighths;
 pub(crate) use split::Half;
+pub use transaction::fit_wide_reads;
 
 use crate::{
-    Alarm, Error, Event, Lineage, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig,
+    Alarm, Claims, Error, Event, Lineage, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig,
     Refusal, Result,
 };
 
@@ -103,6 +109,13 @@ pub(crate) struct Applier<'a> {
     auth_changed: bool,
     backup: Cow<'a, Arc<BackupState>>,
     backup_changed: bool,
+    /// Owned once they have changed.
+    transactions: Cow<'a, Transactions>,
+    commits: CommitChanges,
+    /// The claims of the current command's items that were refused as claimed, and that refusal.
+    deferred: Option<Box<(Claims, Refusal)>>,
+    /// The client and number of the current command's `Decide`, for the audit.
+    deciding_request: Option<(u128, u64)>,
     lineage: Lineage,
     has_split: bool,
     /// The loose attachments and transactions before these entries.
@@ -115,6 +128,8 @@ pub(crate) struct Applier<'a> {
     pub is_answered: bool,
     /// Index of the entry being applied.
     index: u64,
+    /// Its term.
+    term: u64,
     /// Bytes of entries that the current command's answer may still contain.
     answer_bytes_left: usize,
     /// Whether a condition has failed and the answer has no room for the key's current entry.
@@ -140,6 +155,7 @@ pub(crate) struct Changes {
     pub ends_watches: bool,
     pub has_split: bool,
     pub has_imported: bool,
+    pub commits: CommitChanges,
     /// Set if something that readers see besides the engine has changed.
     pub published: Option<Published>,
     /// The earliest entry added to the expiry index.
@@ -180,6 +196,10 @@ impl<'a> Applier<'a> {
             auth_changed: false,
             backup: Cow::Borrowed(&published.backup),
             backup_changed: false,
+            transactions: Cow::Borrowed(&published.transactions),
+            commits: CommitChanges::default(),
+            deferred: None,
+            deciding_request: None,
             lineage: published.lineage,
             has_split: false,
             loose_before: published.loose,
@@ -188,6 +208,7 @@ impl<'a> Applier<'a> {
             grants: Vec::new(),
             is_answered: true,
             index: 0,
+            term: 0,
             answer_bytes_left: 0,
             is_current_left_out: false,
             remembered: None,
@@ -205,6 +226,7 @@ impl<'a> Applier<'a> {
         self.store_marks();
         self.store_backup();
         let (loose, loose_changed) = (self.work.loose, self.store_loose());
+        let changed = self.has_changed_published() || loose_changed;
         self.sessions.store(&mut self.work);
         let revision = self.work.revision;
         let clock_ms = self.work.clock_ms;
@@ -225,14 +247,6 @@ impl<'a> Applier<'a> {
         let due_ms = Some(self.work.earliest_due_ms).filter(is_some);
         let urgent_due_ms = Some(self.work.earliest_urgent_ms).filter(is_some);
         let Self { config, compacted, marks, alarms, auth, backup, .. } = self;
-        let changed = self.marks_changed
-            || matches!(self.deletions, Cow::Owned(_))
-            || self.config_changed
-            || self.compacted_changed
-            || self.alarms_changed
-            || self.auth_changed
-            || self.backup_changed
-            || loose_changed;
         let swept = std::mem::take(&mut self.work.swept);
         let (batch, events) = self.work.into_batch(last.index.0);
         Ok(Changes {
@@ -247,6 +261,7 @@ impl<'a> Applier<'a> {
             ends_watches: self.ends_watches,
             has_split: self.has_split,
             has_imported: self.has_imported,
+            commits: self.commits,
             published: changed.then(|| Published {
                 since: last.index,
                 config,
@@ -256,6 +271,7 @@ impl<'a> Applier<'a> {
                 alarms,
                 auth,
                 backup: backup.into_owned(),
+                transactions: self.transactions.into_owned(),
                 lineage: self.lineage,
                 loose,
             }),
@@ -266,6 +282,18 @@ impl<'a> Applier<'a> {
             has_unindexed_keys,
             swept,
         })
+    }
+
+    /// Whether something that readers see besides the engine has changed.
+    fn has_changed_published(&self) -> bool {
+        self.marks_changed
+            || matches!(self.deletions, Cow::Owned(_))
+            || self.config_changed
+            || self.compacted_changed
+            || self.alarms_changed
+            || self.auth_changed
+            || self.backup_changed
+            || matches!(self.transactions, Cow::Owned(_))
     }
 
     /// Stores the loose attachments and transactions if they have changed, and returns that.
@@ -288,9 +316,10 @@ impl<'a> Applier<'a> {
     pub fn envelope(
         &mut self,
         envelope: Envelope,
-        index: u64,
+        position: LogPosition,
     ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
-        self.begin_entry(index, envelope.stamp_ms, envelope.lag_ms);
+        self.term = position.term.0;
+        self.begin_entry(position.index.0, envelope.stamp_ms, envelope.lag_ms);
         let before = self.work.revision;
         let answers = if self.is_answered { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
@@ -320,7 +349,7 @@ impl<'a> Applier<'a> {
     fn command(&mut self, command: Command) -> Result<(Vec<Outcome>, Revision)> {
         let Command { session, items, user, epoch } = command;
         self.answer_bytes_left = if self.is_answered { REQUEST_BYTES_MAX } else { 0 };
-        self.remembered = None;
+        (self.remembered, self.deferred, self.deciding_request) = (None, None, None);
         let outcomes = match session {
             Some(tag) if self.is_recall(epoch) => self.recall(tag, items, user.as_ref())?,
             _ if epoch != 0 && self.config.is_none_or(|config| config.epoch.0 != epoch) => {
@@ -381,6 +410,15 @@ impl<'a> Applier<'a> {
         if let Some(outcome) = self.backup_operation(&operation) {
             return outcome;
         }
+        match &operation {
+            _ if defect!(SUSPENDED_REFUSES) && self.backup.is_suspended => {}
+            // Nothing may keep a transaction that has begun from finishing.
+            Operation::Finish(finish) => return self.finish_part(finish),
+            Operation::Resolve(resolve) => return self.resolve(resolve),
+            Operation::Forget(forget) => return Ok(self.forget(forget)),
+            Operation::Replay(replay) => return self.replay(replay),
+            _ => {}
+        }
         if self.backup.is_suspended {
             return self.while_suspended(&operation);
         }
@@ -403,6 +441,7 @@ impl<'a> Applier<'a> {
             Operation::Noop(()) => Ok(Outcome::Noop),
             Operation::EtcdAlarm(alarm) => self.etcd_alarm(&alarm),
             Operation::Etcd(txn) => self.etcd(&txn),
+            Operation::Prepare(prepare) => self.prepare(*prepare),
             Operation::Split(_) => {
                 Err(Refusal::Malformed { what: "a split needs an entry of its own" }.into())
             }
@@ -412,12 +451,16 @@ impl<'a> Applier<'a> {
 
     /// Applies an operation whose answer a session may remember.
     fn mutation(&mut self, operation: &Operation) -> OrStop<Outcome> {
+        if !self.transactions.parts.is_empty() {
+            self.check_claims(operation)?;
+        }
         match operation {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.delete(delete),
             Operation::DeleteRange(delete) => self.delete_range(delete),
             Operation::Increment(increment) => self.increment(increment),
             Operation::Txn(txn) => self.txn(txn),
+            Operation::Decide(decide) => self.decide(decide),
             Operation::LeaseGrant(grant) => self.lease_grant(grant),
             Operation::LeaseRevoke(revoke) => self.lease_revoke(revoke),
             Operation::LockAcquire(acquire) => self.lock_acquire(acquire),

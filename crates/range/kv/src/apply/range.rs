@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_env::defect;
 use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span, millis};
 
@@ -70,6 +71,9 @@ impl Applier<'_> {
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
         self.has_undated_past |= !self.dates_deletions() && self.work.revision > Revision(1);
         self.set_config(config);
+        if current.is_some_and(|it| it.span != config.span) && !defect!(NARROWED_KEEPS_PART) {
+            self.abort_parts()?;
+        }
         if !config.may_split {
             self.work.loose = Loose::default();
         } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {

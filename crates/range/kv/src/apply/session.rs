@@ -13,16 +13,15 @@ use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Applier, OrStop, Stop, settle};
 use crate::auth::AuthRefusal;
 use crate::command::{
-    Item, LeaseGrant, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen,
-    SessionTag, User,
+    Item, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen, SessionTag,
+    SpanPoint, User,
 };
 use crate::records::{Answer, Remembered};
-use crate::sessions::{Verdict, idle_max_ms};
+use crate::sessions::{Kept, Verdict, idle_max_ms};
 use crate::working::Version;
 use crate::{
     Entry, Error, LeaseOutcome, LockOutcome, LockStanding, Mutation, Outcome, Refusal, Result,
@@ -117,29 +116,6 @@ impl Applier<'_> {
         })
     }
 
-    /// Refuses an item with a key outside the span, and changes nothing.
-    ///
-    /// The exception is the retry of a transaction that ran before a split divided its keys. No
-    /// range will serve it again, so a refusal would tell its client that it never ran. It gets
-    /// its answer without the results, for which no key has to be read.
-    fn foreign_item(
-        &mut self,
-        tag: &SessionTag,
-        item: &Item,
-        user: Option<&User>,
-    ) -> Result<Outcome> {
-        if let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
-            && self.reach(operation).has_own
-            && self.sessions.belongs_to(client, user.map(|user| &user.name))
-            && let payload = self.payload(operation)
-            && let Ok(Verdict::Answered(answer, index)) =
-                self.sessions.verdict(client, item.seq, payload)
-        {
-            return self.answered_again(&answer, index, operation);
-        }
-        Ok(Outcome::Refused(self.wrong_span()))
-    }
-
     /// Applies a [recall](crate::Command::recall_at). After a split it does not raise the
     /// watermark, since the client may have numbered its items for the other half.
     pub(super) fn recall(
@@ -160,21 +136,26 @@ impl Applier<'_> {
         let Item { seq, operation: Some(operation) } = item else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
-        let payload = self.payload(&operation);
+        // Only a gateway that does not yet divide transactions recalls one.
+        if self.transacts_across() && matches!(operation, Operation::Txn(_)) {
+            return Ok(Outcome::Refused(Refusal::NotReady));
+        }
+        let payload = operation.payload_hash_in(&mut self.work.arena);
         match self.sessions.verdict(client, seq, payload) {
             Ok(Verdict::Execute) => {
                 // An earlier attempt may still be on its way, and must not run after this refusal.
                 if !self.reach(&operation).has_foreign {
                     let answer = Answer { code: code::MALFORMED, ..self.blank_answer() };
-                    self.sessions.remember(client, self.index, Remembered { seq, payload, answer });
+                    let remembered = Remembered { seq, payload, answer, votes: None };
+                    self.sessions.remember(client, self.index, remembered);
                 }
                 Ok(Outcome::Refused(self.wrong_span()))
             }
             // The record of an earlier recall.
-            Ok(Verdict::Answered(answer, _)) if answer.code == code::MALFORMED => {
+            Ok(Verdict::Answered(kept)) if kept.answer.code == code::MALFORMED => {
                 Ok(Outcome::Refused(self.wrong_span()))
             }
-            Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),
+            Ok(Verdict::Answered(kept)) => self.answered_again(&kept, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
@@ -188,17 +169,28 @@ impl Applier<'_> {
         let Item { seq, operation: Some(operation) } = item else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
-        let payload = self.payload(&operation);
+        let payload = operation.payload_hash_in(&mut self.work.arena);
         match self.sessions.verdict(client, seq, payload) {
             Ok(Verdict::Execute) => {
+                let mut votes = None;
+                if let Operation::Decide(decide) = &operation {
+                    self.deciding_request = Some((client.0, seq));
+                    match self.sessions.record_of(&decide.votes) {
+                        Ok(_) if defect!(DECIDE_IGNORES_SESSION) => {
+                            return settle(self.checked_mutation(&operation, user));
+                        }
+                        Ok(record) => votes = Some(Box::new(record)),
+                        Err(refusal) => return Ok(Outcome::Refused(refusal)),
+                    }
+                }
                 let outcome = settle(self.checked_mutation(&operation, user))?;
                 if let Some(answer) = self.answer(&outcome) {
-                    let remembered = Remembered { seq, payload, answer };
+                    let remembered = Remembered { seq, payload, answer, votes };
                     self.sessions.remember(client, self.index, remembered);
                 }
                 Ok(self.answerable(outcome))
             }
-            Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),
+            Ok(Verdict::Answered(kept)) => self.answered_again(&kept, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
@@ -215,16 +207,11 @@ impl Applier<'_> {
         })
     }
 
-    /// Returns the outcome for a retry of an operation that the entry at `index` executed.
-    fn answered_again(
-        &mut self,
-        answer: &Answer,
-        index: u64,
-        operation: &Operation,
-    ) -> Result<Outcome> {
+    /// Returns the outcome for a retry of an operation that was executed.
+    pub(super) fn answered_again(&mut self, kept: &Kept, operation: &Operation) -> Result<Outcome> {
         holdfast_env::sometimes!(DUPLICATE_ANSWERED);
-        self.remembered = Some(Revision(answer.revision));
-        let outcome = settle(self.outcome(answer, index, operation))?;
+        self.remembered = Some(Revision(kept.answer.revision));
+        let outcome = settle(self.outcome(kept, operation))?;
         Ok(self.answerable(outcome))
     }
 
@@ -236,20 +223,6 @@ impl Applier<'_> {
         self.check_alarms(operation)?;
         self.check_leases(operation, user)?;
         self.mutation(operation)
-    }
-
-    /// Returns the identity of an operation's payload: a hash of its bytes.
-    fn payload(&mut self, operation: &Operation) -> u64 {
-        // Nodes add the owner, and not all do during an upgrade. The session identifies the user.
-        if let Operation::LeaseGrant(grant) = operation
-            && !grant.owner.is_empty()
-        {
-            return self.payload(&LeaseGrant::new(grant.id, grant.ttl_ms).into());
-        }
-        self.work.arena.lend(operation.encoded_len(), |buffer| {
-            operation.encode(buffer);
-            xxh3_64(buffer)
-        })
     }
 
     pub(super) fn session_open(
@@ -309,6 +282,16 @@ impl Applier<'_> {
         Answer { revision: self.work.revision.0, clock_ms: self.work.clock_ms, ..Answer::default() }
     }
 
+    /// Adds the range's span to the answer of a transaction, from apply behaviour 4 on. After a
+    /// split, it tells which ranges have the history for the results.
+    fn with_span(&self, answer: Answer) -> Answer {
+        let span = self.work.span;
+        match self.transacts_across() {
+            true => Answer { count: 1, create_revision: span.start, version: span.end, ..answer },
+            false => answer,
+        }
+    }
+
     /// Returns the answer to remember for an outcome.
     fn answer(&self, outcome: &Outcome) -> Option<Answer> {
         let base = self.blank_answer();
@@ -330,7 +313,7 @@ impl Applier<'_> {
                 revision: txn.revision.0,
                 flag: txn.succeeded,
                 changed: txn.changed,
-                ..base
+                ..self.with_span(base)
             },
             Outcome::Lease(lease) => Answer {
                 code: code::LEASE,
@@ -354,6 +337,9 @@ impl Applier<'_> {
             {
                 return None;
             }
+            Outcome::Refused(Refusal::Claimed { .. } | Refusal::TermEnded | Refusal::NotReady) => {
+                return None;
+            }
             Outcome::Refused(refusal) => {
                 let (code, detail) = refused(refusal);
                 Answer { code, detail, ..base }
@@ -362,9 +348,9 @@ impl Applier<'_> {
         })
     }
 
-    /// Rebuilds the outcome that the entry at `index` gave. Values are read from history, as far as
-    /// it reaches.
-    fn outcome(&mut self, answer: &Answer, index: u64, operation: &Operation) -> OrStop<Outcome> {
+    /// Rebuilds the outcome of an answer. Values are read from history, as far as it reaches.
+    fn outcome(&mut self, kept: &Kept, operation: &Operation) -> OrStop<Outcome> {
+        let (answer, index) = (&kept.answer, kept.index);
         let revision = Revision(answer.revision);
         Ok(match answer.code {
             code::APPLIED => Outcome::Applied(Mutation {
@@ -377,21 +363,7 @@ impl Applier<'_> {
                 more: answer.flag,
             }),
             code::CONDITION_FAILED => self.failed_again(answer, operation)?,
-            code::TXN => {
-                let Operation::Txn(txn) = operation else { return Err(unreadable()) };
-                let succeeded = answer.flag;
-                let changed = answer.changed;
-                let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
-                if self.lineage.was_wider_at(index)
-                    && let reach = self.reach(operation)
-                    && (reach.has_foreign || reach.has_wide_interval)
-                    && !defect!(WRONG_SPAN_REMEMBERED)
-                {
-                    // It may have seen keys that are in another range now.
-                    return Ok(Outcome::Txn(TxnOutcome { results_lost: true, ..known }));
-                }
-                Outcome::Txn(self.rerun(txn, known, answer.clock_ms)?)
-            }
+            code::TXN => self.txn_again(kept, operation)?,
             code::LEASE => {
                 let id = match operation {
                     Operation::LeaseGrant(grant) => grant.id,
@@ -409,8 +381,37 @@ impl Applier<'_> {
             code::LOCK_HELD | code::LOCK_WAITING | code::LOCK_ABSENT => {
                 self.lock_outcome(answer, operation)?
             }
-            _ => Outcome::Refused(refusal(answer)),
+            _ => Outcome::Refused(refusal(answer.code, answer.detail)),
         })
+    }
+
+    /// Rebuilds the outcome of a transaction. Either attempt may be for one range or for several.
+    fn txn_again(&self, kept: &Kept, operation: &Operation) -> OrStop<Outcome> {
+        let Answer { flag: succeeded, changed, clock_ms, .. } = kept.answer;
+        let revision = Revision(kept.answer.revision);
+        let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
+        let has_span = kept.answer.count != 0;
+        if let Operation::Decide(decide) = operation {
+            let own = has_span.then(|| SpanPoint {
+                span_start: kept.answer.create_revision,
+                span_end: kept.answer.version,
+                revision: revision.0.saturating_sub(u64::from(changed)),
+                index: kept.index,
+                clock_ms,
+                ..self.span_point()
+            });
+            let votes = kept.votes.iter().flat_map(|votes| &votes.bases);
+            let bases = own.iter().chain(votes).copied().collect();
+            return Ok(self.decided_again(&decide.share, known, bases)?);
+        }
+        let Operation::Txn(txn) = operation else { return Err(unreadable()) };
+        let reach = self.lineage.was_wider_at(kept.index).then(|| self.reach(operation));
+        let has_left = reach.is_some_and(|reach| reach.has_foreign || reach.has_wide_interval);
+        if kept.votes.is_some() || has_left && !defect!(WRONG_SPAN_REMEMBERED) {
+            // It may have seen keys that are in another range.
+            return Ok(Outcome::Txn(TxnOutcome { results_lost: true, ..known }));
+        }
+        Ok(Outcome::Txn(self.rerun(txn, known, clock_ms, !has_span)?))
     }
 
     /// Returns the number of keys to report for a retry. A deletion without a `{tag}` is repeated
@@ -503,7 +504,7 @@ fn unreadable() -> Stop {
 }
 
 /// Returns the code and detail of a refusal.
-fn refused(refusal: &Refusal) -> (u32, u64) {
+pub(super) fn refused(refusal: &Refusal) -> (u32, u64) {
     match *refusal {
         Refusal::WrongSpan { epoch } => (code::WRONG_SPAN, epoch.0),
         Refusal::DuplicateKey => (code::DUPLICATE_KEY, 0),
@@ -533,15 +534,18 @@ fn refused(refusal: &Refusal) -> (u32, u64) {
         | Refusal::Suspended
         | Refusal::NotSuspended
         | Refusal::Auth(_)
+        | Refusal::Claimed { .. }
+        | Refusal::TermEnded
+        | Refusal::NotReady
+        | Refusal::TooManyParts
         | Refusal::Unsplittable(_)
         | Refusal::StaleConfiguration { .. } => (code::MALFORMED, 0),
     }
 }
 
-/// Returns the refusal of a remembered answer.
-fn refusal(answer: &Answer) -> Refusal {
-    let detail = answer.detail;
-    match answer.code {
+/// Returns the refusal with this code and detail.
+pub(super) fn refusal(code: u32, detail: u64) -> Refusal {
+    match code {
         code::WRONG_SPAN => Refusal::WrongSpan { epoch: RangeEpoch(detail) },
         code::DUPLICATE_KEY => Refusal::DuplicateKey,
         code::NOT_A_NUMBER => Refusal::NotANumber,

@@ -98,6 +98,9 @@ impl Applier<'_> {
         if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
             return refused(SplitObstacle::LooseTransactions);
         }
+        if !self.transactions.parts.is_empty() && !defect!(SPLIT_WHILE_PREPARED) {
+            return refused(SplitObstacle::Parts);
+        }
         match self.work.loose.at_risk(config.span) {
             0 => Ok((lower, upper)),
             count => refused(SplitObstacle::LooseAttachments { count }),

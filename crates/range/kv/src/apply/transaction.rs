@@ -16,14 +16,62 @@ use holdfast_model::Revision;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
 use super::data::{lease_of, number};
+use super::session::refused;
 use super::{Applier, KeyEighths, OrStop, Stop};
+use crate::claims::KeyClaim;
 use crate::command::{
-    Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Txn,
-    TxnOperation, TxnStep,
+    Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Share,
+    SpanPoint, Trial, TriedStep, Txn, TxnOperation, TxnStep, tag_position,
 };
+use crate::reader::successor;
 use crate::validate::TXN_DEPTH_MAX;
 use crate::working::Visit;
-use crate::{Entry, Error, Outcome, Refusal, TxnOutcome, TxnResult};
+use crate::{Claims, Entry, Error, Outcome, Refusal, TxnOutcome, TxnResult};
+
+pub(super) const TOO_MANY_KEYS: Refusal =
+    Refusal::TooManyKeys { limit: RANGE_DELETE_KEYS_MAX as u64 };
+pub(super) const RESULT_TOO_LARGE: Refusal =
+    Refusal::ResultTooLarge { limit: REQUEST_BYTES_MAX as u64 };
+
+/// Shortens the results of the wide reads among `steps`, in their order, to the size that the other
+/// results leave. A shortened read reports that it has more.
+pub fn fit_wide_reads(steps: &[TxnStep], results: &mut [TxnResult]) {
+    let others = steps.iter().zip(&*results).filter(|(step, _)| wide_read(step).is_none());
+    let mut bytes_left = REQUEST_BYTES_MAX.saturating_sub(others.map(|(_, it)| it.weight()).sum());
+    for (step, result) in steps.iter().zip(results) {
+        if let (Some(_), TxnResult::Range { entries, more }) = (wide_read(step), result) {
+            let fitting = entries.iter().take_while(|entry| takes(&mut bytes_left, entry)).count();
+            *more |= fitting < entries.len();
+            entries.truncate(fitting);
+        }
+    }
+}
+
+/// Returns the read of a step, if its interval is not within one `{tag}`.
+fn wide_read(step: &TxnStep) -> Option<&RangeRead> {
+    let Some(TxnOperation::Range(read)) = &step.operation else { return None };
+    tag_position(&read.start, &read.end).is_none().then_some(read)
+}
+
+/// Subtracts the size of `entry` from `bytes_left`, if it fits.
+fn takes(bytes_left: &mut usize, entry: &Entry) -> bool {
+    bytes_left.checked_sub(entry.weight()).inspect(|left| *bytes_left = *left).is_some()
+}
+
+fn limit_of(range: &RangeRead) -> usize {
+    match usize::try_from(range.limit) {
+        Ok(limit) if (1..=SCAN_PAGE_KEYS_MAX).contains(&limit) => limit,
+        _ => SCAN_PAGE_KEYS_MAX,
+    }
+}
+
+impl Compare {
+    /// Whether it holds for the entry of its key. A malformed compare never does.
+    pub fn holds(&self, entry: Option<&Entry>) -> bool {
+        let known = self.target.as_ref().zip(Comparison::try_from(self.comparison).ok());
+        known.is_some_and(|(target, comparison)| compares(target, comparison, entry))
+    }
+}
 
 /// The state a transaction runs on.
 pub(super) trait TxnState {
@@ -44,6 +92,10 @@ pub(super) trait TxnState {
     fn increment(&mut self, increment: &Increment) -> OrStop<i64>;
     /// Removes expired versions of the keys that a branch stores.
     fn clear(&mut self, steps: &[TxnStep]) -> OrStop<()>;
+    /// Handles a read whose entries the coordinator fetches later.
+    fn defer(&mut self, _read: &RangeRead) -> OrStop<()> {
+        Ok(())
+    }
 }
 
 impl Applier<'_> {
@@ -63,35 +115,42 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OrStop<TxnOutcome> {
-        let eighths = self.eighths_of(txn);
-        let mut live = Live { applier: self, ordinal: 0 };
-        let (succeeded, results) = Walk::new(&mut live, eighths).txn(txn, 1)?;
+        let rules = self.rules(txn, !self.transacts_across());
+        let mut live = Live::new(self);
+        let (succeeded, results) = Walk::new(&mut live, rules).txn(txn, 1)?;
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
         }
-        if self.may_split() {
-            self.mark_if_loose(txn, eighths);
+        if rules.is_confined && self.may_split() {
+            self.mark_if_loose(txn, rules.eighths);
         }
         let revision = self.work.revision;
-        Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false })
+        Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false, across: None })
     }
 
-    /// Returns the eighths to which the range limits the reads of `txn`.
-    fn eighths_of(&self, txn: &Txn) -> KeyEighths {
-        if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
+    fn rules(&self, txn: &Txn, is_confined: bool) -> Rules {
+        let eighths = if is_confined { self.eighths_of(txn) } else { KeyEighths::default() };
+        let fits_wide_reads = !is_confined && self.may_split() || txn.covers_all();
+        Rules { is_confined, eighths, fits_wide_reads }
     }
 
     /// Rebuilds the answer of a transaction that ran at the revision of `known` and range
     /// time `clock_ms`.
-    pub(super) fn rerun(&self, txn: &Txn, known: TxnOutcome, clock_ms: u64) -> OrStop<TxnOutcome> {
+    pub(super) fn rerun(
+        &self,
+        txn: &Txn,
+        known: TxnOutcome,
+        clock_ms: u64,
+        was_confined: bool,
+    ) -> OrStop<TxnOutcome> {
         let base = Revision(known.revision.0.saturating_sub(u64::from(known.changed)));
         if base < self.compacted {
             return Ok(TxnOutcome { results_lost: true, ..known });
         }
         let mut past =
             Past { applier: self, base, made: known.revision, clock_ms, overlay: BTreeMap::new() };
-        match Walk::new(&mut past, self.eighths_of(txn)).txn(txn, 1) {
+        match Walk::new(&mut past, self.rules(txn, was_confined)).txn(txn, 1) {
             // See `past` in `session.rs`.
             Err(Stop::Failed(Error::Compacted { .. })) => {
                 Ok(TxnOutcome { results_lost: true, ..known })
@@ -99,35 +158,117 @@ impl Applier<'_> {
             walked => Ok(TxnOutcome { results: walked?.1, ..known }),
         }
     }
+
+    /// Rebuilds the outcome of a share that ran on `at`; none if history does not have it.
+    pub(super) fn rerun_share(
+        &self,
+        share: &Share,
+        succeeded: bool,
+        at: SpanPoint,
+    ) -> Result<Option<TxnOutcome>, Error> {
+        let (base, clock_ms) = (Revision(at.revision), at.clock_ms);
+        let is_kept = (self.compacted..=self.work.revision).contains(&base);
+        if !self.is_answered || !is_kept || !at.span().covers(self.work.span) {
+            return Ok(None);
+        }
+        let past = Past { applier: self, base, made: base, clock_ms, overlay: BTreeMap::new() };
+        match past.run_share(share, succeeded) {
+            Ok(ran) => Ok(ran),
+            Err(Stop::Refused(_) | Stop::Failed(Error::Compacted { .. })) => Ok(None),
+            Err(Stop::Failed(error)) => Err(error),
+        }
+    }
 }
 
-/// The walk over a transaction, with the size that its results may still have.
-struct Walk<'g, G> {
-    state: &'g mut G,
+/// The rules of a transaction that depend on its range. The default is for a share.
+#[derive(Clone, Copy, Default)]
+struct Rules {
+    /// Whether it runs before apply behaviour 4. Each range delete then has a limit of its own.
+    is_confined: bool,
     eighths: KeyEighths,
+    /// Whether a wide read is shortened instead of refused, as it is with several ranges.
+    fits_wide_reads: bool,
+}
+
+/// The walk over a transaction, with what is left of its limits.
+pub(super) struct Walk<'g, G> {
+    state: &'g mut G,
+    rules: Rules,
     bytes_left: usize,
+    /// For the wide reads that are fitted in afterwards.
+    wide_bytes_left: usize,
+    /// For range deletes.
+    keys_left: usize,
 }
 
 impl<'g, G: TxnState> Walk<'g, G> {
-    fn new(state: &'g mut G, eighths: KeyEighths) -> Self {
-        Self { state, eighths, bytes_left: REQUEST_BYTES_MAX }
+    pub fn of_share(state: &'g mut G) -> Self {
+        Self::new(state, Rules::default())
+    }
+
+    fn new(state: &'g mut G, rules: Rules) -> Self {
+        let (bytes_left, keys_left) = (REQUEST_BYTES_MAX, RANGE_DELETE_KEYS_MAX);
+        Self { state, rules, bytes_left, wide_bytes_left: bytes_left, keys_left }
+    }
+
+    /// Whether all compares of `txn` hold.
+    pub fn compares(&mut self, txn: &Txn) -> OrStop<bool> {
+        txn.compares.iter().try_fold(true, |holds, compare| Ok(holds && self.compare(compare)?))
+    }
+
+    /// Runs a branch of a share, up to the first step that is refused.
+    pub fn branch(
+        &mut self,
+        share: &Share,
+        succeeded: bool,
+    ) -> Result<(Vec<TxnResult>, Trial), Error> {
+        let steps = share.txn.branch(succeeded);
+        let indexes = if succeeded { &share.success_steps } else { &share.failure_steps };
+        // It refuses only a foreign key, which its step refuses as well.
+        if let Err(Stop::Failed(error)) = self.state.clear(steps) {
+            return Err(error);
+        }
+        let (mut results, mut trial) = (Vec::with_capacity(steps.len()), Trial::default());
+        for (step, &index) in steps.iter().zip(indexes) {
+            let before = (self.bytes_left, self.keys_left);
+            let mut tried = TriedStep { step: index, ..TriedStep::default() };
+            let unread = |()| TxnResult::Range { entries: Vec::new(), more: false };
+            let result = match wide_read(step).filter(|_| share.defers_wide_reads) {
+                Some(read) => self.state.defer(read).map(unread),
+                None => self.step(step, 1),
+            };
+            match result {
+                Ok(result) => results.push(result),
+                Err(Stop::Refused(refusal)) => (tried.refusal, tried.detail) = refused(&refusal),
+                Err(Stop::Failed(error)) => return Err(error),
+            }
+            tried.bytes = (before.0 - self.bytes_left) as u64;
+            tried.keys = (before.1 - self.keys_left) as u64;
+            if (tried.bytes, tried.keys, tried.refusal) != (0, 0, 0) {
+                trial.steps.push(tried);
+            }
+            if tried.refusal != 0 {
+                break;
+            }
+        }
+        Ok((results, trial))
     }
 
     fn txn(&mut self, txn: &Txn, depth: usize) -> OrStop<(bool, Vec<TxnResult>)> {
         if depth > TXN_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
-        let mut succeeded = true;
-        for compare in &txn.compares {
-            succeeded = succeeded && self.compare(compare)?;
-        }
-        let steps = if succeeded { &txn.success } else { &txn.failure };
+        let succeeded = self.compares(txn)?;
+        let steps = txn.branch(succeeded);
         if depth == 1 {
             self.state.clear(steps)?;
         }
         let mut results = Vec::with_capacity(steps.len());
         for step in steps {
             results.push(self.step(step, depth)?);
+        }
+        if depth == 1 && self.wide_bytes_left + self.bytes_left < REQUEST_BYTES_MAX {
+            fit_wide_reads(steps, &mut results);
         }
         Ok((succeeded, results))
     }
@@ -141,7 +282,10 @@ impl<'g, G: TxnState> Walk<'g, G> {
                 let entry = self.state.get(&get.key)?;
                 TxnResult::Get(self.counted(entry)?)
             }
-            TxnOperation::Range(range) => self.range(range)?,
+            TxnOperation::Range(range) => {
+                let may_fit = self.rules.fits_wide_reads && depth == 1;
+                self.range(range, may_fit && wide_read(step).is_some())?
+            }
             TxnOperation::Put(put) => {
                 let previous = self.state.put(put)?;
                 TxnResult::Put { previous: self.counted(previous)? }
@@ -158,17 +302,14 @@ impl<'g, G: TxnState> Walk<'g, G> {
         })
     }
 
-    fn range(&mut self, range: &RangeRead) -> OrStop<TxnResult> {
-        if self.eighths.excludes(range) {
+    fn range(&mut self, range: &RangeRead, is_fitted: bool) -> OrStop<TxnResult> {
+        if self.rules.eighths.excludes(range) {
             return Ok(TxnResult::Range { entries: Vec::new(), more: false });
         }
-        let limit = match usize::try_from(range.limit) {
-            Ok(limit) if (1..=SCAN_PAGE_KEYS_MAX).contains(&limit) => limit,
-            _ => SCAN_PAGE_KEYS_MAX,
-        };
+        let limit = limit_of(range);
         let mut entries = Vec::new();
-        let (mut more, mut bytes) = (false, 0);
-        let bytes_left = self.bytes_left;
+        let (mut more, mut is_full) = (false, false);
+        let bytes_left = if is_fitted { &mut self.wide_bytes_left } else { &mut self.bytes_left };
         self.state.visit(&range.start, &range.end, &mut |mut entry| {
             if entries.len() == limit {
                 more = true;
@@ -177,12 +318,17 @@ impl<'g, G: TxnState> Walk<'g, G> {
             if range.keys_only {
                 entry.value = Bytes::new();
             }
-            bytes += entry.weight();
+            is_full = !takes(bytes_left, &entry);
+            if is_full {
+                return Visit::Stop;
+            }
             entries.push(entry);
-            if bytes > bytes_left { Visit::Stop } else { Visit::On }
+            Visit::On
         })?;
-        self.spend(bytes)?;
-        Ok(TxnResult::Range { entries, more })
+        if is_full && !is_fitted {
+            return Err(RESULT_TOO_LARGE.into());
+        }
+        Ok(TxnResult::Range { entries, more: more || is_full })
     }
 
     fn delete(&mut self, delete: &Delete) -> OrStop<TxnResult> {
@@ -193,14 +339,13 @@ impl<'g, G: TxnState> Walk<'g, G> {
     }
 
     fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<TxnResult> {
+        let keys_max = if self.rules.is_confined { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
         let mut doomed = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
             doomed.push(entry.key);
-            if doomed.len() > RANGE_DELETE_KEYS_MAX { Visit::Stop } else { Visit::On }
+            if doomed.len() > keys_max { Visit::Stop } else { Visit::On }
         })?;
-        if doomed.len() > RANGE_DELETE_KEYS_MAX {
-            return Err(Refusal::TooManyKeys { limit: RANGE_DELETE_KEYS_MAX as u64 }.into());
-        }
+        self.keys_left = keys_max.checked_sub(doomed.len()).ok_or(TOO_MANY_KEYS)?;
         let count = doomed.len() as u64;
         let mut previous = Vec::new();
         for key in &doomed {
@@ -213,15 +358,8 @@ impl<'g, G: TxnState> Walk<'g, G> {
 
     /// Counts an entry that becomes part of the results.
     fn counted(&mut self, entry: Option<Entry>) -> OrStop<Option<Entry>> {
-        self.spend(entry.as_ref().map_or(0, Entry::weight))?;
-        Ok(entry)
-    }
-
-    fn spend(&mut self, bytes: usize) -> OrStop<()> {
-        let limit = REQUEST_BYTES_MAX as u64;
-        self.bytes_left =
-            self.bytes_left.checked_sub(bytes).ok_or(Refusal::ResultTooLarge { limit })?;
-        Ok(())
+        let fits = entry.as_ref().is_none_or(|entry| takes(&mut self.bytes_left, entry));
+        if fits { Ok(entry) } else { Err(RESULT_TOO_LARGE.into()) }
     }
 
     fn compare(&mut self, compare: &Compare) -> OrStop<bool> {
@@ -239,7 +377,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
             if holds && seen <= RANGE_DELETE_KEYS_MAX { Visit::On } else { Visit::Stop }
         })?;
         if seen > RANGE_DELETE_KEYS_MAX {
-            return Err(Refusal::TooManyKeys { limit: RANGE_DELETE_KEYS_MAX as u64 }.into());
+            return Err(TOO_MANY_KEYS.into());
         }
         Ok(holds)
     }
@@ -272,9 +410,23 @@ pub(super) struct Live<'b, 'a> {
     pub applier: &'b mut Applier<'a>,
     /// Number of changes that the transaction has made.
     pub ordinal: u32,
+    pub phase: Phase<'b>,
 }
 
-impl Live<'_, '_> {
+/// The purpose of a run on the live state.
+pub(super) enum Phase<'b> {
+    Running,
+    /// A part tries a branch, and adds the claims for the entries of its intervals.
+    Trying(&'b mut Claims),
+    /// A part runs a branch whose leases were checked when it was tried.
+    Finishing,
+}
+
+impl<'b, 'a> Live<'b, 'a> {
+    pub fn new(applier: &'b mut Applier<'a>) -> Self {
+        Self { applier, ordinal: 0, phase: Phase::Running }
+    }
+
     /// The revision of the changes.
     pub fn revision(&self) -> Revision {
         Revision(self.applier.work.revision.0 + 1)
@@ -309,11 +461,36 @@ impl TxnState for Live<'_, '_> {
         let clock_ms = self.applier.work.clock_ms;
         let revision = self.revision();
         let start = &self.applier.work.swept.skip(start);
+        // One claim from the first key with a TTL to the last, so that a part stays small.
+        let mut preserved = None;
         self.applier.work.scan(start, end, revision, |entry| {
             let shown = !entry.is_expired(clock_ms) && config.owns(&entry.key);
+            if let Phase::Trying(claims) = &mut self.phase
+                && shown
+                && entry.revision < revision
+            {
+                claims.add_lease(entry.lease.0, false);
+                if entry.expires_at_ms != 0 {
+                    let claim = preserved.get_or_insert_with(|| KeyClaim::shared(&entry.key));
+                    claim.end = successor(&entry.key);
+                    claim.preserve(&entry);
+                }
+            }
             Ok(if shown { each(entry) } else { Visit::On })
         })?;
+        if let Phase::Trying(claims) = &mut self.phase {
+            claims.intervals.extend(preserved);
+        }
         Ok(())
+    }
+
+    /// Claims the entries that the read may return, and the one that tells whether there are more.
+    fn defer(&mut self, read: &RangeRead) -> OrStop<()> {
+        let Phase::Trying(_) = self.phase else { return Ok(()) };
+        let mut wanted = 0..limit_of(read);
+        self.visit(&read.start, &read.end, &mut |_| {
+            wanted.next().map_or(Visit::Stop, |_| Visit::On)
+        })
     }
 
     fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
@@ -326,7 +503,9 @@ impl TxnState for Live<'_, '_> {
         self.write_once(&put.key)?;
         let old = self.applier.find(&put.key)?.visible;
         let stored = self.applier.stored_by(put);
-        self.applier.check_attachment(&put.key, stored.lease, lease_of(old.as_ref()))?;
+        if !matches!(self.phase, Phase::Finishing) {
+            self.applier.check_attachment(&put.key, stored.lease, lease_of(old.as_ref()))?;
+        }
         let asked = old.as_ref().filter(|_| put.return_previous);
         let replaced = asked.map(|old| self.applier.work.complete(old)).transpose()?;
         let revision = self.revision();
@@ -395,6 +574,42 @@ struct Past<'b, 'a> {
 }
 
 impl Past<'_, '_> {
+    /// Rebuilds the outcome of a share; none if it has not run.
+    fn run_share(mut self, share: &Share, succeeded: bool) -> OrStop<Option<TxnOutcome>> {
+        // The key was claimed until the share ran, so its next version is the share's.
+        if let Some(key) = self.first_changed(share.txn.branch(succeeded))? {
+            let Some(made) = self.applier.work.next_change(&key, self.base)? else {
+                return Ok(None);
+            };
+            self.made = made;
+        }
+        let (results, trial) = Walk::of_share(&mut self).branch(share, succeeded)?;
+        let (revision, changed) = (self.made, self.made > self.base);
+        let ran = TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() };
+        Ok(trial.refusal().is_none().then_some(ran))
+    }
+
+    /// Returns the first key that `steps` change.
+    fn first_changed(&mut self, steps: &[TxnStep]) -> OrStop<Option<Bytes>> {
+        let mut first = None;
+        for operation in steps.iter().filter_map(|step| step.operation.as_ref()) {
+            match operation {
+                _ if first.is_some() => break,
+                TxnOperation::Put(put) => first = Some(put.key.clone()),
+                TxnOperation::Increment(increment) => first = Some(increment.key.clone()),
+                TxnOperation::Delete(delete) => first = self.get(&delete.key)?.map(|it| it.key),
+                TxnOperation::DeleteRange(delete) => {
+                    self.visit(&delete.start, &delete.end, &mut |entry| {
+                        first = Some(entry.key);
+                        Visit::Stop
+                    })?;
+                }
+                TxnOperation::Get(_) | TxnOperation::Range(_) | TxnOperation::Txn(_) => {}
+            }
+        }
+        Ok(first)
+    }
+
     /// Returns the version of `key` that the transaction itself wrote.
     fn made(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         let entry = self.applier.work.at(key, self.made)?;

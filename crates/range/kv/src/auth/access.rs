@@ -65,6 +65,8 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         Operation::LeaseRevoke(revoke) => add_lease(revoke.id, &mut leases),
         Operation::LockAcquire(acquire) => add_lease(acquire.lease, &mut leases),
         Operation::Txn(txn) => txn_leases(txn, &mut leases),
+        Operation::Prepare(prepare) => txn_leases(&prepare.share.txn, &mut leases),
+        Operation::Decide(decide) => txn_leases(&decide.share.txn, &mut leases),
         Operation::Etcd(txn) => etcd_leases(txn, &mut leases),
         Operation::Delete(_)
         | Operation::DeleteRange(_)
@@ -90,6 +92,10 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::Import(_)
         | Operation::Split(_)
         | Operation::Advance(_)
+        | Operation::Finish(_)
+        | Operation::Resolve(_)
+        | Operation::Forget(_)
+        | Operation::Replay(_)
         | Operation::Noop(()) => {}
     }
     leases

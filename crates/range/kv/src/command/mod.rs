@@ -14,6 +14,7 @@ mod alarm;
 mod auth;
 mod auth_set;
 mod backup;
+mod commit;
 mod data;
 mod etcd;
 mod lease;
@@ -26,6 +27,9 @@ mod transaction;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_model::{ClientId, RangeEpoch};
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::arena::Arena;
 
 pub use alarm::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind};
 pub use auth::{
@@ -37,6 +41,10 @@ pub use backup::{
     Advance, ConfirmLeases, DigestLeases, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import,
     KEPT_MARKS_MAX, KeyVersion, MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS, MARK_KEEP_MS_MAX, Mark,
     REVISION_MAX, ReleaseMarks, Resume, SavedAuthRecord, SavedLease, Suspend,
+};
+pub use commit::{
+    Attempt, Decide, Finish, Forget, PARTS_BYTES_MAX, PARTS_MAX, Prepare, Replay, Resolve, Share,
+    SpanPoint, Trial, TriedStep, Vote,
 };
 pub use data::{Condition, Delete, DeleteRange, Increment, Put};
 pub use etcd::{
@@ -52,7 +60,7 @@ pub use range::{Compact, Configure, Expire, HistorySetting};
 pub use session::{SessionClose, SessionKeepAlive, SessionOpen};
 pub use split::{Split, SplitReplica};
 pub use transaction::{
-    Compare, CompareTarget, Comparison, Get, RangeRead, Txn, TxnOperation, TxnStep,
+    Compare, CompareTarget, Comparison, Get, RangeRead, Txn, TxnOperation, TxnStep, tag_position,
 };
 
 /// The newest apply behaviour this build knows. Replicas of other builds apply the same entries, so
@@ -63,7 +71,7 @@ pub use transaction::{
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
-/// | 4 | larger limits of sessions; live data by arc if it may split; times of deletions |
+/// | 4 | transactions across ranges; larger sessions; live data by arc; times of deletions |
 pub const APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range may split.
@@ -71,6 +79,9 @@ pub const SPLITS_APPLY_VERSION: u32 = 3;
 
 /// The first apply behaviour in which the limits of sessions and quotas allow for splits.
 pub const SPLIT_LIMITS_APPLY_VERSION: u32 = 4;
+
+/// The first apply behaviour with transactions across ranges.
+pub const TRANSACTIONS_APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range records the times of its deletions.
 pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
@@ -255,7 +266,7 @@ pub struct Item {
     #[prost(
         oneof = "Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25, 26, 27, 28, 29, 30, 31"
+                23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub operation: Option<Operation>,
 }
@@ -353,6 +364,64 @@ pub enum Operation {
     /// Makes stale leases renewable again.
     #[prost(message, tag = "31")]
     ConfirmLeases(ConfirmLeases),
+    /// Stores a part of a transaction, and votes.
+    #[prost(message, tag = "32")]
+    Prepare(Box<Prepare>),
+    /// Commits a transaction at its home.
+    #[prost(message, tag = "33")]
+    Decide(Box<Decide>),
+    /// Commits or aborts a part.
+    #[prost(message, tag = "34")]
+    Finish(Finish),
+    /// Returns the decision of an attempt.
+    #[prost(message, tag = "35")]
+    Resolve(Resolve),
+    /// Deletes decisions.
+    #[prost(message, tag = "36")]
+    Forget(Forget),
+    /// Rebuilds the results of a part.
+    #[prost(message, tag = "37")]
+    Replay(Box<Replay>),
+}
+
+impl Operation {
+    /// Returns the share of a `Prepare`, `Decide` or `Replay`.
+    pub fn share(&self) -> Option<&Share> {
+        match self {
+            Self::Prepare(prepare) => Some(&prepare.share),
+            Self::Decide(decide) => Some(&decide.share),
+            Self::Replay(replay) => Some(&replay.share),
+            _ => None,
+        }
+    }
+
+    /// Returns the attempt of a `Prepare` or `Decide`.
+    pub fn attempt(&self) -> Option<Attempt> {
+        match self {
+            Self::Prepare(prepare) => Some(prepare.attempt),
+            Self::Decide(decide) => Some(decide.attempt),
+            _ => None,
+        }
+    }
+
+    /// Returns the hash by which a session recognises a retry. Cost: encodes the operation.
+    pub fn payload_hash(&self) -> u64 {
+        self.payload_hash_in(&mut Arena::default())
+    }
+
+    pub(crate) fn payload_hash_in(&self, arena: &mut Arena) -> u64 {
+        match self {
+            // Nodes add the owner, and not all do during an upgrade. The session has the user.
+            Self::LeaseGrant(grant) if !grant.owner.is_empty() => {
+                Self::from(LeaseGrant::new(grant.id, grant.ttl_ms)).payload_hash_in(arena)
+            }
+            Self::Decide(decide) => decide.payload,
+            _ => arena.lend(self.encoded_len(), |buffer| {
+                self.encode(buffer);
+                xxh3_64(buffer)
+            }),
+        }
+    }
 }
 
 impl From<EtcdTxn> for Operation {
@@ -361,17 +430,11 @@ impl From<EtcdTxn> for Operation {
     }
 }
 
-impl From<Import> for Operation {
-    fn from(import: Import) -> Self {
-        Self::Import(Box::new(import))
-    }
-}
-
 macro_rules! operation_from {
     ($($name:ident),* $(,)?) => {
         $(impl From<$name> for Operation {
             fn from(value: $name) -> Self {
-                Self::$name(value)
+                Self::$name(value.into())
             }
         })*
     };
@@ -404,6 +467,13 @@ operation_from!(
     Advance,
     DigestLeases,
     ConfirmLeases,
+    Import,
+    Prepare,
+    Decide,
+    Finish,
+    Resolve,
+    Forget,
+    Replay,
 );
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Transactions: compares, then one of two lists of steps.
 
 use bytes::Bytes;
+use holdfast_model::{hashed_part, position};
 use prost::Message;
 
 use super::{Delete, DeleteRange, Increment, Put};
@@ -23,6 +24,21 @@ pub struct Txn {
 }
 
 impl Txn {
+    /// Returns the steps that run if the compares have this result.
+    pub fn branch(&self, succeeded: bool) -> &[TxnStep] {
+        if succeeded { &self.success } else { &self.failure }
+    }
+
+    /// Returns the operations of both branches.
+    pub fn operations(&self) -> impl Iterator<Item = &TxnOperation> {
+        self.success.iter().chain(&self.failure).filter_map(|step| step.operation.as_ref())
+    }
+
+    /// Whether a read of either branch has [`RangeRead::covers_all`].
+    pub fn covers_all(&self) -> bool {
+        self.operations().any(|step| matches!(step, TxnOperation::Range(read) if read.covers_all))
+    }
+
     /// Whether a step of either branch may store something.
     pub fn stores(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|step| match &step.operation {
@@ -154,4 +170,35 @@ pub struct RangeRead {
     /// Whether values are left out.
     #[prost(bool, tag = "4")]
     pub keys_only: bool,
+    /// Whether the transaction's wide reads cover all ranges, even in a keyspace that never splits.
+    /// Requires cluster version 6.
+    #[prost(bool, tag = "5")]
+    pub covers_all: bool,
+}
+
+/// Returns the position of all keys of `[start, end)`, if they begin with the same text up to the
+/// end of a `{tag}`. Any other interval is *wide*: its keys may be in any range.
+pub fn tag_position(start: &[u8], end: &[u8]) -> Option<u64> {
+    let tag = hashed_part(start);
+    let open = start.iter().position(|byte| *byte == b'{').filter(|_| tag.len() < start.len());
+    let before_close = start.get(..=open? + tag.len())?;
+    // `~` follows `}`, so it ends the interval of all keys with the tag.
+    matches!(end.strip_prefix(before_close), Some([b'}', ..] | [b'~'])).then(|| position(start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interval_has_one_position_only_within_a_complete_tag() {
+        for (start, end) in [("{a}", "{a~"), ("x{a}/", "x{a}0"), ("{a}1", "{a}2{b}")] {
+            assert!(tag_position(start.as_bytes(), end.as_bytes()).is_some(), "{start}..{end}");
+        }
+        for (start, end) in
+            [("{a}", ""), ("{a}", "{a~0"), ("{a}", "{b}"), ("{a", "{b"), ("{}", "{~"), ("a", "b")]
+        {
+            assert!(tag_position(start.as_bytes(), end.as_bytes()).is_none(), "{start}..{end}");
+        }
+    }
 }

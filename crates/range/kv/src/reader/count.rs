@@ -79,6 +79,10 @@ impl Reader {
                 return Ok(true);
             }
         }
+        // An overdue key that a part preserves may have left the index.
+        if self.has_parts() && self.parts().has_overdue(clock_ms) {
+            return Ok(true);
+        }
         // Last, since apply may have removed an entry while the index was read.
         Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
     }

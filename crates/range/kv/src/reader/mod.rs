@@ -17,7 +17,9 @@ mod etcd;
 mod history;
 mod history_hash;
 mod pages;
+mod parts;
 mod size;
+mod unchanged;
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +39,7 @@ pub use history_hash::HistoryHash;
 pub(crate) use pages::successor;
 pub use pages::{Page, ScanRequest};
 pub use size::SizePage;
+pub use unchanged::KeySet;
 
 use crate::apply::compactable;
 use crate::auth::AuthStore;
@@ -48,6 +51,7 @@ use crate::loose::Loose;
 use crate::progress::at_least_one;
 use crate::records::{APPLIED, AppliedRecord, Class, Due, Floors, Mark, unseal};
 use crate::tally::{Counted, Precision};
+use crate::transactions::Transactions;
 use crate::working::decode;
 use crate::{Alarm as EtcdAlarm, Entry, Error, Lineage, LiveData, RangeConfig, Result};
 
@@ -72,6 +76,7 @@ pub(crate) struct Published {
     pub backup: Arc<BackupState>,
     pub lineage: Lineage,
     pub loose: Loose,
+    pub transactions: Transactions,
 }
 
 /// An index that no state reaches.
@@ -93,6 +98,7 @@ impl Published {
 #[derive(Default)]
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
+    pub parts: parts::ShownParts,
     pub floors: ArcSwap<Floors>,
     /// The revision from which on no key has left the expiry index. The index has no history, so it
     /// says nothing about the keys of older revisions.
@@ -326,12 +332,14 @@ impl Reader {
 
     /// Returns the revision to which the range's history allows to compact at range time `now_ms`,
     /// for the leader to propose as `Compact`. None if there is nothing to drop, or the range
-    /// is suspended.
+    /// is suspended. It spares the states on which recent transactions across ranges ran.
     pub fn compactable(&self, now_ms: u64) -> Option<Revision> {
         let point = self.point();
         let published = self.shared.published.load();
         let history = published.config.filter(|_| !published.backup.is_suspended)?.history;
-        compactable(history, &published.marks, point, published.compacted, now_ms)
+        let allowed = compactable(history, &published.marks, point, published.compacted, now_ms)?;
+        let base = published.transactions.oldest_base(now_ms).unwrap_or(allowed);
+        Some(allowed.min(base)).filter(|revision| *revision > published.compacted.max(Revision(1)))
     }
 
     /// Returns the entry of `key`.
@@ -486,12 +494,16 @@ impl Reader {
         let goes_on = |keys| self.check_wanted(keys);
         let hash = crate::hash::state_hash(&self.engine, point, &published, &goes_on);
         let hash = self.shared.noted(hash)?;
+        self.check_settled(point, &published).map(|()| hash)
+    }
+
+    /// Fails unless `point` and `published` belong together, and both are still current.
+    fn check_settled(&self, point: ReadPoint, published: &Arc<Published>) -> Result<()> {
         let now = self.shared.published.load();
-        if published.since > point.index || !Arc::ptr_eq(&published, &now) || self.point() != point
-        {
+        if published.since > point.index || !Arc::ptr_eq(published, &now) || self.point() != point {
             return Err(Error::Unsettled);
         }
-        Ok(hash)
+        Ok(())
     }
 
     /// Runs a read at a state. A current read that compaction has overtaken starts again.

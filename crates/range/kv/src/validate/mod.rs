@@ -15,7 +15,8 @@ pub(crate) use split::split;
 
 use crate::command::{
     Command, CompareTarget, Comparison, Condition, DeleteRange, Increment, LOCK_OWNER_BYTES_MAX,
-    LOCK_VALUE_BYTES_MAX, LockAcquire, Operation, Put, SessionTag, Txn, TxnOperation, TxnStep,
+    LOCK_VALUE_BYTES_MAX, LockAcquire, Operation, Put, SessionTag, Share, Txn, TxnOperation,
+    TxnStep,
 };
 
 /// Deepest nesting of transactions.
@@ -109,7 +110,11 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Invalid> {
         limits.batch_operations_max,
         command.items.len(),
     )?;
-    at_most("request size in bytes", limits.request_bytes_max, command.encoded_len())?;
+    // The attempt and the votes must not make a valid transaction too large.
+    let only = command.items.first().filter(|_| command.items.len() == 1);
+    let share = only.and_then(|item| item.operation.as_ref()?.share());
+    let bytes = share.map_or_else(|| command.encoded_len(), |share| share.txn.encoded_len());
+    at_most("request size in bytes", limits.request_bytes_max, bytes)?;
     if let Some(tag) = &command.session {
         session_tag(command, tag)?;
     }
@@ -164,6 +169,9 @@ impl Limits {
             Operation::DeleteRange(delete) => self.interval(&delete.start, &delete.end),
             Operation::Increment(increment) => self.increment(increment),
             Operation::Txn(txn) => self.txn(txn),
+            Operation::Prepare(prepare) => self.share(&prepare.share),
+            Operation::Decide(decide) => self.share(&decide.share),
+            Operation::Replay(replay) => self.share(&replay.share),
             Operation::Etcd(txn) => self.etcd(txn),
             Operation::EtcdAuth(auth) => self.etcd_auth(auth),
             Operation::LeaseGrant(grant) => {
@@ -195,6 +203,9 @@ impl Limits {
             | Operation::Compact(_)
             | Operation::Configure(_)
             | Operation::EtcdAlarm(_)
+            | Operation::Finish(_)
+            | Operation::Resolve(_)
+            | Operation::Forget(_)
             | Operation::Noop(()) => Ok(()),
         }
     }
@@ -284,6 +295,11 @@ impl Limits {
         }
     }
 
+    fn share(&self, share: &Share) -> Checked {
+        share_shape(share).map_err(Invalid::Rule)?;
+        self.txn(&share.txn)
+    }
+
     fn txn(&self, txn: &Txn) -> Checked {
         let mut operations = 0;
         self.txn_part(txn, 1, &mut operations)?;
@@ -335,6 +351,20 @@ impl Limits {
             Some(TxnOperation::Txn(txn)) => self.txn_part(txn, depth + 1, operations),
         }
     }
+}
+
+/// Checks the rules that a share has in addition to those of a transaction.
+pub(crate) fn share_shape(share: &Share) -> Result<(), &'static str> {
+    let Share { txn, success_steps, failure_steps, .. } = share;
+    if (txn.success.len(), txn.failure.len()) != (success_steps.len(), failure_steps.len()) {
+        return Err("each step of a share needs its index in the transaction");
+    }
+    if txn.compares.iter().any(|compare| !compare.end.is_empty())
+        || txn.operations().any(|operation| matches!(operation, TxnOperation::Txn(_)))
+    {
+        return Err("a transaction across ranges cannot be nested or compare an interval");
+    }
+    Ok(())
 }
 
 /// A write of a step: a key or an interval, stored or removed.
