@@ -13,6 +13,7 @@ use holdfast_lsm::Family;
 use holdfast_model::{ClientId, History, LeaseId, RangeEpoch, Span};
 use prost::Message;
 
+use crate::script::commands::command;
 use crate::splits::{keys_in, plan, split, splittable};
 use crate::world::{World, configure};
 
@@ -271,6 +272,7 @@ fn transaction(put: &Put, delete: &Delete, delete_range: &DeleteRange, add: &Inc
         success: vec![
             TxnOperation::Get(Get { key: bytes(b"k") }).into(),
             TxnOperation::Range(RangeRead {
+                covers_all: false,
                 start: bytes(b"a"),
                 end: bytes(b"b"),
                 limit: 9,
@@ -399,6 +401,26 @@ fn arcs_of_the_live_data_keep_their_bytes() {
     world.machine.end_count(&count);
     world.one(Put { key: "a".into(), ..Put::default() });
     compare("arcs-v4.txt", &records(&world, Family::Meta).concat());
+}
+
+#[test]
+fn commands_and_records_of_transactions_keep_their_bytes() {
+    let (mut world, mut lines) = (World::bare(), Vec::new());
+    for line in [
+        "configure behaviour=4; open c1; grant 7 9s; put a=1 ttl=5s; put b=x lease=7",
+        "prepare 1 a.value=1 then range:a..c get:b delrange:a..b else incr:b=1",
+        "c1:1:1 decide 2 1 yes then put:x=1",
+        "finish 3 else; resolve 2; forget 3; replay 2 1000 then then get:a",
+    ] {
+        let command = command(&mut world, line);
+        lines.push(format!("command {}\n", hex(&command.to_bytes())));
+        if let [Outcome::Voted(vote)] = world.command(command).as_slice() {
+            lines.push(format!("vote {}\n", hex(&vote.encode_to_vec())));
+        }
+    }
+    lines.extend([Family::Session, Family::Meta].map(|family| records(&world, family)).concat());
+    lines.push(format!("hash {:016x}\n", world.reader().state_hash().expect("hash")));
+    compare("transactions-v4.txt", &lines.concat());
 }
 
 fn records(world: &World, family: Family) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Tests of the state machine through its public API, on a simulated disk.
 
+mod across;
 mod alarms;
 mod backups;
 mod batching;
@@ -24,5 +25,6 @@ mod script;
 mod scripts;
 mod splits;
 mod stream;
+mod unchanged;
 mod users;
 mod world;

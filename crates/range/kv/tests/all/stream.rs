@@ -201,7 +201,7 @@ fn txn_step() -> impl Strategy<Value = TxnStep> {
     prop_oneof![
         key().prop_map(|key| TxnOperation::Get(Get { key })),
         (key(), key()).prop_map(|(start, end)| {
-            TxnOperation::Range(RangeRead { start, end, limit: 3, keys_only: false })
+            TxnOperation::Range(RangeRead { start, end, limit: 3, ..RangeRead::default() })
         }),
         plain.prop_map(TxnOperation::Put),
         key().prop_map(|key| {

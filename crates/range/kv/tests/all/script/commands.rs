@@ -7,6 +7,7 @@ use holdfast_kv::Operation;
 use holdfast_kv::command::*;
 use holdfast_model::{ClientId, History, Span};
 
+use crate::across::share_of;
 use crate::world::{World, configure};
 
 pub fn command(world: &mut World, line: &str) -> Command {
@@ -38,7 +39,7 @@ pub fn command(world: &mut World, line: &str) -> Command {
     }
 }
 
-fn operation(line: &str) -> Operation {
+pub fn operation(line: &str) -> Operation {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (name, args) = words.split_first().expect("a command");
     let arg = |at: usize| *args.get(at).unwrap_or_else(|| panic!("{line}: argument {at}"));
@@ -95,7 +96,36 @@ fn operation(line: &str) -> Operation {
             ..EtcdTxn::default()
         }),
         "noop" => Operation::Noop(()),
+        "prepare" | "decide" | "replay" | "finish" | "resolve" | "forget" => {
+            commit_operation(name, args)
+        }
         other => backup_operation(other, args),
+    }
+}
+
+/// The positions of homes and parts are 0, and the part that votes is at revision 7.
+fn commit_operation(command: &str, args: &[&str]) -> Operation {
+    let id = int(args[0]);
+    let attempt = |term| Attempt { age_ms: id, id, term };
+    let share = |from: usize| share_of(&txn(&args[from..]), Span::ALL);
+    match command {
+        "prepare" => Prepare { attempt: attempt(1), home: 0, share: share(1) }.into(),
+        "decide" => {
+            let base = SpanPoint { revision: 7, ..SpanPoint::default() };
+            let votes = vec![Vote { holds: args[2] == "yes", base, ..Vote::default() }];
+            let payload = Operation::Txn(txn(&args[3..])).payload_hash();
+            Decide { attempt: attempt(int(args[1])), payload, share: share(3), votes }.into()
+        }
+        "replay" => {
+            let base = SpanPoint { revision: id, clock_ms: int(args[1]), ..SpanPoint::default() };
+            Replay { share: share(3), succeeded: args[2] == "then", base }.into()
+        }
+        "finish" => {
+            let branch = (args[1] != "abort").then_some(args[1] == "then");
+            Finish { attempt: id, position: 0, branch }.into()
+        }
+        "resolve" => Resolve { attempt: id, home: 0 }.into(),
+        _ => Forget { attempts: vec![id] }.into(),
     }
 }
 
@@ -228,7 +258,8 @@ fn step(word: &str) -> TxnOperation {
         "range" => {
             let (start, end) = span(words[0]);
             let limit = words.get(1).map_or(0, |limit| int(limit) as u32);
-            TxnOperation::Range(RangeRead { start, end, limit, keys_only: false })
+            let covers_all = options.has("all");
+            TxnOperation::Range(RangeRead { start, end, limit, keys_only: false, covers_all })
         }
         "put" => TxnOperation::Put(put(words[0], &options)),
         "del" => TxnOperation::Delete(Delete {
@@ -369,7 +400,12 @@ fn configuration(options: &Options<'_>) -> Configure {
     });
     let mut configure = configure(span, options.get("epoch").map_or(1, int), history);
     configure.range = options.get("range").map_or(1, int);
-    configure
+    match options.get("behaviour") {
+        Some(behaviour) => configure
+            .with_apply_version(int(behaviour) as u32)
+            .with_may_split(options.has("splits")),
+        None => configure,
+    }
 }
 
 /// Words like `name` and `name=value`.

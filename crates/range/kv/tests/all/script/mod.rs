@@ -18,7 +18,7 @@
 //! txn COMPARE… then STEP… else STEP…
 //!     COMPARE  K.version=1  K.rev>3  K.create!0  K.lease=1  K.value=x  K.exists=true
 //!              A..B.version=1
-//!     STEP     get:K  range:A..B[:N]  put:K=V[:ttl=S][:lease=N][:prev]  del:K[:prev]
+//!     STEP     get:K  range:A..B[:N[:all]]  put:K=V[:ttl=S][:lease=N][:prev]  del:K[:prev]
 //!              delrange:A..B[:prev]  incr:K=N   txn:K.version=1?put:K=V|del:K
 //! grant N TTL    renew N…    revoke N
 //! lock NAME OWNER [ttl=S] [lease=N] [value=V] [wait]    keep NAME OWNER [token=N]
@@ -32,6 +32,10 @@
 //! etcd STEP…
 //!     STEP     get:K[:END]  put:K=V[:lease=N][:prev]  del:K[:END][:prev]
 //! expire N    compact N    noop    configure [span=A..B] [epoch=N] [history=…] [range=N]
+//!     `behaviour=N` sets the apply behaviour, and `splits` allows splits
+//! prepare ID TXN    decide ID TERM VOTE TXN    replay REVISION MS then|else TXN
+//! finish ID then|else|abort    resolve ID    forget ID
+//!     ID       also the age          VOTE     yes  no          TXN      as after `txn`
 //! mark HOLDER CUT TTL [retain=N]    release HOLDER [retain=N]       HOLDER `-` is the empty one
 //! suspend [order=N]    resume [order=N]    advance FLOOR [order=N]
 //! import AFTER..CURSOR RECORD…
@@ -44,7 +48,7 @@
 //! `marks`, `backup [since=N] [upto=N] [base] [kept]`, `aged AGE_MS NOW_MS`,
 //! `config`, `compactable MS`, `restart` (power cut, then the log again).
 
-mod commands;
+pub mod commands;
 mod questions;
 mod show;
 

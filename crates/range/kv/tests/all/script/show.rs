@@ -1,10 +1,10 @@
 //! Text form of outcomes, events and entries in scripts.
 
 use bytes::Bytes;
-use holdfast_kv::command::AuthPermission;
+use holdfast_kv::command::{AuthPermission, Vote};
 use holdfast_kv::{
     AuthAnswer, Entry, Event, EventKind, LeaseInfo, LockStanding, LockState, Outcome, Previous,
-    RevisionEvents, TxnResult,
+    Refusal, RevisionEvents, TxnOutcome, TxnResult,
 };
 
 pub fn text(bytes: &Bytes) -> String {
@@ -33,13 +33,9 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::ConditionFailed { current } => {
             format!("condition failed, current {}", maybe(current.as_ref()))
         }
-        Outcome::Txn(txn) => {
-            let branch = if txn.succeeded { "then" } else { "else" };
-            let at = if txn.changed { "changed at" } else { "unchanged at" };
-            let results: Vec<String> = txn.results.iter().map(self::result).collect();
-            let lost = if txn.results_lost { " results lost" } else { "" };
-            format!("txn {branch} {at} {}{lost}: {}", txn.revision, results.join(", "))
-        }
+        Outcome::Txn(txn) => self::txn(txn),
+        Outcome::Voted(vote) => self::vote(vote),
+        Outcome::Resolved(branch) => format!("resolved {branch:?}"),
         Outcome::Etcd(txn) => {
             let branch = if txn.succeeded { "then" } else { "else" };
             let at = if txn.changed { "changed at" } else { "unchanged at" };
@@ -50,15 +46,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         }
         Outcome::Lease(lease) => format!("lease granted until {}", lease.expires_at_ms),
         Outcome::Renewed(renewals) => renewed(renewals),
-        Outcome::Lock(lock) => {
-            let standing = match lock.standing {
-                LockStanding::Held { token } => format!("held token {token}"),
-                LockStanding::Waiting { ahead } => format!("waiting behind {ahead}"),
-                LockStanding::Absent => "absent".into(),
-            };
-            let changed = if lock.changed { "" } else { " unchanged" };
-            format!("{standing} until {}{changed}; {}", lock.expires_at_ms, self::lock(&lock.state))
-        }
+        Outcome::Lock(lock) => lock_outcome(lock),
         Outcome::Session { idle_max_ms: 0 } => "session closed".into(),
         Outcome::Session { idle_max_ms } => format!("session open, idle {idle_max_ms}"),
         Outcome::Expired { keys, more } => {
@@ -70,13 +58,49 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::Configured(config) => format!("configured {} epoch {}", config.span, config.epoch),
         Outcome::Split { epoch } => format!("split at epoch {epoch}"),
         Outcome::LeaseDigests(leases) => format!("{leases:?}"),
+        Outcome::Marked { parts, decisions, has_overdue_part, .. }
+            if parts.len() + decisions.len() > 0 =>
+        {
+            format!("marked parts {parts:?}, decisions {decisions:?}, overdue {has_overdue_part}")
+        }
+        Outcome::Filled { parts: parts @ 1.., .. } => format!("{parts} parts are left"),
         Outcome::Marked { revision, clock_ms, .. } => format!("marked {revision} at {clock_ms}"),
         Outcome::Filled { suspended, cursor, revision, is_empty, .. } => {
             filled(*suspended, cursor, revision.0, *is_empty)
         }
         Outcome::Noop => "nothing".into(),
+        Outcome::Refused(Refusal::Claimed { by, gives_way: true }) => format!("gives way to {by}"),
+        Outcome::Refused(Refusal::Claimed { by, .. }) => format!("waits for {by}"),
         Outcome::Refused(refusal) => format!("refused: {refusal}"),
     }
+}
+
+fn txn(txn: &TxnOutcome) -> String {
+    let branch = if txn.succeeded { "then" } else { "else" };
+    let at = if txn.changed { "changed at" } else { "unchanged at" };
+    let results: Vec<String> = txn.results.iter().map(self::result).collect();
+    let lost = if txn.results_lost { " results lost" } else { "" };
+    let duplicate = txn.across.as_ref().filter(|across| across.is_duplicate).map(|across| {
+        let bases: Vec<u64> = across.bases.iter().map(|base| base.revision).collect();
+        format!("duplicate on {bases:?}: ")
+    });
+    duplicate.unwrap_or_default()
+        + &format!("txn {branch} {at} {}{lost}: {}", txn.revision, results.join(", "))
+}
+
+fn vote(vote: &Vote) -> String {
+    let [then, otherwise] = [true, false].map(|branch| vote.trial(branch).refusal());
+    format!("votes {} at {}, refusals {then:?} and {otherwise:?}", vote.holds, vote.base.revision)
+}
+
+fn lock_outcome(lock: &holdfast_kv::LockOutcome) -> String {
+    let standing = match lock.standing {
+        LockStanding::Held { token } => format!("held token {token}"),
+        LockStanding::Waiting { ahead } => format!("waiting behind {ahead}"),
+        LockStanding::Absent => "absent".into(),
+    };
+    let changed = if lock.changed { "" } else { " unchanged" };
+    format!("{standing} until {}{changed}; {}", lock.expires_at_ms, self::lock(&lock.state))
 }
 
 fn renewed(renewals: &[holdfast_kv::Renewal]) -> String {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use holdfast_kv::command::{
-    APPLY_VERSION, Configure, Envelope, LeaseGrant, Put, Split, SplitReplica,
+    APPLY_VERSION, Configure, Envelope, LeaseGrant, Put, SPLITS_APPLY_VERSION, Split, SplitReplica,
 };
 use holdfast_kv::{Kind, LogEntry, Outcome, Refusal, ScanRequest, SplitObstacle};
 use holdfast_lsm::staging_dir;
@@ -33,6 +33,13 @@ pub fn splittable(span: Span) -> Configure {
 pub fn range_with(span: Span) -> World {
     let mut world = World::bare();
     world.one(splittable(span));
+    world
+}
+
+/// Returns the same from before transactions could cross ranges.
+fn confining_range(span: Span) -> World {
+    let mut world = World::bare();
+    world.one(splittable(span).with_apply_version(SPLITS_APPLY_VERSION));
     world
 }
 
@@ -83,7 +90,7 @@ pub fn split(parent: &mut World, child_range: u64) -> World {
 }
 
 /// Applies a split that must have no seed, and returns the reason for its refusal.
-fn obstacle(parent: &mut World, split: &Split) -> SplitObstacle {
+pub fn obstacle(parent: &mut World, split: &Split) -> SplitObstacle {
     let (entry, before) = (propose(parent, split), parent.reader().range_config());
     assert!(parent.machine.seed(&entry).expect("seed").is_none());
     let result = parent.machine.apply(&[entry], 0).expect("apply");
@@ -125,7 +132,7 @@ fn keys(world: &World) -> Vec<Bytes> {
 }
 
 /// Returns the state hash and the digests of all parts.
-fn fingerprint(world: &World) -> (u64, Vec<u64>) {
+pub fn fingerprint(world: &World) -> (u64, Vec<u64>) {
     let hash = world.reader().state_hash().expect("hash");
     (hash, world.machine.capture().read_on(usize::MAX).expect("read").expect("all is read"))
 }

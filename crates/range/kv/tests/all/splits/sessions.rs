@@ -31,6 +31,12 @@ fn with_session() -> World {
     world
 }
 
+fn confining_with_session() -> World {
+    let mut world = confining_range(Span::ALL);
+    open(&mut world, CLIENT);
+    world
+}
+
 fn tagged(world: &mut World, watermark: u64, seq: u64, operation: impl Into<Operation>) -> Outcome {
     world.command(Command::single(operation).in_session(CLIENT, watermark, seq)).remove(0)
 }
@@ -84,7 +90,7 @@ fn wrong_span_is_remembered_only_by_older_behaviours() {
 
 #[test]
 fn transaction_whose_keys_were_divided_is_still_recognised() {
-    let mut parent = with_session();
+    let mut parent = confining_with_session();
     let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
     let all = RangeRead { start: "a".into(), ..RangeRead::default() };
     let wide = txn([TxnOperation::Range(all)]);
@@ -103,7 +109,7 @@ fn transaction_whose_keys_were_divided_is_still_recognised() {
 
 #[test]
 fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
-    let mut parent = with_session();
+    let mut parent = confining_with_session();
     let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
     let recall = |world: &mut World, epoch, seq| {
         // After a split, the watermark may be that of the other half.
@@ -128,7 +134,7 @@ fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
 
 #[test]
 fn recalls_do_not_fill_the_session_of_a_range_that_has_not_split() {
-    let mut parent = with_session();
+    let mut parent = confining_with_session();
     let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
     for seq in 1..1_100 {
         let command = Command::single(both.clone()).in_session(CLIENT, seq, seq);
@@ -147,7 +153,7 @@ fn read_of_a_tag_in_another_eighth_is_the_same_as_with_eight_ranges() {
         };
         entries.len()
     };
-    let mut parent = with_session();
+    let mut parent = confining_with_session();
     parent.one(put("{a}1"));
     assert_eq!(found(parent.one(with(HIGH))), 1);
     assert_eq!(found(tagged(&mut parent, 1, 1, with(LOW))), 0);
@@ -155,6 +161,13 @@ fn read_of_a_tag_in_another_eighth_is_the_same_as_with_eight_ranges() {
     assert_eq!(found(child.one(with(HIGH))), 1);
     assert_eq!(found(tagged(&mut parent, 1, 1, with(LOW))), 0, "the retry");
     assert_eq!(found(tagged(&mut parent, 1, 2, with(LOW))), 0);
+
+    let mut upgraded = confining_with_session();
+    upgraded.one(put("{a}1"));
+    tagged(&mut upgraded, 1, 1, with(LOW));
+    upgraded.one(splittable(Span::ALL));
+    assert_eq!(found(tagged(&mut upgraded, 1, 1, with(LOW))), 0, "the retry");
+    assert_eq!(found(tagged(&mut upgraded, 1, 2, with(LOW))), 1);
 
     let mut fixed = World::bare();
     fixed.one(splittable(Span::ALL).with_may_split(false));

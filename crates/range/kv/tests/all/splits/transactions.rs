@@ -1,4 +1,4 @@
-//! A range remembers transactions whose keys a split could separate.
+//! Before apply behaviour 4, a range remembers transactions whose keys a split could separate.
 
 use holdfast_kv::command::{RangeRead, Txn, TxnOperation};
 
@@ -32,7 +32,7 @@ fn transaction_is_loose_only_if_a_split_could_make_it_fail() {
         (read_of(HIGH), false),
         (read_of(LOW), false),
     ] {
-        let mut world = range_with(eighth);
+        let mut world = confining_range(eighth);
         run_with(&mut world, other.clone());
         assert_eq!(world.reader().has_loose_transactions(), is_loose, "{other:?}");
     }
@@ -44,7 +44,7 @@ fn transaction_without_keys_is_loose_if_its_intervals_start_apart() {
     let from = |start: &str| {
         TxnOperation::Range(RangeRead { start: start.to_owned().into(), ..RangeRead::default() })
     };
-    let mut world = range_with(eighth);
+    let mut world = confining_range(eighth);
     run_with(&mut world, from(&neighbor));
     assert!(!world.reader().has_loose_transactions(), "its key alone selects the range");
     world.one(Txn { success: vec![from(HIGH).into(), from(&neighbor).into()], ..Txn::default() });
@@ -53,7 +53,7 @@ fn transaction_without_keys_is_loose_if_its_intervals_start_apart() {
 
 #[test]
 fn mark_follows_its_eighth_until_a_split_divides_it() {
-    let mut world = range_with(Span::ALL);
+    let mut world = confining_range(Span::ALL);
     run_with(&mut world, TxnOperation::Put(put(&last_eighth().1)));
     for child in 2..5 {
         assert!(!world.reader().has_loose_transactions(), "it splits between eighths");
@@ -69,9 +69,19 @@ fn mark_follows_its_eighth_until_a_split_divides_it() {
 #[test]
 fn transaction_stops_an_automatic_split_that_was_planned_before_it() {
     let (eighth, neighbor) = last_eighth();
-    let mut world = range_with(eighth);
+    let mut world = confining_range(eighth);
     let planned = Split { is_automatic: true, ..plan(&world, 2) };
     run_with(&mut world, TxnOperation::Put(put(&neighbor)));
     assert_eq!(obstacle(&mut world, &planned), SplitObstacle::LooseTransactions);
     run_with(&mut world, TxnOperation::Put(put(&neighbor)));
+}
+
+#[test]
+fn upgraded_range_keeps_its_mark_but_sets_no_new_one() {
+    let (eighth, neighbor) = last_eighth();
+    for (mut world, is_marked) in [(confining_range(eighth), true), (range_with(eighth), false)] {
+        run_with(&mut world, TxnOperation::Put(put(&neighbor)));
+        world.one(splittable(eighth));
+        assert_eq!(world.reader().has_loose_transactions(), is_marked);
+    }
 }
