@@ -1,0 +1,413 @@
+//! The two-phase commit of transactions across ranges, at a part and at the home.
+//!
+//! Invariants:
+//! * `Finish` gets the results that `Prepare` tried. Claims keep other operations away, nothing
+//!   that a part has read expires, and `Finish` runs at the range time of `Prepare`.
+//! * A decision is stored only by an entry of its attempt's term. Once that attempt has stopped
+//!   running, a missing decision is therefore final.
+//! * A key whose entry has left the expiry index is removed when its claim ends.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_lsm::Family;
+use holdfast_model::LeaseId;
+use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::data::lease_of;
+use super::session::refusal;
+use super::transaction::{Live, Phase, RESULT_TOO_LARGE, TOO_MANY_KEYS, TxnState, Walk};
+use super::{Applier, OrStop, Stop};
+use crate::audit::{self, Step};
+use crate::claims::KeyClaim;
+use crate::command::{
+    Decide, Finish, Forget, Increment, Operation, Prepare, Put, Replay, Resolve, Share, SpanPoint,
+    TRANSACTIONS_APPLY_VERSION, Trial, Txn, TxnOperation, Vote,
+};
+use crate::hash::{field, word};
+use crate::records::{DECISION, PART, attempt_key, seal, unseal};
+use crate::working::Visit;
+use crate::{Across, Claims, Decision, Outcome, Refusal, Result, TxnOutcome, TxnPart, TxnResult};
+
+/// The changes of parts and decisions by one `apply` call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommitChanges {
+    pub has_new_parts: bool,
+    pub has_ended_parts: bool,
+    pub has_new_decisions: bool,
+    pub has_ended_decisions: bool,
+}
+
+impl Trial {
+    /// Returns the refusal of the first step that was refused, or that exceeds a limit.
+    pub fn refusal(&self) -> Option<Refusal> {
+        let (mut keys, mut bytes) = (0_u64, 0_u64);
+        self.steps.iter().find_map(|step| {
+            (keys, bytes) = (keys.saturating_add(step.keys), bytes.saturating_add(step.bytes));
+            match step.refusal {
+                _ if keys > RANGE_DELETE_KEYS_MAX as u64 => Some(TOO_MANY_KEYS),
+                0 => (bytes > REQUEST_BYTES_MAX as u64).then_some(RESULT_TOO_LARGE),
+                code => Some(refusal(code, step.detail)),
+            }
+        })
+    }
+}
+
+impl Applier<'_> {
+    /// Whether the range takes part in transactions across ranges.
+    pub(super) fn transacts_across(&self) -> bool {
+        self.sessions.apply_version >= TRANSACTIONS_APPLY_VERSION
+    }
+
+    /// Refuses an operation that conflicts with a part. One that conflicts with an earlier refused
+    /// item of its command is refused too, so that the items of a key stay in order.
+    #[inline(never)]
+    pub(super) fn check_claims(&mut self, operation: &Operation) -> OrStop<()> {
+        let claims = Claims::of(operation);
+        let earlier = self.deferred.as_deref().filter(|(deferred, _)| claims.conflicts(deferred));
+        let refused = self.transactions.parts.refusal_of(&claims, operation.attempt());
+        let Some(refusal) = refused.or(earlier.map(|(_, refusal)| *refusal)) else { return Ok(()) };
+        let deferred = self.deferred.get_or_insert_with(|| Box::new((Claims::default(), refusal)));
+        deferred.0.add(operation);
+        Err(refusal.into())
+    }
+
+    /// Whether a part has read `key` before its expiry at `due_ms`, and so keeps it from expiring.
+    pub(super) fn is_preserved(&self, key: &Bytes, due_ms: u64) -> bool {
+        let preserves = |part: &TxnPart| part.clock_ms < due_ms && part.claims.preserves(key);
+        self.transactions.parts.iter().any(preserves) && !defect!(CLAIMED_KEY_EXPIRES)
+    }
+
+    pub(super) fn is_lease_claimed(&self, id: LeaseId) -> bool {
+        let claims = |part: &TxnPart| part.claims.leases.contains_key(&id.0);
+        self.transactions.parts.iter().any(claims) && !defect!(CLAIMED_LEASE_ENDS)
+    }
+
+    #[inline(never)]
+    pub(super) fn prepare(&mut self, prepare: Prepare) -> OrStop<Outcome> {
+        let Prepare { attempt, home, mut share } = prepare;
+        self.check_share(&share)?;
+        if self.transactions.parts.contains(attempt.id) {
+            return Err(Refusal::Claimed { by: attempt.id, gives_way: true }.into());
+        }
+        let mut claims = self.claims_on_keys(&share.txn)?;
+        if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
+            return Err(refusal.into());
+        }
+        let holds = Walk::of_share(&mut Live::new(self)).compares(&share.txn)?;
+        let (failure, on_failure) = self.try_branch(&share, false, &mut claims)?;
+        let (success, on_success) = self.try_branch(&share, true, &mut claims)?;
+        share.txn.compares.clear();
+        let (clock_ms, tried) = (self.work.clock_ms, vec![on_failure, on_success]);
+        let part = TxnPart { attempt, home, clock_ms, share, claims, tried };
+        self.check_part(&part)?;
+        // `Replay` relies on it: the next version of a written key is the transaction's own.
+        Live::new(self).clear(&part.share.txn.success)?;
+        Live::new(self).clear(&part.share.txn.failure)?;
+        let (record, base) = (seal(&part), self.span_point());
+        let transactions = self.transactions.to_mut();
+        transactions.note_base(base);
+        // A copy, which does not keep the log entry in memory.
+        Arc::make_mut(&mut transactions.parts).insert(&Arc::new(unseal("meta", record.clone())?));
+        self.work.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
+        self.commits.has_new_parts = true;
+        self.report(attempt.id, || Step::Prepared);
+        Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base })))
+    }
+
+    fn check_share(&self, share: &Share) -> OrStop<()> {
+        self.configured()?;
+        if self.reach_of_share(share).has_foreign {
+            return Err(self.wrong_span().into());
+        }
+        if !self.transacts_across() {
+            return Err(Refusal::NotReady.into());
+        }
+        crate::validate::share_shape(share).map_err(|what| Refusal::Malformed { what }.into())
+    }
+
+    /// Returns the claims of a part, apart from those for the entries of its intervals.
+    fn claims_on_keys(&mut self, txn: &Txn) -> Result<Claims> {
+        let mut claims = Claims::default();
+        claims.add_part(txn);
+        for at in 0..claims.keys.len() {
+            let Some(version) = self.find(&claims.keys[at].start)?.visible else { continue };
+            claims.add_lease(version.entry.lease.0, false);
+            if version.entry.expires_at_ms != 0 {
+                claims.keys[at].preserve(&version.entry);
+            }
+        }
+        for operation in txn.operations() {
+            if let TxnOperation::Put(put @ Put { lease: 1.., .. }) = operation {
+                let gains_key = lease_of(self.find(&put.key)?.visible.as_ref()).0 != put.lease;
+                claims.add_lease(put.lease, gains_key);
+            }
+        }
+        Ok(claims)
+    }
+
+    /// Runs a branch and rolls it back. Returns its trial and the hash of its results.
+    fn try_branch(
+        &mut self,
+        share: &Share,
+        succeeded: bool,
+        claims: &mut Claims,
+    ) -> Result<(Trial, u64)> {
+        // A rollback forgets it, which would slow down a deletion of many keys elsewhere.
+        let swept = self.work.swept.clone();
+        let savepoint = self.work.savepoint();
+        let mut live = Live { phase: Phase::Trying(claims), ..Live::new(self) };
+        let ran = Walk::of_share(&mut live).branch(share, succeeded);
+        self.work.roll_back(savepoint);
+        self.work.swept = swept;
+        ran.map(|(results, trial)| (trial, hash_of(&results)))
+    }
+
+    /// Refuses a part that cannot be stored now.
+    fn check_part(&self, part: &TxnPart) -> OrStop<()> {
+        let parts = &self.transactions.parts;
+        // The trials have added claims only if they have read an interval.
+        if !part.claims.intervals.is_empty()
+            && let Some(refusal) = parts.refusal_of(&part.claims, Some(part.attempt))
+        {
+            return Err(refusal.into());
+        }
+        for id in part.claims.leases.keys() {
+            // Otherwise overlapping parts could keep an overdue lease alive indefinitely.
+            if self.lease(LeaseId(*id))?.is_some_and(|it| it.expires_at_ms <= part.clock_ms) {
+                return Err(Refusal::Claimed { by: 0, gives_way: true }.into());
+            }
+        }
+        if parts.has_room_for(part) { Ok(()) } else { Err(Refusal::TooManyParts.into()) }
+    }
+
+    #[inline(never)]
+    pub(super) fn decide(&mut self, decide: &Decide) -> OrStop<Outcome> {
+        let Decide { attempt, share, votes, .. } = decide;
+        self.check_share(share)?;
+        if attempt.term != self.term && !defect!(DECIDE_IN_LATER_TERM) {
+            return Err(Refusal::TermEnded.into());
+        }
+        let succeeded = votes.iter().all(|vote| vote.holds)
+            && Walk::of_share(&mut Live::new(self)).compares(&share.txn)?;
+        let ran = self.run_share(share, succeeded, Phase::Running, votes)?;
+        let revision = ran.revision.0 - u64::from(ran.changed);
+        let base = SpanPoint { revision, ..self.span_point() };
+        let parts = votes.iter().map(|vote| vote.base.span_start).collect();
+        let decision = Decision { attempt: attempt.id, succeeded, parts, clock_ms: base.clock_ms };
+        self.report(attempt.id, || Step::Decided {
+            branch: Some(succeeded),
+            parts: decision.parts.clone(),
+            session: self.deciding_request,
+        });
+        self.work.set(Family::Meta, attempt_key(DECISION, attempt.id), Some(seal(&decision)));
+        let transactions = self.transactions.to_mut();
+        transactions.note_base(base);
+        Arc::make_mut(&mut transactions.decisions).insert(attempt.id, Arc::new(decision));
+        self.commits.has_new_decisions = true;
+        let bases = [base].into_iter().chain(votes.iter().map(|vote| vote.base)).collect();
+        Ok(self.share_outcome(ran, Across { bases, ..Across::default() }))
+    }
+
+    /// Runs a branch in one revision, unless it is refused together with the trials of `votes`.
+    fn run_share(
+        &mut self,
+        share: &Share,
+        succeeded: bool,
+        phase: Phase<'_>,
+        votes: &[Vote],
+    ) -> OrStop<TxnOutcome> {
+        let savepoint = self.work.savepoint();
+        let mut live = Live { phase, ..Live::new(self) };
+        let (results, mut trial) = Walk::of_share(&mut live).branch(share, succeeded)?;
+        let changed = live.ordinal > 0;
+        trial.steps.extend(votes.iter().flat_map(|vote| &vote.trial(succeeded).steps));
+        trial.steps.sort_by_key(|tried| tried.step);
+        if let Some(refusal) = trial.refusal() {
+            self.work.roll_back(savepoint);
+            return Err(refusal.into());
+        }
+        self.work.keep(savepoint);
+        let revision = if changed { self.next_revision() } else { self.work.revision };
+        Ok(TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() })
+    }
+
+    #[inline(never)]
+    pub(super) fn finish_part(&mut self, finish: &Finish) -> OrStop<Outcome> {
+        self.own_position(finish.position)?;
+        if !self.transactions.parts.contains(finish.attempt) && defect!(MISSING_PART_AWAITED) {
+            return Err(Refusal::NotReady.into());
+        }
+        let ran = self.end_part(finish.attempt, finish.branch)?;
+        Ok(ran.map_or(Outcome::Noop, |ran| self.share_outcome(ran, Across::default())))
+    }
+
+    /// Aborts all parts. After a change of the span, some of their keys may be foreign.
+    pub(super) fn abort_parts(&mut self) -> Result<()> {
+        let parts = self.transactions.parts.clone();
+        parts.iter().try_for_each(|part| self.end_part(part.attempt.id, None).map(drop))
+    }
+
+    /// Deletes the part of an attempt, if there is one, and runs `branch`.
+    fn end_part(&mut self, attempt: u64, branch: Option<bool>) -> Result<Option<TxnOutcome>> {
+        let parts = Arc::make_mut(&mut self.transactions.to_mut().parts);
+        let Some(part) = parts.remove(attempt) else { return Ok(None) };
+        self.work.set(Family::Meta, attempt_key(PART, attempt), None);
+        self.commits.has_ended_parts = true;
+        self.report(attempt, || Step::Finished(branch));
+        let ran = branch.map(|succeeded| self.run_part(&part, succeeded)).transpose()?;
+        self.remove_overdue(&part)?;
+        Ok(ran)
+    }
+
+    fn run_part(&mut self, part: &TxnPart, succeeded: bool) -> Result<TxnOutcome> {
+        let now_ms = std::mem::replace(&mut self.work.clock_ms, part.clock_ms);
+        let share = with_later_ttls(&part.share, now_ms.saturating_sub(part.clock_ms));
+        let ran = self.run_share(&share, succeeded, Phase::Finishing, &[]);
+        self.work.clock_ms = now_ms;
+        let ran = match ran {
+            Ok(ran) => ran,
+            Err(Stop::Refused(_)) => self.without_results(succeeded),
+            Err(Stop::Failed(error)) => return Err(error),
+        };
+        // In production, a failure would stop every replica at this entry, also after a restart.
+        if cfg!(debug_assertions) || audit::is_collecting() {
+            let hash = Some(hash_of(&ran.results)).filter(|_| !ran.results_lost);
+            let tried = part.tried.get(usize::from(succeeded)).copied();
+            assert_eq!(hash, tried, "Finish gets the results that Prepare tried");
+        }
+        Ok(ran)
+    }
+
+    /// Removes the keys that have expired while `part` preserved them.
+    fn remove_overdue(&mut self, part: &TxnPart) -> Result<()> {
+        let overdue = part.clock_ms.saturating_add(1)..=self.work.clock_ms;
+        let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms);
+        let mut keys: Vec<Bytes> =
+            part.claims.keys.iter().filter(is_due).map(|claim| claim.start.clone()).collect();
+        for claim in part.claims.intervals.iter().filter(is_due) {
+            self.work.scan(&claim.start, &claim.end, self.work.revision, |entry| {
+                keys.extend(overdue.contains(&entry.expires_at_ms).then_some(entry.key));
+                Ok(Visit::On)
+            })?;
+        }
+        keys.retain(|key| self.owns(key));
+        keys.iter().try_for_each(|key| self.find(key).and_then(|found| self.bury(found.hidden)))
+    }
+
+    pub(super) fn resolve(&self, resolve: &Resolve) -> OrStop<Outcome> {
+        if !defect!(RESOLVED_BY_PARENT) {
+            self.own_position(resolve.home)?;
+        }
+        let branch = self.transactions.decisions.get(&resolve.attempt).map(|it| it.succeeded);
+        self.report(resolve.attempt, || Step::Resolved(branch));
+        Ok(Outcome::Resolved(branch))
+    }
+
+    #[inline(never)]
+    pub(super) fn forget(&mut self, forget: &Forget) -> Outcome {
+        for attempt in &forget.attempts {
+            if Arc::make_mut(&mut self.transactions.to_mut().decisions).remove(attempt).is_some() {
+                self.work.set(Family::Meta, attempt_key(DECISION, *attempt), None);
+                self.commits.has_ended_decisions = true;
+                self.report(*attempt, || Step::Forgotten);
+            }
+        }
+        Outcome::Noop
+    }
+
+    #[inline(never)]
+    pub(super) fn replay(&self, replay: &Replay) -> OrStop<Outcome> {
+        self.check_share(&replay.share)?;
+        let ran = self.rerun_share(&replay.share, replay.succeeded, replay.base)?;
+        let ran = ran.unwrap_or_else(|| self.without_results(replay.succeeded));
+        Ok(self.share_outcome(ran, Across::default()))
+    }
+
+    /// Returns the outcome of a `Decide` whose transaction has run before, as `known` and on
+    /// `bases`. The first base is the home's.
+    pub(super) fn decided_again(
+        &self,
+        share: &Share,
+        known: TxnOutcome,
+        bases: Vec<SpanPoint>,
+    ) -> Result<Outcome> {
+        let ran = bases.first().map(|base| self.rerun_share(share, known.succeeded, *base));
+        let ran = ran.transpose()?.flatten().unwrap_or(TxnOutcome { results_lost: true, ..known });
+        Ok(self.share_outcome(ran, Across { bases, is_duplicate: true, ..Across::default() }))
+    }
+
+    fn without_results(&self, succeeded: bool) -> TxnOutcome {
+        let revision = self.work.revision;
+        TxnOutcome { succeeded, revision, results_lost: true, ..TxnOutcome::default() }
+    }
+
+    fn share_outcome(&self, ran: TxnOutcome, across: Across) -> Outcome {
+        let point =
+            SpanPoint { revision: ran.revision.0, changed: ran.changed, ..self.span_point() };
+        let across = Across { points: vec![point], ..across };
+        Outcome::Txn(TxnOutcome { across: Some(Box::new(across)), ..ran })
+    }
+
+    /// Returns the current point.
+    pub(super) fn span_point(&self) -> SpanPoint {
+        SpanPoint {
+            range: self.config.map_or(0, |config| config.range.0),
+            span_start: self.work.span.start,
+            span_end: self.work.span.end,
+            revision: self.work.revision.0,
+            index: self.index,
+            clock_ms: self.work.clock_ms,
+            changed: false,
+        }
+    }
+
+    fn own_position(&self, position: u64) -> OrStop<()> {
+        let is_own = self.configured()?.span.contains(position);
+        if is_own { Ok(()) } else { Err(self.wrong_span().into()) }
+    }
+
+    fn report(&self, attempt: u64, step: impl FnOnce() -> Step) {
+        let (span, index) = (self.work.span, self.index);
+        audit::report(|| audit::Applied { attempt: attempt.into(), span, index, step: step() });
+    }
+}
+
+/// Returns `share` with TTLs that count from `delay_ms` later.
+fn with_later_ttls(share: &Share, delay_ms: u64) -> Share {
+    let mut share = share.clone();
+    for step in share.txn.success.iter_mut().chain(&mut share.txn.failure) {
+        if let Some(
+            TxnOperation::Put(Put { ttl_ms, .. })
+            | TxnOperation::Increment(Increment { ttl_ms, .. }),
+        ) = &mut step.operation
+            && *ttl_ms != 0
+        {
+            *ttl_ms = ttl_ms.saturating_add(delay_ms);
+        }
+    }
+    share
+}
+
+/// Returns a hash of results, without the revisions and expiry times that a delay changes.
+fn hash_of(results: &[TxnResult]) -> u64 {
+    let mut hash = Xxh3::new();
+    for result in results {
+        let number = match result {
+            TxnResult::Range { more, .. } => u64::from(*more),
+            TxnResult::Delete { count, .. } => *count,
+            TxnResult::Increment(sum) => sum.cast_unsigned(),
+            _ => 0,
+        };
+        word(&mut hash, number);
+        for entry in result.entries() {
+            field(&mut hash, &entry.key);
+            field(&mut hash, &entry.value);
+            word(&mut hash, entry.version);
+            word(&mut hash, entry.lease.0);
+        }
+    }
+    hash.digest()
+}

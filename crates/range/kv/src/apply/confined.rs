@@ -1,0 +1,91 @@
+//! The rules for transactions that are confined to one range, before apply behaviour 4.
+//!
+//! Until an upgrade is finalized, a replica must apply entries exactly as those of the previous
+//! release do. This module can be deleted once no supported release lacks behaviour 4.
+
+use holdfast_model::{Span, position};
+
+use super::Applier;
+use super::reach::Survey;
+use crate::command::{Item, RangeRead, SessionTag, Txn, TxnOperation, User, tag_position};
+use crate::loose::eighth;
+use crate::sessions::Verdict;
+use crate::{Outcome, Result};
+
+/// The eighths of the ring that contain the single keys of a transaction.
+///
+/// A keyspace of eight ranges accepts a transaction that also reads a `{tag}` of another eighth,
+/// and returns no keys for it. One that may split does the same with any number of ranges, so
+/// that no split changes the result. The default excludes nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyEighths(u8);
+
+impl KeyEighths {
+    /// Returns the eighths of the keys in all branches of `txn`. Cost: one hash per key.
+    pub fn of(txn: &Txn) -> Self {
+        let compared = txn.compares.iter().filter(|compare| compare.end.is_empty());
+        let mut bits = compared.fold(0, |bits, compare| bits | eighth_bit(&compare.key));
+        for step in txn.success.iter().chain(&txn.failure) {
+            bits |= match &step.operation {
+                Some(TxnOperation::Get(get)) => eighth_bit(&get.key),
+                Some(TxnOperation::Put(put)) => eighth_bit(&put.key),
+                Some(TxnOperation::Delete(delete)) => eighth_bit(&delete.key),
+                Some(TxnOperation::Increment(increment)) => eighth_bit(&increment.key),
+                Some(TxnOperation::Txn(nested)) => Self::of(nested).0,
+                Some(TxnOperation::Range(_) | TxnOperation::DeleteRange(_)) | None => 0,
+            };
+        }
+        Self(bits)
+    }
+
+    /// Whether the transaction has keys, and `read` lies within a `{tag}` of another eighth.
+    pub fn excludes(self, read: &RangeRead) -> bool {
+        self.0 != 0
+            && !read.covers_all
+            && tag_position(&read.start, &read.end).is_some()
+            && self.0 & eighth_bit(&read.start) == 0
+    }
+}
+
+fn eighth_bit(key: &[u8]) -> u8 {
+    1 << eighth(position(key))
+}
+
+impl Applier<'_> {
+    /// Returns the eighths to which the range limits the reads of a confined transaction.
+    pub(super) fn eighths_of(&self, txn: &Txn) -> KeyEighths {
+        if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
+    }
+
+    /// Records that `txn` has run, if a split could separate its keys.
+    pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
+        let mut survey = Survey { lacks_keys: eighths.0 == 0, ..Survey::new(Span::ALL) };
+        survey.txn(txn, eighths);
+        if let Some(position) = survey.first.filter(|_| survey.is_loose) {
+            self.work.loose.mark_transaction(position);
+        }
+    }
+
+    /// Refuses an item with a key outside the span, and changes nothing.
+    ///
+    /// The exception is the retry of a transaction that ran before a split divided its keys. No
+    /// range will serve it again, so a refusal would tell its client that it never ran. It gets
+    /// its answer without the results, for which no key has to be read.
+    pub(super) fn foreign_item(
+        &mut self,
+        tag: &SessionTag,
+        item: &Item,
+        user: Option<&User>,
+    ) -> Result<Outcome> {
+        if !self.transacts_across()
+            && let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
+            && self.reach(operation).has_own
+            && self.sessions.belongs_to(client, user.map(|user| &user.name))
+            && let payload = operation.payload_hash_in(&mut self.work.arena)
+            && let Ok(Verdict::Answered(kept)) = self.sessions.verdict(client, item.seq, payload)
+        {
+            return self.answered_again(&kept, operation);
+        }
+        Ok(Outcome::Refused(self.wrong_span()))
+    }
+}

@@ -1,0 +1,225 @@
+//! The two-phase commit of a transaction across ranges.
+//!
+//! The range of a transaction's first key is its *home*. Every other range stores a *part* with
+//! [`Prepare`] and returns a [`Vote`]. The transaction happens when the home applies [`Decide`].
+//! [`Finish`] then runs the chosen branch in each part.
+//!
+//! `Prepare`, `Decide` and `Replay` must be [planned](super::Command::planned_for) for the epoch
+//! for which the shares were divided. Only `Decide` runs in a session. `Finish`, `Resolve` and
+//! `Forget` work at every apply behaviour, and in a suspended range.
+
+use holdfast_model::{LogIndex, Revision, Span};
+use prost::Message;
+
+use super::Txn;
+use crate::ReadPoint;
+
+/// Maximum number of parts that a range stores.
+pub const PARTS_MAX: usize = 1_024;
+/// Maximum size of those parts together, bytes.
+pub const PARTS_BYTES_MAX: usize = 64 << 20;
+
+/// One attempt to commit a transaction. An older attempt sorts before a younger one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Attempt {
+    /// Wall time of the request's first attempt, milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub age_ms: u64,
+    /// A random ID.
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// The term in which its coordinator leads the home.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}
+
+/// The compares and steps of a transaction that belong to one range.
+#[derive(Clone, PartialEq, Message)]
+pub struct Share {
+    /// It has no nested transactions, and compares only single keys.
+    #[prost(message, required, tag = "1")]
+    pub txn: Txn,
+    /// For each step of `txn.success`, its index in the whole transaction.
+    #[prost(uint32, repeated, tag = "2")]
+    pub success_steps: Vec<u32>,
+    /// The same for `txn.failure`.
+    #[prost(uint32, repeated, tag = "3")]
+    pub failure_steps: Vec<u32>,
+    /// Whether reads of intervals without a `{tag}` are claimed, but return no entries.
+    #[prost(bool, tag = "4")]
+    pub defers_wide_reads: bool,
+}
+
+/// Claims the keys of a share and tries both branches. Its outcome is
+/// [`Outcome::Voted`](crate::Outcome::Voted). It must be repeated only after a refusal.
+#[derive(Clone, PartialEq, Message)]
+pub struct Prepare {
+    /// The attempt.
+    #[prost(message, required, tag = "1")]
+    pub attempt: Attempt,
+    /// The position of the transaction's first key.
+    #[prost(fixed64, tag = "2")]
+    pub home: u64,
+    /// The range's share.
+    #[prost(message, required, tag = "3")]
+    pub share: Share,
+}
+
+/// Chooses the branch, runs the home's share, and stores the decision. Its outcome is
+/// [`Outcome::Txn`](crate::Outcome::Txn). A refusal or a duplicate aborts the attempt.
+#[derive(Clone, PartialEq, Message)]
+pub struct Decide {
+    /// The attempt.
+    #[prost(message, required, tag = "1")]
+    pub attempt: Attempt,
+    /// The [hash](super::Operation::payload_hash) of the whole transaction.
+    #[prost(fixed64, tag = "2")]
+    pub payload: u64,
+    /// The home's share.
+    #[prost(message, required, tag = "3")]
+    pub share: Share,
+    /// The vote of each part.
+    #[prost(message, repeated, tag = "4")]
+    pub votes: Vec<Vote>,
+}
+
+/// Runs a branch of a part and deletes the part. Its outcome is
+/// [`Outcome::Txn`](crate::Outcome::Txn), or `Noop` for an abort or a missing part.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Finish {
+    /// The ID of the attempt.
+    #[prost(fixed64, tag = "1")]
+    pub attempt: u64,
+    /// A position of the part's range.
+    #[prost(fixed64, tag = "2")]
+    pub position: u64,
+    /// Whether all compares held; `None` aborts.
+    #[prost(bool, optional, tag = "3")]
+    pub branch: Option<bool>,
+}
+
+/// Returns a decision as [`Outcome::Resolved`](crate::Outcome::Resolved). It must not be proposed
+/// while the attempt is running.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Resolve {
+    /// The ID of the attempt.
+    #[prost(fixed64, tag = "1")]
+    pub attempt: u64,
+    /// The position of the transaction's first key.
+    #[prost(fixed64, tag = "2")]
+    pub home: u64,
+}
+
+/// Deletes decisions whose parts have all confirmed [`Finish`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Forget {
+    /// The IDs of the attempts. Unknown ones are ignored.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub attempts: Vec<u64>,
+}
+
+/// Rebuilds the results of a finished share from history, and changes nothing. Its outcome is
+/// [`Outcome::Txn`](crate::Outcome::Txn). It cannot tell a commit from an abort.
+#[derive(Clone, PartialEq, Message)]
+pub struct Replay {
+    /// The range's share.
+    #[prost(message, required, tag = "1")]
+    pub share: Share,
+    /// Whether all compares held.
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+    /// The state on which the share ran, in this range or in an ancestor.
+    #[prost(message, required, tag = "3")]
+    pub base: SpanPoint,
+}
+
+/// The response of a part to [`Prepare`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Vote {
+    /// Whether the part's compares hold.
+    #[prost(bool, tag = "1")]
+    pub holds: bool,
+    /// The trial of the branch for compares that hold.
+    #[prost(message, required, tag = "2")]
+    pub success: Trial,
+    /// The trial of the other branch.
+    #[prost(message, required, tag = "3")]
+    pub failure: Trial,
+    /// The state on which the part runs.
+    #[prost(message, required, tag = "4")]
+    pub base: SpanPoint,
+}
+
+impl Vote {
+    /// Returns the trial of a branch.
+    pub fn trial(&self, succeeded: bool) -> &Trial {
+        if succeeded { &self.success } else { &self.failure }
+    }
+}
+
+/// The effects of a branch of one share on the limits of the whole transaction.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Trial {
+    /// The steps that count toward a limit, and the step that was refused.
+    #[prost(message, repeated, tag = "1")]
+    pub steps: Vec<TriedStep>,
+}
+
+/// One step of a [`Trial`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct TriedStep {
+    /// Its index in the whole transaction.
+    #[prost(uint32, tag = "1")]
+    pub step: u32,
+    /// The size of its result, bytes.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The number of keys that it removes from an interval.
+    #[prost(uint64, tag = "3")]
+    pub keys: u64,
+    /// The code of its refusal, as sessions store it; 0 if it ran.
+    #[prost(uint32, tag = "4")]
+    pub refusal: u32,
+    /// The limit that the refusal reports.
+    #[prost(uint64, tag = "5")]
+    pub detail: u64,
+}
+
+/// A read point, with the range and the span that it belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct SpanPoint {
+    /// The ID of the range.
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+    /// First position of the span.
+    #[prost(fixed64, tag = "2")]
+    pub span_start: u64,
+    /// First position after the span; 0 means the top of the ring.
+    #[prost(fixed64, tag = "3")]
+    pub span_end: u64,
+    /// The revision.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The log index.
+    #[prost(uint64, tag = "5")]
+    pub index: u64,
+    /// Range time, milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub clock_ms: u64,
+    /// Whether the transaction made this revision.
+    #[prost(bool, tag = "7")]
+    pub changed: bool,
+}
+
+impl SpanPoint {
+    /// Returns the span.
+    pub fn span(&self) -> Span {
+        Span { start: self.span_start, end: self.span_end }
+    }
+
+    /// Returns the read point.
+    pub fn point(&self) -> ReadPoint {
+        let Self { revision, index, clock_ms, .. } = *self;
+        ReadPoint { revision: Revision(revision), index: LogIndex(index), clock_ms }
+    }
+}

@@ -1,0 +1,90 @@
+//! The parts and decisions of transactions, as readers see them.
+//!
+//! Apply shows a part before the batch that stores it, and hides it after the batch that deletes
+//! it. A set that is shown both before and after a read point is loaded therefore contains every
+//! part of that point.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwapOption;
+use holdfast_model::RangeEpoch;
+
+use super::Reader;
+use crate::transactions::Transactions;
+use crate::{Decision, Error, Parts, ReadPoint, Result};
+
+/// The parts whose claims readers must respect.
+#[derive(Default)]
+pub(crate) struct ShownParts {
+    /// `None` while a snapshot replaces the state.
+    parts: ArcSwapOption<Parts>,
+    /// Grows with every change. It is even if the range is known to have no parts.
+    version: AtomicU64,
+}
+
+impl ShownParts {
+    /// Replaces the parts. Only the state machine calls it.
+    pub fn show(&self, parts: Option<Arc<Parts>>) {
+        let may_have_parts = parts.as_ref().is_none_or(|parts| !parts.is_empty());
+        self.parts.store(parts);
+        let even = (self.version.load(Ordering::SeqCst) | 1) + 1;
+        self.version.store(even + u64::from(may_have_parts), Ordering::SeqCst);
+    }
+}
+
+impl Reader {
+    /// Whether the range may store a part. Cost: one atomic load.
+    #[inline]
+    pub fn has_parts(&self) -> bool {
+        self.claims_version() & 1 == 1
+    }
+
+    /// Returns a number that changes whenever [`Reader::parts`] does.
+    #[inline]
+    pub fn claims_version(&self) -> u64 {
+        self.shared.parts.version.load(Ordering::SeqCst)
+    }
+
+    /// Returns the stored parts; none while a snapshot replaces the state.
+    pub fn parts(&self) -> Arc<Parts> {
+        self.shared.parts.parts.load_full().unwrap_or_default()
+    }
+
+    /// Returns the newest read point, and at least the parts that are stored at that point.
+    ///
+    /// # Errors
+    /// [`Error::WrongSpan`] while a snapshot replaces the state.
+    #[inline]
+    pub fn point_with_parts(&self) -> Result<(ReadPoint, Option<Arc<Parts>>)> {
+        // It repeats only if apply has changed the parts between two loads.
+        loop {
+            let version = self.claims_version();
+            let withdrawn = || Error::WrongSpan { epoch: RangeEpoch(0) };
+            let load = || self.shared.parts.parts.load_full().ok_or_else(withdrawn);
+            let parts = (version & 1 == 1).then(load).transpose()?;
+            let point = self.point();
+            if self.claims_version() == version {
+                return Ok((point, parts));
+            }
+        }
+    }
+
+    /// Returns the stored decisions, by the ID of their attempt.
+    pub fn decisions(&self) -> Arc<BTreeMap<u64, Arc<Decision>>> {
+        self.shared.published.load().transactions.decisions.clone()
+    }
+
+    /// Whether the parts and decisions in memory equal the stored ones. Only tests ask for it.
+    ///
+    /// # Errors
+    /// As [`Reader::state_hash`].
+    pub fn claims_match_stored_parts(&self) -> Result<bool> {
+        let (point, published) = (self.point(), self.shared.published.load_full());
+        let (stored, shown) = (Transactions::load(&self.engine, point)?, self.parts());
+        self.check_settled(point, &published)?;
+        let Transactions { parts, decisions, .. } = &published.transactions;
+        Ok(stored.parts == *parts && stored.parts == shown && stored.decisions == *decisions)
+    }
+}

@@ -1,0 +1,189 @@
+//! The parts and decisions that a range stores for transactions across ranges.
+//!
+//! They are kept in memory as a whole, and written through to the `meta` family.
+//!
+//! Invariant: the claims of two stored parts do not conflict.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_lsm::{Engine, Family, ReadPoint};
+use holdfast_model::Revision;
+use prost::Message;
+
+use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, SpanPoint};
+use crate::records::{DECISION, Mark, PART, attempt_key, unseal};
+use crate::{Claims, Refusal, Result};
+
+/// Range time for which automatic compaction spares the state on which a share ran. The
+/// coordinator reads wide intervals and lost results there.
+const BASE_KEPT_MS: u64 = 10_000;
+/// Minimum range time between two recorded bases.
+const BASE_SPACING_MS: u64 = 1_000;
+
+/// A share of a transaction that waits for its decision.
+#[derive(Clone, PartialEq, Message)]
+pub struct TxnPart {
+    /// The attempt.
+    #[prost(message, required, tag = "1")]
+    pub attempt: Attempt,
+    /// The position of the transaction's first key.
+    #[prost(fixed64, tag = "2")]
+    pub home: u64,
+    /// Range time of its `Prepare`, milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub clock_ms: u64,
+    /// Its steps. The compares are not stored.
+    #[prost(message, required, tag = "4")]
+    pub share: Share,
+    /// Its claims.
+    #[prost(message, required, tag = "5")]
+    pub claims: Claims,
+    /// Hashes of the results that `Prepare` got for the failure and the success branch.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub(crate) tried: Vec<u64>,
+}
+
+/// A committed attempt, of which some parts may not have finished. An abort has no record.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Decision {
+    /// The ID of the attempt.
+    #[prost(fixed64, tag = "1")]
+    pub attempt: u64,
+    /// Whether all compares held.
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+    /// A position of each part.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub parts: Vec<u64>,
+    /// Range time of its `Decide`, milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub clock_ms: u64,
+}
+
+/// The parts of a range at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Parts {
+    by_attempt: BTreeMap<u64, Arc<TxnPart>>,
+    bytes: usize,
+}
+
+/// The state of a range's transactions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Transactions {
+    pub parts: Arc<Parts>,
+    pub decisions: Arc<BTreeMap<u64, Arc<Decision>>>,
+    /// Recent bases of shares, ascending. They only advise the leader, and are not replicated.
+    bases: Vec<Mark>,
+}
+
+impl Parts {
+    /// Returns the parts, by the ID of their attempt.
+    pub fn iter(&self) -> impl Iterator<Item = &TxnPart> {
+        self.by_attempt.values().map(Arc::as_ref)
+    }
+
+    /// Returns the number of parts.
+    pub fn len(&self) -> usize {
+        self.by_attempt.len()
+    }
+
+    /// Whether there is no part.
+    pub fn is_empty(&self) -> bool {
+        self.by_attempt.is_empty()
+    }
+
+    /// Whether the attempt with this ID has a part.
+    pub fn contains(&self, attempt: u64) -> bool {
+        self.by_attempt.contains_key(&attempt)
+    }
+
+    /// Returns the part of the attempt with this ID.
+    pub fn get(&self, attempt: u64) -> Option<&TxnPart> {
+        self.by_attempt.get(&attempt).map(Arc::as_ref)
+    }
+
+    /// Returns the parts whose claims conflict with `claims`.
+    pub fn conflicting(&self, claims: &Claims) -> impl Iterator<Item = &TxnPart> {
+        self.iter().filter(|part| claims.conflicts(&part.claims))
+    }
+
+    /// Returns [`Refusal::Claimed`] if the [claims](Claims::of) of `operation` are not free.
+    pub fn refusal(&self, operation: &Operation) -> Option<Refusal> {
+        self.refusal_of(&Claims::of(operation), operation.attempt())
+    }
+
+    /// Returns the same for the claims of an attempt, or of an operation without one.
+    pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
+        let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
+        let gives_way = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
+        let is_ignored = own.is_none() && defect!(WRITE_IGNORES_CLAIM);
+        (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, gives_way })
+    }
+
+    /// Whether a part preserves a key that is due at range time `clock_ms`.
+    pub(crate) fn has_overdue(&self, clock_ms: u64) -> bool {
+        self.iter().any(|part| part.claims.is_overdue(clock_ms))
+    }
+
+    pub(crate) fn has_room_for(&self, part: &TxnPart) -> bool {
+        self.len() < PARTS_MAX && self.bytes + part.encoded_len() <= PARTS_BYTES_MAX
+    }
+
+    /// Adds a part, unless its attempt has one.
+    pub(crate) fn insert(&mut self, part: &Arc<TxnPart>) {
+        self.by_attempt.entry(part.attempt.id).or_insert_with(|| {
+            self.bytes += part.encoded_len();
+            part.clone()
+        });
+    }
+
+    pub(crate) fn remove(&mut self, attempt: u64) -> Option<Arc<TxnPart>> {
+        self.by_attempt.remove(&attempt).inspect(|part| self.bytes -= part.encoded_len())
+    }
+
+    pub(crate) fn union(&self, other: &Self) -> Self {
+        let mut both = self.clone();
+        other.by_attempt.values().for_each(|part| both.insert(part));
+        both
+    }
+}
+
+impl Transactions {
+    /// Reads the parts and decisions of the engine's state at `point`.
+    pub fn load(engine: &Engine, point: ReadPoint) -> Result<Self> {
+        let records = |prefix| {
+            let bound = |attempt| std::ops::Bound::<Bytes>::Included(attempt_key(prefix, attempt));
+            engine.scan(Family::Meta, (bound(0), bound(u64::MAX)), point, false)
+        };
+        let (mut parts, mut decisions) = (Parts::default(), BTreeMap::new());
+        for found in records(PART)? {
+            parts.insert(&Arc::new(unseal("meta", found?.1.value)?));
+        }
+        for found in records(DECISION)? {
+            let decision: Decision = unseal("meta", found?.1.value)?;
+            decisions.insert(decision.attempt, Arc::new(decision));
+        }
+        Ok(Self { parts: Arc::new(parts), decisions: Arc::new(decisions), bases: Vec::new() })
+    }
+
+    /// Records that a share runs on `base`.
+    pub fn note_base(&mut self, SpanPoint { clock_ms, revision, .. }: SpanPoint) {
+        self.bases.retain(|base| is_recent(base, clock_ms));
+        let is_apart = |last: &Mark| clock_ms.saturating_sub(last.clock_ms) >= BASE_SPACING_MS;
+        if self.bases.last().is_none_or(is_apart) {
+            self.bases.push(Mark { clock_ms, revision });
+        }
+    }
+
+    /// Returns the oldest revision that a coordinator is likely to read at range time `now_ms`.
+    pub fn oldest_base(&self, now_ms: u64) -> Option<Revision> {
+        self.bases.iter().find(|base| is_recent(base, now_ms)).map(|base| Revision(base.revision))
+    }
+}
+
+fn is_recent(base: &Mark, now_ms: u64) -> bool {
+    now_ms.saturating_sub(base.clock_ms) < BASE_KEPT_MS + BASE_SPACING_MS
+}
