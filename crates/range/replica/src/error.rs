@@ -106,6 +106,12 @@ pub enum ProposeError {
     /// Not appended: the deadline passed first.
     #[error("deadline exceeded before the command was proposed")]
     Deadline,
+    /// Not executed: a transaction across ranges kept its keys claimed until the deadline.
+    #[error("deadline exceeded while waiting for a transaction")]
+    Claimed,
+    /// Not executed: this attempt of a transaction has to be aborted in favour of another request.
+    #[error("the transaction gave way to another request")]
+    GaveWay,
     /// The command may have been carried out, or may still be. Retry only in a session.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
@@ -146,6 +152,9 @@ pub enum ReadError {
     /// The deadline passed first.
     #[error("deadline exceeded")]
     Deadline,
+    /// A transaction across ranges kept its keys claimed until the deadline.
+    #[error("deadline exceeded while waiting for a transaction")]
+    Claimed,
     /// The bound on waiting reads of this range is reached.
     #[error("overloaded: too many reads are waiting")]
     Overloaded,

@@ -304,7 +304,7 @@ fn read_error_info(error: &ReadError) -> ErrorInfo {
         ReadError::NoQuorum(_) => ErrorCode::NoQuorum,
         ReadError::TooStale { .. } => ErrorCode::TooStale,
         ReadError::Behind { .. } => ErrorCode::NotReady,
-        ReadError::Deadline => ErrorCode::Deadline,
+        ReadError::Deadline | ReadError::Claimed => ErrorCode::Deadline,
         ReadError::Overloaded => ErrorCode::Overloaded,
         ReadError::Stopped => ErrorCode::NotHere,
     };

@@ -14,6 +14,7 @@
 
 mod admission;
 mod capture;
+mod contention;
 mod defragment;
 mod deps;
 mod elections;
@@ -48,6 +49,7 @@ mod status;
 mod unapplied;
 
 pub use admission::{Admission, Permit};
+pub use contention::{ClaimWait, DecisionHold, Waited};
 pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{Force, highest_term};
@@ -68,7 +70,7 @@ pub use peers::{
     PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotSource, SnapshotTurn,
 };
 pub use probes::ProbeBudget;
-pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, grows};
+pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, ends_transactions, grows};
 pub use raft::transfers::SnapshotProgress;
 pub use read::{Bound, ReadLevel, ReadRequest, ReadView};
 pub use renewals::Renewed;

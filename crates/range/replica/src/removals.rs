@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_kv::command::{EtcdOperation, EtcdTxn, Operation, Txn, TxnOperation};
-use holdfast_kv::{Command, EtcdResult, Outcome, Reader, TxnResult};
+use holdfast_kv::command::{EtcdOperation, EtcdTxn, Operation, Share, Txn, TxnOperation};
+use holdfast_kv::{Command, EtcdResult, Outcome, Parts, Reader, TxnResult};
 use holdfast_lsm::Cached;
 use holdfast_model::LeaseId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
@@ -40,7 +40,7 @@ impl IntervalKeys {
         for (item, outcome) in command.items.iter().zip(outcomes) {
             let removed = match (&item.operation, outcome) {
                 (Some(Operation::DeleteRange(_)), Outcome::Applied(done)) => done.count,
-                (Some(Operation::Txn(_)), Outcome::Txn(done)) => removed_by(&done.results),
+                (_, Outcome::Txn(done)) => removed_by(&done.results),
                 (Some(Operation::Etcd(_)), Outcome::Etcd(done)) => removed_by_etcd(&done.results),
                 _ => continue,
             };
@@ -57,10 +57,15 @@ pub(crate) fn keys_removed(
     reader: &Reader,
     intervals: &IntervalKeys,
 ) -> Option<u64> {
-    sum(command, intervals.get(), |lease| match reader.lease_cached(lease) {
-        Ok(Cached::Answer(lease)) => Some(lease.map_or(0, |lease| lease.attached)),
-        Ok(Cached::NeedsIo) | Err(_) => None,
-    })
+    sum(
+        command,
+        || reader.parts(),
+        intervals.get(),
+        |lease| match reader.lease_cached(lease) {
+            Ok(Cached::Answer(lease)) => Some(lease.map_or(0, |lease| lease.attached)),
+            Ok(Cached::NeedsIo) | Err(_) => None,
+        },
+    )
 }
 
 /// Does the work of [`keys_removed`] if leases are not in memory: reads them on a thread of
@@ -75,11 +80,16 @@ pub(crate) async fn read_keys_removed(
     let reader = reader.clone();
     let of_interval = intervals.get();
     let read = move || {
-        sum(&command, of_interval, |lease| match reader.lease(lease) {
-            Ok(lease) => Some(lease.map_or(0, |lease| lease.attached)),
-            // Apply meets the same error and reports it.
-            Err(_) => None,
-        })
+        sum(
+            &command,
+            || reader.parts(),
+            of_interval,
+            |lease| match reader.lease(lease) {
+                Ok(lease) => Some(lease.map_or(0, |lease| lease.attached)),
+                // Apply meets the same error and reports it.
+                Err(_) => None,
+            },
+        )
     };
     reads.run_if_room(read).await.ok().flatten().unwrap_or(KEYS_PER_ENTRY_MAX / 8)
 }
@@ -87,16 +97,23 @@ pub(crate) async fn read_keys_removed(
 /// Returns the sum over all operations; `None` if `attached` does not know the keys of some lease.
 fn sum(
     command: &Command,
+    parts: impl Fn() -> Arc<Parts>,
     of_interval: u64,
     attached: impl Fn(LeaseId) -> Option<u64>,
 ) -> Option<u64> {
     let operations = command.items.iter().filter_map(|item| item.operation.as_ref());
+    let of_share = |share: Option<&Share>| {
+        if share.is_some_and(|share| removes_interval(&share.txn)) { of_interval } else { 0 }
+    };
     let mut removed = operations.map(|operation| match operation {
         Operation::LeaseRevoke(revoke) => attached(LeaseId(revoke.id)),
         Operation::DeleteRange(_) => Some(of_interval),
         Operation::Txn(txn) if removes_interval(txn) => Some(of_interval),
         Operation::Etcd(txn) if etcd_removes_interval(txn) => Some(of_interval),
-        _ => Some(0),
+        Operation::Finish(finish) => {
+            Some(of_share(parts().get(finish.attempt).map(|part| &part.share)))
+        }
+        other => Some(of_share(other.share())),
     });
     removed.try_fold(0, |sum: u64, keys| Some(sum.saturating_add(keys?)))
 }
@@ -147,7 +164,9 @@ mod tests {
     fn a_revoke_counts_for_what_is_attached_and_an_interval_for_a_part_of_an_entry() {
         let attached = |lease: LeaseId| (lease.0 < 3).then_some(lease.0 * 1_000);
         let revoke = |id| Operation::from(LeaseRevoke { id });
-        let keys = |operations: Vec<Operation>| sum(&Command::batch(operations), 500, attached);
+        let keys = |operations: Vec<Operation>| {
+            sum(&Command::batch(operations), Arc::default, 500, attached)
+        };
         assert_eq!(keys(vec![revoke(1), Put::default().into(), revoke(2)]), Some(3_000));
         assert_eq!(keys(vec![revoke(1), revoke(3)]), None, "it has to be read");
         let delete = |range_end: &'static str| {

@@ -18,11 +18,13 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         Operation::Put(put) => ttl(put.ttl_ms),
         Operation::Increment(increment) => ttl(increment.ttl_ms),
         Operation::Txn(txn) => of_transaction(txn),
+        Operation::Decide(decide) => of_transaction(&decide.share.txn),
         Operation::LeaseGrant(grant) => Some(grant.ttl_ms),
-        // These may hand a lock to a waiter, whose TTL they do not name.
+        // These may hand a lock to a waiter or run stored steps, whose TTLs they do not name.
         Operation::LeaseRevoke(_)
         | Operation::LockAcquire(_)
         | Operation::LockRelease(_)
+        | Operation::Finish(_)
         | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
         // Anything may have expired while the range was suspended.
         Operation::Resume(_) => Some(0),
@@ -46,6 +48,10 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Import(_)
         | Operation::Advance(_)
         | Operation::Split(_)
+        | Operation::Prepare(_)
+        | Operation::Resolve(_)
+        | Operation::Forget(_)
+        | Operation::Replay(_)
         | Operation::Noop(()) => None,
     };
     command.items.iter().filter_map(|item| item.operation.as_ref()).filter_map(of_operation).min()

@@ -43,7 +43,7 @@ pub struct PendingMark {
 }
 
 /// The place of a cut in one range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marked {
     /// The revision of the range at the mark.
     pub revision: Revision,
@@ -51,6 +51,10 @@ pub struct Marked {
     pub clock_ms: u64,
     /// The span of the range at the mark.
     pub span: Span,
+    /// The attempts of transactions that have a part in the range at the mark.
+    pub parts: Vec<u64>,
+    /// The attempts whose decision the range stores at the mark.
+    pub decisions: Vec<u64>,
 }
 
 /// The reason why a range has no valid mark.
@@ -132,9 +136,13 @@ impl PendingMark {
         if committed.term != self.term {
             return Err(MarkError::LeaderChanged);
         }
-        match committed.outcomes.first() {
-            Some(&Outcome::Marked { revision, clock_ms, span }) => {
-                Ok(Marked { revision, clock_ms, span })
+        match committed.outcomes.into_iter().next() {
+            // The cut would hide a key that a later transaction requires.
+            Some(Outcome::Marked { has_overdue_part: true, .. }) => Err(MarkError::Failed(
+                "an unfinished transaction uses a key that has expired".into(),
+            )),
+            Some(Outcome::Marked { revision, clock_ms, span, parts, decisions, .. }) => {
+                Ok(Marked { revision, clock_ms, span, parts, decisions })
             }
             Some(Outcome::Refused(refusal)) => Err(MarkError::Failed(refusal.to_string())),
             _ => Err(MarkError::Failed("its mark had an unexpected outcome".into())),

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use holdfast_kv::{Command, Operation};
 
+use super::operations;
+
 /// The overload at which commands that make data grow are refused.
 const OVERLOAD_MILLI: u32 = 1_000;
 /// Longest delay of a command while flushes and compactions are behind, short of a refusal.
@@ -101,7 +103,14 @@ pub fn grows(command: &Command) -> bool {
         }
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
-        Operation::Delete(_)
+        Operation::Prepare(prepare) => prepare.share.txn.stores(),
+        Operation::Decide(decide) => decide.share.txn.stores(),
+        // The data of a `Finish` was admitted with its `Prepare`.
+        Operation::Finish(_)
+        | Operation::Resolve(_)
+        | Operation::Forget(_)
+        | Operation::Replay(_)
+        | Operation::Delete(_)
         | Operation::DeleteRange(_)
         | Operation::Renew(_)
         | Operation::LeaseRevoke(_)
@@ -124,7 +133,15 @@ pub fn grows(command: &Command) -> bool {
         | Operation::Split(_)
         | Operation::Noop(()) => false,
     };
-    command.items.iter().filter_map(|item| item.operation.as_ref()).any(operation_grows)
+    operations(command).any(operation_grows)
+}
+
+/// Whether a command only brings transactions across ranges to their end. No limit refuses it,
+/// since keys stay claimed until then.
+pub fn ends_transactions(command: &Command) -> bool {
+    use Operation::{Finish, Forget, Resolve};
+    !command.items.is_empty()
+        && operations(command).all(|one| matches!(one, Finish(_) | Resolve(_) | Forget(_)))
 }
 
 #[cfg(test)]

@@ -10,21 +10,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_kv::command::Split;
-use holdfast_kv::{Command, Outcome, ReadPoint, Reader};
+use holdfast_kv::{Command, Operation, Outcome, ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Term};
 use holdfast_runtime::{Deadline, Pool, sleep};
 use openraft::errors::ForwardToLeader;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use self::gate::ClosedGate;
 pub use self::gate::{Gate, MarkError, Marked, PendingMark};
-pub use self::growth::grows;
 use self::growth::pause;
 pub(crate) use self::growth::{Growth, NoGrowth};
+pub use self::growth::{ends_transactions, grows};
 pub(crate) use self::packer::Packer;
 use crate::admission::{Admission, Permit};
 use crate::error::ProposeError;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, Role};
 use crate::options::PROPOSALS_WAITING_MAX;
 use crate::raft::types::TypeConfig;
 use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
@@ -176,10 +177,13 @@ impl Proposer {
             found if grows(command) => self.slow_down(found, deadline).await?,
             _ => {}
         }
-        let permits = self.admit(command.weight() as u64)?;
+        let permits = match self.admit(command.weight() as u64) {
+            Err(_) if ends_transactions(command) => None,
+            permits => Some(permits?),
+        };
         let claim = Arc::new(Claim::default());
-        let (sender, outcome) = oneshot::channel();
-        let answer = Answer { sender, _permits: Some(permits) };
+        let (sender, mut outcome) = oneshot::channel();
+        let answer = Answer { sender, _permits: permits };
         let keys_removed = match keys_removed(command, &self.reader, &self.intervals) {
             Some(keys) => keys,
             None => {
@@ -198,14 +202,18 @@ impl Proposer {
             claim: claimed,
             answer,
         };
-        let queued = request_queue::try_send(&self.queue, &self.reader, Box::new(proposal));
-        queued.map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => {
-                overloaded("too many commands are queued for the range")
+        match request_queue::try_send(&self.queue, &self.reader, Box::new(proposal)) {
+            Ok(()) => {}
+            Err(TrySendError::Full(proposal)) if ends_transactions(command) => {
+                let queued = Box::pin(deadline.limit(self.queue.send(proposal))).await;
+                queued.map_err(|_| ProposeError::Deadline)?.map_err(|_| ProposeError::Stopped)?;
             }
-            mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
-        })?;
-        match deadline.limit(outcome).await {
+            Err(TrySendError::Full(_)) => {
+                return Err(overloaded("too many commands are queued for the range"));
+            }
+            Err(TrySendError::Closed(_)) => return Err(ProposeError::Stopped),
+        }
+        match deadline.limit(&mut outcome).await {
             Ok(Ok(outcome)) => {
                 if let (Ok(committed), 1..) = (&outcome, keys_removed) {
                     self.intervals.learn(command, &committed.outcomes);
@@ -213,7 +221,27 @@ impl Proposer {
                 outcome
             }
             Ok(Err(_)) => Err(claim.stopped()),
-            Err(_) => Err(claim.expired()),
+            Err(_) => match (claim.expired(), operations(command).next()) {
+                (ProposeError::Unknown(_), Some(Operation::Decide(decide))) => {
+                    Box::pin(self.await_decision(outcome, Term(decide.attempt.term))).await
+                }
+                (error, _) => Err(error),
+            },
+        }
+    }
+
+    /// Waits for the outcome of a proposed `Decide`, as long as this replica leads in its `term`.
+    async fn await_decision(
+        &self,
+        outcome: oneshot::Receiver<Result<Committed, ProposeError>>,
+        term: Term,
+    ) -> Result<Committed, ProposeError> {
+        let lost = ProposeError::Unknown("leadership was lost while the request was in flight");
+        let mut leaders = self.leadership.watch();
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome.unwrap_or(Err(lost)),
+            _ = leaders.wait_for(|now| now.role != Role::Leader || now.term != term) => Err(lost),
         }
     }
 
@@ -297,7 +325,12 @@ impl Proposer {
     }
 }
 
-fn overloaded(budget: &'static str) -> ProposeError {
+/// Returns the operations of a command.
+pub(crate) fn operations(command: &Command) -> impl Iterator<Item = &Operation> {
+    command.items.iter().filter_map(|item| item.operation.as_ref())
+}
+
+pub(crate) fn overloaded(budget: &'static str) -> ProposeError {
     ProposeError::Overloaded { budget, retry_after: RETRY_AFTER }
 }
 

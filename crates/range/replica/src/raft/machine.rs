@@ -28,6 +28,7 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::{Notify, watch};
 
 use crate::capture::Captures;
+use crate::contention::Contention;
 use crate::deps::ApplyPools;
 use crate::health::Health;
 use crate::leadership::Leadership;
@@ -120,6 +121,7 @@ pub(crate) struct Progress {
     /// Notified when a read waits for the range clock to go on.
     pub(crate) clock_wanted: Notify,
     pub(crate) captures: Captures,
+    pub(crate) contention: Arc<Contention>,
     pub(crate) seed_wait: SeedWait,
     /// Snapshots installed since the replica was opened.
     pub(crate) snapshots_installed: AtomicU64,
@@ -140,6 +142,7 @@ impl Progress {
             looked_up: watch::Sender::new(()),
             clock_wanted: Notify::new(),
             captures: Captures::default(),
+            contention: Arc::default(),
             seed_wait: SeedWait::default(),
             snapshots_installed: AtomicU64::new(0),
             hub,
@@ -156,6 +159,8 @@ impl Progress {
         let before = self.epoch.swap(epoch, Ordering::AcqRel);
         self.published(point);
         self.look_for_due(reader);
+        self.contention.release(reader);
+        self.contention.forget(reader);
         match before != 0 && before < epoch {
             // The snapshot has skipped a split.
             true => self.hub.split(point),
@@ -412,6 +417,12 @@ impl Machine {
         self.progress.leadership.applied_lag(result.lag_ms);
         self.progress.published(point);
         self.progress.note_due(result.due_ms, result.urgent_due_ms);
+        if result.has_ended_parts {
+            self.progress.contention.release(&self.reader);
+        }
+        if result.has_ended_decisions {
+            self.progress.contention.forget(&self.reader);
+        }
         match result.ends_watches {
             _ if result.has_split => self.note_split(point),
             // Publishing would let watches count the revisions that were skipped as delivered.

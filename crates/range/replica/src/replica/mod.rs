@@ -21,6 +21,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::admission::Admission;
+use crate::contention::Waited;
 use crate::elections;
 #[cfg(doc)]
 use crate::error::Error;
@@ -116,9 +117,11 @@ impl Replica {
     /// Proposes a command and waits until it is committed and applied here.
     ///
     /// Commands that wait together share one entry. Validate the command before (`kv::validate`).
+    /// Items whose keys are claimed wait outside the log. A `Decide` that is in the log is awaited
+    /// beyond `deadline`: its outcome is unknown only once its term is over.
     ///
     /// # Errors
-    /// All but [`ProposeError::Unknown`] mean that nothing was appended: the command may be sent
+    /// All but [`ProposeError::Unknown`] mean that nothing was executed: the command may be sent
     /// elsewhere. After `Unknown` only a session can find out the outcome.
     pub fn propose<'a>(
         &'a self,
@@ -126,11 +129,25 @@ impl Replica {
         deadline: Deadline,
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
         Box::pin(async move {
-            if !self.inner.health.is_good() {
-                return Err(ProposeError::Stopped);
-            }
-            self.inner.proposer.submit(command, deadline).await
+            let mut waited = Waited::default();
+            let committed = self.inner.propose(command, deadline, &mut waited).await?;
+            let partial = ProposeError::Unknown("only some items of the command were executed");
+            waited.error.map_or(Ok(committed), |_| Err(partial))
         })
+    }
+
+    /// Like [`Replica::propose`], but succeeds if any item was executed. `waited` then has the
+    /// error of the others.
+    ///
+    /// # Errors
+    /// Those of [`Replica::propose`].
+    pub fn propose_items<'a>(
+        &'a self,
+        command: &'a Command,
+        deadline: Deadline,
+        waited: &'a mut Waited,
+    ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
+        Box::pin(self.inner.propose(command, deadline, waited))
     }
 
     /// Begins a watch on this replica's applied state.

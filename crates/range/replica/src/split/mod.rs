@@ -6,6 +6,7 @@
 //! Invariants:
 //! * A `Split` is applied only after the node's child has data, or can never run again.
 //! * A `Split` or a membership is proposed only after the previous one is applied.
+//! * A `Split` is proposed only while no part of a transaction is stored or in flight.
 //! * Until the map has its child, a parent sends no snapshot and proposes no membership.
 //!
 //! `docs/internals/moves-and-splits.md` gives the schedule that needs each of these.
@@ -153,6 +154,7 @@ impl Replica {
         if !defect!(SPLIT_IGNORES_MEMBERS) {
             self.check_members(&split, planned_on)?;
         }
+        let _hold = inner.exclude_parts().await?;
         let committed = inner.proposer.submit_split(split, turn, deadline).await;
         match committed.map_err(split_error)?.outcomes.first() {
             Some(Outcome::Split { .. }) => Ok(()),

@@ -5,6 +5,7 @@
 mod captures;
 mod clocks;
 mod cluster;
+mod contention;
 mod damage;
 mod elections;
 mod family;

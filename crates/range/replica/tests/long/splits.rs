@@ -13,11 +13,12 @@ use holdfast_model::{
     History, KeyspaceId, LeaseId, NodeId, RangeDescriptor, RangeEpoch, ReplicaDescriptor,
     ReplicaId, ReplicaRole, Span, position,
 };
-use holdfast_replica::{Error, Force, ReadLevel, ReadRequest, Replica, highest_term};
+use holdfast_replica::{Error, Force, ProposeError, ReadLevel, ReadRequest, Replica, highest_term};
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
 use holdfast_wire::peer::v1 as peer;
 
 use crate::cluster::{Cluster, Node, RANGE, deadline, put};
+use crate::contention::{finish, prepare};
 use crate::family::{CHILD, child_on};
 use crate::net::Walls;
 
@@ -414,4 +415,28 @@ async fn survivor_without_a_child_drops_its_split_and_keeps_the_upper_half() {
     let forced = forced.await.unwrap();
     assert_eq!(forced.reader().range_config().unwrap().span, Span::ALL);
     assert_eq!(get(&forced, &key("old", true)).unwrap(), "upper");
+}
+
+#[tokio::test(start_paused = true)]
+async fn split_waits_for_parts_while_prepares_give_way() {
+    let cluster = three().await;
+    let leader = cluster.leader().await;
+    cluster.propose(&prepare(1, "a")).await;
+    let index = leader.replica.reader().point().index;
+    for hold_ms in [100, 200, 400, 800, 1_000, 1_000] {
+        let began = cluster.clock.monotonic();
+        assert!(matches!(begin_split(&cluster).await.await.unwrap(), Err(Error::Membership(_))));
+        assert!((cluster.clock.monotonic() - began).as_millis().abs_diff(hold_ms) < 5);
+    }
+    assert_eq!(leader.replica.reader().point().index, index, "no split was proposed");
+    leader.replica.propose(&prepare(2, "b"), deadline()).await.expect("the hold has ended");
+
+    let split = begin_split(&cluster).await;
+    cluster.propose(&finish(1, Some(true))).await;
+    let late = leader.replica.propose(&prepare(3, "c"), deadline()).await;
+    assert_eq!(late, Err(ProposeError::GaveWay));
+    cluster.propose(&finish(2, None)).await;
+    split.await.unwrap().unwrap();
+    assert_eq!(epoch(leader), AFTER);
+    cluster.end().await;
 }

@@ -1,0 +1,309 @@
+//! Commands beside claims: they wait outside the log, or give way.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::{defect, sometimes};
+use holdfast_kv::command::{Attempt, Finish};
+use holdfast_kv::{Claims, Command, Operation, Outcome, Refusal};
+use holdfast_runtime::{Deadline, stall_point};
+
+use super::waiter::{Interruption, RECHECK, Waiter};
+use super::{Activity, Queued, State, Ticket};
+use crate::error::ProposeError;
+use crate::proposer::{Committed, operations, overloaded};
+use crate::replica::Inner;
+
+/// Number of aborted attempts whose late `Prepare` is turned away. Any other one stores a part,
+/// which blocks its keys until it is resolved.
+const ABORTED_MAX: usize = 256;
+
+type Result<T> = std::result::Result<T, ProposeError>;
+
+/// The effects of claims on a command.
+#[derive(Debug, Default)]
+pub struct Waited {
+    /// The time for which it waited.
+    pub time: Duration,
+    /// The error of the items whose outcome is still [`Refusal::Claimed`].
+    pub error: Option<Box<ProposeError>>,
+}
+
+/// The next step of an attempt.
+enum Step {
+    Propose(Ticket),
+    AwaitAttempt(u64),
+    AwaitCut(Deadline),
+}
+
+/// A command of which some items have no final outcome yet.
+struct Unfinished<'a> {
+    /// Those items.
+    rest: Cow<'a, Command>,
+    /// The outcomes of all items, once one of them is final.
+    committed: Option<Committed>,
+}
+
+impl Inner {
+    /// See [`Replica::propose_items`](crate::Replica::propose_items).
+    pub(crate) async fn propose(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+        waited: &mut Waited,
+    ) -> Result<Committed> {
+        use Operation::{Decide, Finish, Prepare};
+        if !self.health.is_good() {
+            return Err(ProposeError::Stopped);
+        }
+        let is_step =
+            matches!(operations(command).next(), Some(Prepare(_) | Decide(_) | Finish(_)));
+        let mut refused = None;
+        if !is_step && self.blocker(command).is_none() {
+            let committed = self.proposer.submit(command, deadline).await?;
+            if !committed.outcomes.iter().any(is_claimed) {
+                return Ok(committed);
+            }
+            refused = Some(Box::new(committed));
+        }
+        Box::pin(self.contend(command, refused, deadline, waited)).await
+    }
+
+    async fn contend(
+        &self,
+        command: &Command,
+        refused: Option<Box<Committed>>,
+        deadline: Deadline,
+        waited: &mut Waited,
+    ) -> Result<Committed> {
+        let mut waiter = Waiter::new(self, deadline);
+        let result = match operations(command).next() {
+            Some(Operation::Finish(_)) => {
+                stall_point("leader proposes a finish").await;
+                self.note_aborts(command);
+                self.proposer.submit(command, deadline).await
+            }
+            Some(operation @ Operation::Prepare(prepare)) => {
+                stall_point("leader proposes a prepare").await;
+                let step = (operation, prepare.attempt);
+                let voted = self.propose_step(command, step, &mut waiter, deadline).await;
+                waiter.in_turn(stall_point("leader returns a vote")).await;
+                voted
+            }
+            Some(operation @ Operation::Decide(decide)) => {
+                self.propose_step(command, (operation, decide.attempt), &mut waiter, deadline).await
+            }
+            _ => {
+                let mut write = Unfinished { rest: Cow::Borrowed(command), committed: None };
+                let holder = refused.and_then(|committed| write.add(*committed));
+                let error =
+                    self.propose_write(&mut write, holder, &mut waiter, deadline).await.err();
+                waited.error = error.clone().map(Box::new);
+                write.committed.ok_or(error.unwrap_or(ProposeError::Claimed))
+            }
+        };
+        waited.time += waiter.waited;
+        result
+    }
+
+    /// Proposes the items of `write` until all have an outcome. Apply has found `holder`.
+    async fn propose_write(
+        &self,
+        write: &mut Unfinished<'_>,
+        mut holder: Option<u64>,
+        waiter: &mut Waiter<'_>,
+        deadline: Deadline,
+    ) -> Result<()> {
+        // Only apply knows whether this is a retry, whose result needs no claim to end.
+        let mut may_be_retry = holder.is_none() && write.rest.session.is_some();
+        loop {
+            if let Some(holder) = holder.take().or_else(|| self.blocker(&write.rest)) {
+                let mut claims = Claims::default();
+                operations(&write.rest).for_each(|operation| claims.add(operation));
+                waiter.join(holder, write.rest.weight(), Some((claims.into(), None)))?;
+                sometimes!(WRITE_WAITED_FOR_CLAIM);
+                let is_worth_trying = || {
+                    deadline.remaining() > RECHECK
+                        && (may_be_retry || self.blocker(&write.rest).is_none())
+                };
+                if self.await_turn(waiter, is_worth_trying).await? {
+                    continue;
+                }
+            }
+            may_be_retry = false;
+            let committed = waiter.in_turn(self.proposer.submit(&write.rest, deadline)).await?;
+            holder = write.add(committed);
+            if holder.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Proposes a `Prepare` or a `Decide` until it meets no claim, or gives way.
+    async fn propose_step(
+        &self,
+        command: &Command,
+        (operation, attempt): (&Operation, Attempt),
+        waiter: &mut Waiter<'_>,
+        deadline: Deadline,
+    ) -> Result<Committed> {
+        let contention = &self.progress.contention;
+        let claims = Arc::new(Claims::of(operation));
+        loop {
+            self.check_leads()?;
+            let holder = match self.next_step(operation, attempt, &claims)? {
+                Step::Propose(_ticket) => {
+                    let committed = waiter.in_turn(self.proposer.submit(command, deadline)).await?;
+                    match committed.outcomes.first() {
+                        Some(&Outcome::Refused(Refusal::Claimed { by, gives_way })) => {
+                            (!gives_way).then_some(by).ok_or(ProposeError::GaveWay)?
+                        }
+                        _ => return Ok(committed),
+                    }
+                }
+                Step::AwaitAttempt(holder) => holder,
+                Step::AwaitCut(end) => {
+                    let released =
+                        end.limit(contention.until(|state| state.drain_end() != Some(end)));
+                    let released = waiter.in_turn(deadline.limit(released)).await;
+                    let _ = released.map_err(|_| ProposeError::Deadline)?;
+                    continue;
+                }
+            };
+            waiter.join(holder, command.weight(), Some((claims.clone(), Some(attempt))))?;
+            let is_aborted = || contention.state.lock().aborted.contains(&attempt.id);
+            if !self.await_turn(waiter, is_aborted).await? {
+                return Err(ProposeError::GaveWay);
+            }
+        }
+    }
+
+    /// Applies wait-die to the stored parts and to those in flight.
+    fn next_step(
+        &self,
+        operation: &Operation,
+        attempt: Attempt,
+        claims: &Arc<Claims>,
+    ) -> Result<Step> {
+        let contention = &self.progress.contention;
+        let mut state = contention.state.lock();
+        let is_prepare = matches!(operation, Operation::Prepare(_));
+        if is_prepare && state.turns_away(attempt, claims) {
+            return Err(ProposeError::GaveWay);
+        }
+        let in_flight = state.preparing().filter(|(_, other)| other.conflicts(claims));
+        let in_flight = in_flight.map(|(other, _)| other).min();
+        let is_younger = in_flight.is_some_and(|other| other < attempt) && !defect!(YOUNGER_WAITS);
+        let holder = match self.reader.parts().refusal(operation) {
+            _ if is_younger => return Err(ProposeError::GaveWay),
+            Some(Refusal::Claimed { gives_way: true, .. }) => return Err(ProposeError::GaveWay),
+            Some(Refusal::Claimed { by, .. }) => Some(by),
+            _ => in_flight.map(|other| other.id),
+        };
+        let activity = match (holder, state.drain_end()) {
+            (Some(holder), _) => return Ok(Step::AwaitAttempt(holder)),
+            _ if is_prepare => Activity::Prepare(attempt, claims.clone()),
+            (None, Some(end)) => return Ok(Step::AwaitCut(end)),
+            (None, None) => Activity::Decide,
+        };
+        Ok(Step::Propose(contention.begin(&mut state, &self.reader, activity)))
+    }
+
+    /// Waits for the turn of `waiter` while this replica leads. Returns false if `ends_early`.
+    async fn await_turn(
+        &self,
+        waiter: &mut Waiter<'_>,
+        ends_early: impl Fn() -> bool,
+    ) -> Result<bool> {
+        loop {
+            self.check_leads()?;
+            let has_turn = waiter.wait().await?;
+            if has_turn || ends_early() {
+                return Ok(has_turn);
+            }
+        }
+    }
+
+    /// Returns the attempt that blocks the first item, if stored parts block all of them.
+    fn blocker(&self, command: &Command) -> Option<u64> {
+        let parts = self.reader.has_parts().then(|| self.reader.parts())?;
+        let mut holders = operations(command).map(|operation| holder(parts.refusal(operation)?));
+        holders.next()?.filter(|_| holders.all(|holder| holder.is_some()))
+    }
+
+    fn note_aborts(&self, command: &Command) {
+        for operation in operations(command) {
+            if let &Operation::Finish(Finish { attempt: id, branch: None, .. }) = operation
+                && !self.reader.parts().contains(id)
+            {
+                let mut state = self.progress.contention.state.lock();
+                state.queued.retain(|_, queued| queued.attempt.is_none_or(|one| one.id != id));
+                state.aborted.truncate(ABORTED_MAX - 1);
+                state.aborted.push_front(id);
+            }
+        }
+    }
+
+    fn check_leads(&self) -> Result<()> {
+        match self.leadership.is_leader() {
+            true => Ok(()),
+            false => Err(ProposeError::NotLeader { leader: self.leadership.leader() }),
+        }
+    }
+}
+
+impl State {
+    /// Whether a `Prepare` gives way to a split or to a queued request, or comes after its abort.
+    fn turns_away(&self, attempt: Attempt, claims: &Claims) -> bool {
+        let precedes = |queued: &Queued| {
+            queued.starving_until.is_some_and(|until| !until.has_passed())
+                || queued.attempt < Some(attempt) && claims.conflicts(&queued.claims)
+        };
+        self.aborted.contains(&attempt.id)
+            || self.activities.values().any(|activity| matches!(activity, Activity::Split))
+            || self.queued.values().any(precedes)
+    }
+}
+
+impl Unfinished<'_> {
+    /// Adds the outcomes of the remaining items. Returns the attempt that blocks the next one.
+    fn add(&mut self, mut latest: Committed) -> Option<u64> {
+        let holder = latest.outcomes.iter().find_map(claimed_by);
+        if latest.outcomes.iter().all(is_claimed) {
+            return holder;
+        }
+        let mut remains = latest.outcomes.iter().map(is_claimed);
+        self.rest.to_mut().items.retain(|_| remains.next() == Some(true));
+        if let Some(Committed { mut outcomes, .. }) = self.committed.take() {
+            let open = outcomes.iter_mut().filter(|outcome| is_claimed(outcome));
+            open.zip(latest.outcomes).for_each(|(slot, outcome)| *slot = outcome);
+            latest.outcomes = outcomes;
+        }
+        self.committed = Some(latest);
+        holder
+    }
+}
+
+fn is_claimed(outcome: &Outcome) -> bool {
+    claimed_by(outcome).is_some()
+}
+
+fn claimed_by(outcome: &Outcome) -> Option<u64> {
+    if let Outcome::Refused(refusal) = outcome { holder(*refusal) } else { None }
+}
+
+fn holder(refusal: Refusal) -> Option<u64> {
+    if let Refusal::Claimed { by, .. } = refusal { Some(by) } else { None }
+}
+
+impl From<Interruption> for ProposeError {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Full => overloaded("too many requests are waiting for transactions"),
+            Interruption::Deadline => Self::Claimed,
+            Interruption::CutOff => Self::NotLeader { leader: None },
+            Interruption::Stopped => Self::Stopped,
+        }
+    }
+}

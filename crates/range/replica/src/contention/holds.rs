@@ -1,0 +1,100 @@
+//! The holds by which cuts and splits get a moment without unfinished transactions.
+
+use std::time::Duration;
+
+use holdfast_env::{defect, sometimes};
+use holdfast_kv::Reader;
+use holdfast_runtime::{Deadline, timeout};
+
+use super::{Activity, Contention, State, Ticket};
+use crate::error::Result;
+use crate::membership::refused;
+use crate::replica::{Inner, Replica};
+
+/// Time for which `Prepare`s give way to a split at first. It doubles with each failure.
+const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
+const SPLIT_HOLD_MAX: Duration = Duration::from_secs(1);
+
+/// Holds back the `Decide`s of a range until it is dropped, or its time is up.
+pub struct DecisionHold {
+    _ticket: Ticket,
+}
+
+impl Replica {
+    /// Holds back `Decide`s, at most `until` then. All other commands pass.
+    pub fn hold_decisions(&self, until: Deadline) -> DecisionHold {
+        DecisionHold { _ticket: self.inner.begin(Activity::Drain(until)) }
+    }
+
+    /// Waits until no `Decide` is in flight and all stored decisions are finished, or until
+    /// `deadline`.
+    pub async fn drain_decisions(&self, deadline: Deadline) {
+        let contention = &self.inner.progress.contention;
+        let is_drained = |state: &State| {
+            !state.activities.values().any(|activity| matches!(activity, Activity::Decide))
+                && self.reader().decisions().keys().all(|id| state.finished.contains(id))
+        };
+        let was_drained = is_drained(&contention.state.lock());
+        if !was_drained && deadline.limit(contention.until(is_drained)).await.is_ok() {
+            sometimes!(CUT_DRAINED);
+        }
+    }
+
+    /// Whether the decision of `attempt` is still stored, and was noted as finished.
+    pub fn is_finished(&self, attempt: u64) -> bool {
+        self.inner.progress.contention.state.lock().finished.contains(&attempt)
+    }
+
+    /// Notes that all parts of the decision of `attempt` have confirmed `Finish`.
+    pub fn note_finished(&self, attempt: u64) {
+        let contention = &self.inner.progress.contention;
+        let mut state = contention.state.lock();
+        if self.reader().decisions().contains_key(&attempt) {
+            state.finished.insert(attempt);
+            contention.changed.notify_waiters();
+        }
+    }
+}
+
+impl Inner {
+    /// Makes `Prepare`s give way while the result lives, and waits until no part is stored or in
+    /// flight.
+    pub(crate) async fn exclude_parts(&self) -> Result<Ticket> {
+        let contention = &self.progress.contention;
+        let ticket = self.begin(Activity::Split);
+        let failed = std::mem::take(&mut contention.state.lock().failed_split_hold);
+        let hold = (failed * 2).clamp(SPLIT_HOLD_MIN, SPLIT_HOLD_MAX);
+        let is_free = |state: &State| state.preparing().count() == 0 && !self.reader.has_parts();
+        if !defect!(SPLIT_WHILE_PREPARED) && timeout(hold, contention.until(is_free)).await.is_err()
+        {
+            contention.state.lock().failed_split_hold = hold;
+            return Err(refused("a transaction across ranges has not finished in the range yet"));
+        }
+        Ok(ticket)
+    }
+
+    fn begin(&self, activity: Activity) -> Ticket {
+        let contention = &self.progress.contention;
+        contention.begin(&mut contention.state.lock(), &self.reader, activity)
+    }
+}
+
+impl Contention {
+    /// Notes that decisions were deleted.
+    pub(crate) fn forget(&self, reader: &Reader) {
+        let decisions = reader.decisions();
+        self.state.lock().finished.retain(|id| decisions.contains_key(id));
+        self.changed.notify_waiters();
+    }
+}
+
+impl State {
+    /// Returns the earliest end of the holds on `Decide`s; `None` if there is no hold.
+    pub(super) fn drain_end(&self) -> Option<Deadline> {
+        let ends = self.activities.values().filter_map(|activity| match activity {
+            Activity::Drain(until) if !until.has_passed() => Some(*until),
+            _ => None,
+        });
+        ends.min()
+    }
+}

@@ -1,0 +1,136 @@
+//! Requests that wait for the claims of transactions across ranges, and holds on such transactions.
+//!
+//! Apply decides which commands conflict. This module keeps them out of the log until they can
+//! succeed, and orders them. Its state is in memory, and a new leader starts without it.
+//!
+//! Invariants:
+//! * The requests that wait for one attempt continue one by one, in their order of arrival.
+//! * An attempt waits only for younger attempts (wait-die), so there is no deadlock.
+//! * A request that gives up while it waits has changed nothing.
+
+mod commands;
+mod holds;
+mod reads;
+mod waiter;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_kv::command::Attempt;
+use holdfast_kv::{Claims, Reader};
+use holdfast_runtime::Deadline;
+use tokio::sync::{Notify, Semaphore};
+
+pub use self::commands::Waited;
+pub use self::holds::DecisionHold;
+pub use self::reads::ClaimWait;
+
+/// The requests of one replica that contend for keys.
+#[derive(Default)]
+pub(crate) struct Contention {
+    /// A lock, because requests arrive on any reactor.
+    state: Mutex<State>,
+    /// Notified when an activity, a part or a decision ends.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    last_ticket: u64,
+    /// By ticket.
+    activities: BTreeMap<u64, Activity>,
+    /// The waiting requests to which a `Prepare` gives way, by ticket.
+    queued: BTreeMap<u64, Queued>,
+    /// The size of all waiting requests.
+    waiting_bytes: usize,
+    /// The requests that wait for each attempt. Its end adds one permit, which they pass on.
+    lines: BTreeMap<u64, Arc<Semaphore>>,
+    /// The latest attempts that were aborted before they had a part here.
+    aborted: VecDeque<u64>,
+    /// The stored decisions whose parts have all finished.
+    finished: BTreeSet<u64>,
+    /// The hold that was too short for the last attempt to split.
+    failed_split_hold: Duration,
+}
+
+/// Something in progress that attempts, cuts or splits have to respect.
+enum Activity {
+    /// A `Prepare` is in flight.
+    Prepare(Attempt, Arc<Claims>),
+    /// A `Decide` is in flight.
+    Decide,
+    /// A cut holds back `Decide`s, at most until then.
+    Drain(Deadline),
+    /// A split makes `Prepare`s give way.
+    Split,
+}
+
+struct Queued {
+    claims: Arc<Claims>,
+    /// `None` for a read or a write, which sorts before all attempts.
+    attempt: Option<Attempt>,
+    /// The time until which even the `Prepare`s of other keys give way.
+    starving_until: Option<Deadline>,
+}
+
+/// Keeps an [`Activity`] listed until it is dropped.
+pub(crate) struct Ticket {
+    contention: Arc<Contention>,
+    reader: Reader,
+    number: u64,
+}
+
+impl Contention {
+    /// Wakes the requests that wait for attempts which have ended.
+    pub(crate) fn release(&self, reader: &Reader) {
+        let mut state = self.state.lock();
+        let mut lines = std::mem::take(&mut state.lines);
+        lines.retain(|attempt, line| {
+            let has_claims = state.has_claims(*attempt, reader);
+            line.add_permits(usize::from(!has_claims));
+            has_claims
+        });
+        state.lines = lines;
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    fn begin(self: &Arc<Self>, state: &mut State, reader: &Reader, activity: Activity) -> Ticket {
+        state.last_ticket += 1;
+        state.activities.insert(state.last_ticket, activity);
+        Ticket { contention: self.clone(), reader: reader.clone(), number: state.last_ticket }
+    }
+
+    async fn until(&self, holds: impl Fn(&State) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+impl State {
+    fn preparing(&self) -> impl Iterator<Item = (Attempt, &Claims)> {
+        self.activities.values().filter_map(|activity| match activity {
+            Activity::Prepare(attempt, claims) => Some((*attempt, &**claims)),
+            _ => None,
+        })
+    }
+
+    /// Whether a part of the attempt `id` is stored or in flight.
+    fn has_claims(&self, id: u64, reader: &Reader) -> bool {
+        reader.parts().contains(id) || self.preparing().any(|(attempt, _)| attempt.id == id)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.contention.state.lock().activities.remove(&self.number);
+        self.contention.release(&self.reader);
+    }
+}

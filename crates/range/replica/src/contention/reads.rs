@@ -1,0 +1,92 @@
+//! Linearizable reads of keys that a transaction may already have changed.
+//!
+//! A transaction happens when its home decides, but a part stores its writes only at `Finish`. In
+//! between, the keys with exclusive claims are outdated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::{defect, sometimes};
+use holdfast_kv::{Claims, ReadPoint};
+use holdfast_runtime::{BoxFuture, Deadline, stall_point};
+
+use super::waiter::{Interruption, Waiter};
+use crate::error::ReadError;
+use crate::replica::Replica;
+
+/// Number of waits after which a read queues at the leader, where `Prepare`s give way to it.
+const UNQUEUED_WAITS_MAX: usize = 2;
+
+/// The claims for which a read waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimWait {
+    /// All of them, so that its keys show one moment.
+    All,
+    /// Those that it finds first, so that it misses no transaction that happened before it began.
+    FoundFirst,
+}
+
+impl Replica {
+    /// Returns a point at which a read that [`Replica::read`] has confirmed may be served. `waited`
+    /// is set to the time that this took, even after an error.
+    ///
+    /// # Errors
+    /// [`ReadError::Claimed`] at the deadline; [`ReadError::NotLeader`] if new claims keep coming.
+    pub fn unclaimed_point<'a>(
+        &'a self,
+        claims: Claims,
+        mode: ClaimWait,
+        deadline: Deadline,
+        waited: &'a mut Duration,
+    ) -> BoxFuture<'a, Result<ReadPoint, ReadError>> {
+        Box::pin(async move {
+            let mut waiter = Waiter::new(&self.inner, deadline);
+            let point = self.await_claims(&mut waiter, Arc::new(claims), mode).await;
+            *waited = waiter.waited;
+            point
+        })
+    }
+
+    async fn await_claims(
+        &self,
+        waiter: &mut Waiter<'_>,
+        claims: Arc<Claims>,
+        mode: ClaimWait,
+    ) -> Result<ReadPoint, ReadError> {
+        let is_weak = mode == ClaimWait::FoundFirst || defect!(LATER_CLAIM_IGNORED);
+        let mut rounds = 0;
+        loop {
+            // It fails while a snapshot replaces the state.
+            let (point, parts) =
+                self.reader().point_with_parts().map_err(|_| Interruption::CutOff)?;
+            let holders: Vec<u64> = parts.map_or_else(Vec::new, |parts| {
+                parts.conflicting(&claims).map(|part| part.attempt.id).collect()
+            });
+            if holders.is_empty() || is_weak && rounds > 0 || defect!(READ_IGNORES_CLAIM) {
+                return Ok(point);
+            }
+            let is_queued = rounds >= UNQUEUED_WAITS_MAX;
+            if is_queued && !self.is_leader() {
+                return Err(ReadError::NotLeader { leader: self.leader().leader });
+            }
+            for holder in holders {
+                waiter.join(holder, 0, is_queued.then(|| (claims.clone(), None)))?;
+                while !waiter.wait().await? {}
+            }
+            rounds += 1;
+            sometimes!(READ_WAITED_FOR_CLAIM);
+            waiter.in_turn(stall_point("read has waited for claims")).await;
+        }
+    }
+}
+
+impl From<Interruption> for ReadError {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Full => Self::Overloaded,
+            Interruption::Deadline => Self::Claimed,
+            Interruption::CutOff => Self::NoQuorum("its replica is not up to date".into()),
+            Interruption::Stopped => Self::Stopped,
+        }
+    }
+}

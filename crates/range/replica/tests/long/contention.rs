@@ -1,0 +1,293 @@
+//! Requests beside the claims of transactions across ranges. A lower ID is an older attempt.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_kv::command::{
+    APPLY_VERSION, Attempt, Configure, Decide, Finish, Get, LeaseGrant, LeaseRevoke, Prepare, Put,
+    SessionOpen, Share, Txn, TxnOperation, TxnStep, Vote,
+};
+use holdfast_kv::{Claims, Command, Outcome, ReadPoint, Refusal};
+use holdfast_model::{ClientId, History, KeyspaceId, LeaseId, RangeEpoch, Span, position};
+use holdfast_replica::{ClaimWait, Committed, ProposeError, ReadError, Waited};
+use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
+
+use crate::cluster::{Cluster, Node, RANGE, deadline, elect_late, put, put_operation};
+
+/// Time in which a request is served unless it waits.
+const MOMENT: Duration = Duration::from_millis(20);
+const SECOND: Duration = Duration::from_secs(1);
+
+type Proposed = JoinHandle<Result<Committed, ProposeError>>;
+
+fn share(operation: TxnOperation) -> Share {
+    let txn = Txn { success: vec![TxnStep { operation: Some(operation) }], ..Txn::default() };
+    Share { txn, success_steps: vec![0], ..Share::default() }
+}
+
+fn write(key: &'static str) -> TxnOperation {
+    TxnOperation::Put(Put { key: key.into(), value: "shared".into(), ..Put::default() })
+}
+
+fn prepare_step(id: u64, operation: TxnOperation) -> Command {
+    let attempt = Attempt { age_ms: id, id, term: 1 };
+    let prepare = Prepare { attempt, home: 0, share: share(operation) };
+    Command::single(prepare).planned_for(RangeEpoch(1))
+}
+
+pub fn prepare(id: u64, key: &'static str) -> Command {
+    prepare_step(id, write(key))
+}
+
+pub fn finish(attempt: u64, branch: Option<bool>) -> Command {
+    Command::single(Finish { attempt, position: 0, branch })
+}
+
+fn decide(leader: &Node, id: u64, key: &'static str) -> Command {
+    let attempt = Attempt { age_ms: id, id, term: leader.replica.leader().term.0 };
+    let votes = vec![Vote { holds: true, ..Vote::default() }];
+    let decide = Decide { attempt, payload: id, share: share(write(key)), votes };
+    Command::single(decide).planned_for(RangeEpoch(1))
+}
+
+async fn configured(cluster: Cluster) -> Cluster {
+    let config = Configure::new(RANGE, KeyspaceId(1), Span::ALL, RangeEpoch(1), History::Manual);
+    cluster.propose(&Command::single(config.with_apply_version(APPLY_VERSION))).await;
+    cluster
+}
+
+/// Starts a range in which attempt 5 has claimed the key `a`.
+async fn claimed() -> Cluster {
+    let cluster = configured(Cluster::start(3).await).await;
+    assert!(matches!(cluster.propose(&prepare(5, "a")).await.outcomes[0], Outcome::Voted(_)));
+    cluster.settle().await;
+    cluster
+}
+
+fn send(node: &Node, command: Command, deadline: Deadline) -> Proposed {
+    let replica = node.replica.clone();
+    spawn(async move { replica.propose(&command, deadline).await })
+}
+
+/// Sends a command that has to wait.
+async fn queue(node: &Node, command: Command) -> Proposed {
+    let proposed = send(node, command, deadline());
+    sleep(MOMENT).await;
+    assert!(!proposed.is_finished(), "{:?}", proposed.await);
+    proposed
+}
+
+async fn gives_way(node: &Node, command: Command) -> bool {
+    node.replica.propose(&command, deadline()).await == Err(ProposeError::GaveWay)
+}
+
+fn index(node: &Node) -> u64 {
+    node.replica.reader().point().index.0
+}
+
+async fn scan(node: &Node, mode: ClaimWait) -> JoinHandle<Result<ReadPoint, ReadError>> {
+    let replica = node.replica.clone();
+    let claims = Claims::reading(&[], &[(Bytes::from("a"), Bytes::from("x"))]);
+    let read = spawn(async move {
+        replica.unclaimed_point(claims, mode, deadline(), &mut Duration::default()).await
+    });
+    sleep(MOMENT).await;
+    read
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_wait_outside_the_log_and_continue_in_order_of_arrival() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let before = index(leader);
+    let mut writes = Vec::new();
+    for _ in 0..20 {
+        writes.push(queue(leader, put("a", "later")).await);
+    }
+    assert!(gives_way(leader, prepare(1, "a")).await, "even an older attempt lets writes pass");
+    assert_eq!(index(leader), before);
+    cluster.put("other", "value").await;
+    let mut last = cluster.propose(&finish(5, Some(true))).await.point.revision;
+    for write in writes {
+        let revision = write.await.unwrap().unwrap().point.revision;
+        assert!(std::mem::replace(&mut last, revision) < revision);
+    }
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_keeps_its_order_per_key_and_times_out_per_item() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    cluster.propose(&prepare(6, "b")).await;
+    let items = [("a", "1"), ("b", "1"), ("c", "1"), ("b", "2")];
+    let batch = Command::batch(items.map(|(key, value)| put_operation(key, value)));
+    let mut waited = Waited::default();
+    let proposed = leader.replica.propose_items(&batch, Deadline::after(SECOND), &mut waited);
+    let abort = async {
+        sleep(MOMENT).await;
+        cluster.propose(&finish(6, None)).await
+    };
+    let outcomes = tokio::join!(proposed, abort).0.unwrap().outcomes;
+    assert!(matches!(outcomes[0], Outcome::Refused(Refusal::Claimed { .. })));
+    assert!(outcomes[1..].iter().all(|outcome| matches!(outcome, Outcome::Applied(_))));
+    assert_eq!(waited.error.as_deref(), Some(&ProposeError::Claimed));
+    cluster.propose(&finish(5, None)).await;
+    sleep(MOMENT).await;
+    assert_eq!((leader.peek("a"), leader.peek("b")), (None, Some("2".into())));
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_in_a_session_gets_its_result_while_its_key_is_claimed() {
+    let cluster = claimed().await;
+    let client = ClientId(9);
+    let open = SessionOpen { client: client.to_bytes().to_vec().into(), ..<_>::default() };
+    cluster.propose(&Command::single(open)).await;
+    let write = put("b", "once").in_session(client, 1, 1);
+    let first = cluster.propose(&write).await.outcomes;
+    assert!(matches!(first[0], Outcome::Applied(_)));
+    cluster.propose(&prepare(6, "b")).await;
+    assert_eq!(cluster.propose(&write).await.outcomes, first);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_is_bounded_and_ends_with_the_leadership() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let large = put("a", &"v".repeat(1 << 20));
+    let mut writes: Vec<_> = (0..64).map(|_| send(leader, large.clone(), deadline())).collect();
+    assert!(matches!(writes.pop().unwrap().await.unwrap(), Err(ProposeError::Overloaded { .. })));
+    leader.replica.transfer_leader(None).await.unwrap();
+    for write in writes {
+        assert!(matches!(write.await.unwrap(), Err(ProposeError::NotLeader { .. })));
+    }
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_attempts_wait_and_younger_ones_give_way_without_an_entry() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let before = index(leader);
+    assert!(gives_way(leader, prepare(6, "a")).await);
+    assert!(gives_way(leader, decide(leader, 7, "a")).await);
+    let older = queue(leader, prepare(4, "a")).await;
+    let oldest = queue(leader, decide(leader, 3, "a")).await;
+    assert_eq!(index(leader), before);
+    cluster.propose(&finish(5, None)).await;
+    assert_eq!(older.await.unwrap(), Err(ProposeError::GaveWay));
+    assert!(matches!(oldest.await.unwrap().unwrap().outcomes[0], Outcome::Txn(_)));
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn abort_cancels_a_prepare_that_is_queued_or_late() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let queued = queue(leader, prepare(4, "a")).await;
+    for id in [3, 4, 5] {
+        cluster.propose(&finish(id, None)).await;
+    }
+    assert_eq!(queued.await.unwrap(), Err(ProposeError::GaveWay));
+    assert!(gives_way(leader, prepare(3, "a")).await);
+    assert!(!leader.replica.reader().has_parts());
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_readers_of_a_leased_key_do_not_starve_its_revoke() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let id = LeaseId::new(position(b"k"), 1).0;
+    cluster.propose(&Command::single(LeaseGrant::new(id, 60_000))).await;
+    cluster.propose(&Command::single(Put { key: "k".into(), lease: id, ..Put::default() })).await;
+    let reading = |id| prepare_step(id, TxnOperation::Get(Get { key: "k".into() }));
+    cluster.propose(&reading(10)).await;
+    let revoke = queue(leader, Command::single(LeaseRevoke { id })).await;
+    for id in 10..20 {
+        gives_way(leader, reading(id + 1)).await;
+        cluster.propose(&finish(id, Some(true))).await;
+        sleep(MOMENT).await;
+    }
+    assert!(revoke.is_finished());
+    assert_eq!(leader.peek("k"), None);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_respects_later_claims_and_queues_at_the_leader_after_two_waits() {
+    let cluster = claimed().await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let weak = scan(follower, ClaimWait::FoundFirst).await;
+    let at_follower = scan(follower, ClaimWait::All).await;
+    let at_leader = scan(leader, ClaimWait::All).await;
+    for (id, key) in [(6, "b"), (7, "c")] {
+        assert_eq!(weak.is_finished(), id == 7);
+        assert!(!gives_way(leader, prepare(id, key)).await);
+        cluster.propose(&finish(id - 1, Some(true))).await;
+        cluster.settle().await;
+        sleep(MOMENT).await;
+    }
+    weak.await.unwrap().unwrap();
+    assert!(matches!(at_follower.await.unwrap(), Err(ReadError::NotLeader { leader: Some(_) })));
+    assert!(gives_way(leader, prepare(8, "d")).await);
+    assert!(!gives_way(leader, prepare(9, "z")).await);
+    let finished = cluster.propose(&finish(7, Some(true))).await.point;
+    assert_eq!(at_leader.await.unwrap().unwrap().revision, finished.revision);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn finish_passes_a_full_disk_and_a_full_budget() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    leader.replica.refuse_growth(true);
+    for command in [prepare(6, "b"), decide(leader, 7, "c")] {
+        assert_eq!(leader.replica.propose(&command, deadline()).await, Err(ProposeError::DiskFull));
+    }
+    let _everything = leader.deps.admission.try_acquire(64 << 20).unwrap();
+    leader.replica.propose(&finish(5, Some(true)), deadline()).await.unwrap();
+    assert!(leader.peek("a").is_some());
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposed_decide_is_awaited_beyond_its_deadline() {
+    let cluster = configured(Cluster::start_tuned(3, elect_late).await).await;
+    let leader = cluster.leader().await;
+    cluster.isolate(leader.id(), true);
+    let proposed = send(leader, decide(leader, 1, "a"), Deadline::after(MOMENT));
+    sleep(MOMENT).await;
+    let behind = send(leader, decide(leader, 2, "b"), Deadline::after(MOMENT));
+    assert_eq!(behind.await.unwrap(), Err(ProposeError::Deadline));
+    cluster.isolate(leader.id(), false);
+    assert!(matches!(proposed.await.unwrap().unwrap().outcomes[0], Outcome::Txn(_)));
+    cluster.put("later", "value").await;
+    assert_eq!(leader.peek("b"), None);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_holds_back_only_decisions_and_waits_for_unfinished_ones() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    cluster.propose(&decide(leader, 1, "b")).await;
+    let hold = leader.replica.hold_decisions(deadline());
+    let replica = leader.replica.clone();
+    let drained = spawn(async move { replica.drain_decisions(deadline()).await });
+    let held = queue(leader, decide(leader, 2, "c")).await;
+    cluster.propose(&finish(5, Some(true))).await;
+    assert!(!drained.is_finished());
+    leader.replica.note_finished(1);
+    sleep(MOMENT).await;
+    assert!(drained.is_finished() && !held.is_finished());
+    drop(hold);
+    sleep(MOMENT).await;
+    assert!(leader.peek("c").is_some());
+
+    let _abandoned = leader.replica.hold_decisions(Deadline::after(SECOND));
+    queue(leader, decide(leader, 3, "d")).await.await.unwrap().unwrap();
+    cluster.end().await;
+}
