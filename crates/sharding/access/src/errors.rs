@@ -92,6 +92,28 @@ pub enum ApiError {
     /// No such lease.
     #[error("the lease does not exist or has expired")]
     LeaseNotFound,
+    /// The lease is alive, but the key is too far from it on the ring.
+    #[error(
+        "key \"{key}\" cannot be attached to lease {lease}, which is alive but was granted for \
+         another key; give both keys the same {{tag}}"
+    )]
+    LeaseOfOtherTag {
+        /// An excerpt of the key.
+        key: String,
+        /// The lease.
+        lease: u64,
+    },
+    /// One first revision for all ranges of a watch would lose events.
+    #[error(
+        "a watch from revision {from} would skip events, because each range has its own revisions \
+         and one is only at {newest}; scan the prefix and watch from its watch token"
+    )]
+    SkipsEvents {
+        /// The first revision.
+        from: u64,
+        /// The newest revision of that range.
+        newest: u64,
+    },
     /// The lock is not held by this owner under this token.
     #[error("the lock is not held by this owner with this fencing token")]
     LockNotHeld,
@@ -121,6 +143,9 @@ pub enum ApiError {
         /// Wait at least this long.
         retry_after: Duration,
     },
+    /// An attempt of a transaction across ranges gave way; its coordinator starts another one.
+    #[error("the transaction conflicts with another request; nothing was executed")]
+    GaveWay,
     /// An etcd keyspace has a NOSPACE alarm, which names no disk; reads and deletes still work.
     #[error("the keyspace has a NOSPACE alarm; only deletes are accepted until it is disarmed")]
     DiskFull,
@@ -264,6 +289,7 @@ impl ApiError {
         matches!(
             self,
             Self::Overloaded { .. }
+                | Self::GaveWay
                 | Self::NotLeader { .. }
                 | Self::NoQuorum(_)
                 | Self::NotHere(_)
@@ -407,17 +433,17 @@ impl ApiError {
             Self::FailedPrecondition(_) => ErrorCode::FailedPrecondition,
             Self::AlreadyExists(_) => ErrorCode::AlreadyExists,
             Self::Compacted { .. } => ErrorCode::Compacted,
-            Self::FutureRevision { .. } => ErrorCode::FutureRevision,
+            Self::FutureRevision { .. } | Self::SkipsEvents { .. } => ErrorCode::FutureRevision,
             Self::SessionExpired => ErrorCode::SessionExpired,
             Self::SessionStale { .. } => ErrorCode::SessionStale,
-            Self::LeaseNotFound => ErrorCode::LeaseNotFound,
+            Self::LeaseNotFound | Self::LeaseOfOtherTag { .. } => ErrorCode::LeaseNotFound,
             Self::LockNotHeld => ErrorCode::LockNotHeld,
             Self::NotANumber(_) => ErrorCode::NotANumber,
             Self::Unauthenticated(_) => ErrorCode::Unauthenticated,
             Self::PermissionDenied => ErrorCode::PermissionDenied,
             Self::Auth(refusal) => code_of(*refusal),
             Self::Unimplemented(_) => ErrorCode::Unimplemented,
-            Self::Overloaded { .. } => ErrorCode::Overloaded,
+            Self::Overloaded { .. } | Self::GaveWay => ErrorCode::Overloaded,
             Self::DiskFull | Self::DisksFull(_) | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NoQuorum(_) => ErrorCode::NoQuorum,
@@ -438,7 +464,7 @@ impl ApiError {
             Self::TooLarge { limit, .. } => *limit,
             Self::QuotaUsedUp { quota, .. } => *quota,
             Self::Compacted { oldest } => *oldest,
-            Self::FutureRevision { newest } => *newest,
+            Self::FutureRevision { newest } | Self::SkipsEvents { newest, .. } => *newest,
             Self::SessionStale { watermark } => *watermark,
             Self::TooStale { bound, .. } => millis(*bound),
             Self::Behind { revision } | Self::ResultsLost { revision, .. } => *revision,
@@ -486,6 +512,7 @@ impl ApiError {
             ErrorCode::LockNotHeld => ApiError::LockNotHeld,
             ErrorCode::PermissionDenied => ApiError::PermissionDenied,
             ErrorCode::DiskFull if info.message == Self::DiskFull.to_string() => Self::DiskFull,
+            ErrorCode::Overloaded if info.message == Self::GaveWay.to_string() => Self::GaveWay,
             ErrorCode::Corrupt => ApiError::Corrupt,
             ErrorCode::NotHere if info.range_epoch != 0 => {
                 ApiError::Split { epoch: RangeEpoch(info.range_epoch) }

@@ -47,11 +47,20 @@ impl BackupService {
         let place = Locator::Id(range);
         let (mut header, outcome) =
             self.router.execute_operation(call, place, None, operation).await?;
-        let kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted } =
-            outcome
+        let kv::Outcome::Filled {
+            suspended,
+            cursor,
+            revision,
+            clock_ms,
+            is_empty,
+            compacted,
+            parts,
+        } = outcome
         else {
             return Err(ApiError::unexpected("fill", &outcome));
         };
+        // A part of a transaction may still add keys.
+        let is_empty = is_empty && parts == 0;
         // The copy of a migration has lost its mark if a resume has failed halfway.
         let is_copy = is_suspension && cursor.starts_with(MIGRATION_CURSOR);
         if suspended && (is_empty || is_copy) {

@@ -180,6 +180,12 @@ impl<'a> Touched<'a> {
             (O::LeaseRevoke(revoke), _) => self.lease(revoke.id),
             (O::Renew(renew), _) => renew.leases.iter().for_each(|id| self.lease(*id)),
             (O::Txn(txn), Ok(kv::Outcome::Txn(ran))) => self.txn(txn, ran.succeeded, &ran.results),
+            (O::Prepare(prepare), Ok(kv::Outcome::Voted(vote))) => {
+                self.txn(&prepare.share.txn, vote.holds, &[]);
+            }
+            (O::Decide(decide), Ok(kv::Outcome::Txn(ran))) => {
+                self.txn(&decide.share.txn, ran.succeeded, &[]);
+            }
             (O::Etcd(txn), Ok(kv::Outcome::Etcd(ran))) => {
                 self.etcd(txn, ran.succeeded, &ran.results);
             }

@@ -4,6 +4,7 @@
 //! Nothing here can reach another node, so a forwarded operation is never forwarded again.
 
 mod backup;
+mod claims;
 mod epochs;
 mod gathering;
 mod hot_keys;
@@ -84,6 +85,14 @@ impl Executor {
 
 fn no_leader(range: RangeId) -> ApiError {
     ApiError::NoQuorum(format!("range {} has no leader that can reach a quorum", range.0))
+}
+
+fn claimed(range: RangeId) -> ApiError {
+    ApiError::Deadline(format!(
+        "waiting for a transaction that uses the same keys in range {} (`holdfast cluster status` \
+         reports if it is blocked)",
+        range.0
+    ))
 }
 
 fn stopped(range: RangeId) -> ApiError {

@@ -101,7 +101,9 @@ impl RateLimiter {
         command: &kv::Command,
         results: &mut [ItemResult],
     ) {
-        let is_refusable = is_refusable(command);
+        // A share that only deletes or reads may belong to a transaction that writes elsewhere.
+        let is_share = first_operation(command).and_then(kv::Operation::share).is_some();
+        let is_refusable = is_share || is_refusable(command);
         let has_read = |result: &ItemResult| result.as_ref().is_ok_and(was_read);
         if !is_refusable
             && results.iter().any(has_read)
@@ -112,9 +114,17 @@ impl RateLimiter {
             }
         }
         self.charge(budget, amounts_of(command), is_refusable);
-        let returned: usize = results.iter().flatten().map(bytes_of_outcome).sum();
+        let mut returned: u64 =
+            results.iter().flatten().map(|one| bytes_of_outcome(one) as u64).sum();
+        if let (Some(kv::Operation::Decide(decide)), [Ok(kv::Outcome::Txn(ran))]) =
+            (first_operation(command), &*results)
+        {
+            // The parts return their results to the system, which has no budget.
+            let steps = decide.votes.iter().flat_map(|vote| &vote.trial(ran.succeeded).steps);
+            returned += steps.map(|step| step.bytes).sum::<u64>();
+        }
         if returned > 0 {
-            self.charge(budget, [0, returned as u64], true);
+            self.charge(budget, [0, returned], true);
         }
     }
 
@@ -151,14 +161,27 @@ impl RateLimiter {
     }
 }
 
-/// Returns the operations in a command, and their bytes.
+/// Returns the operations in a command, and their bytes. A transaction counts at its home.
 fn amounts_of(command: &kv::Command) -> [u64; 2] {
-    [command.items.len() as u64, command.encoded_len() as u64]
+    match first_operation(command) {
+        Some(kv::Operation::Prepare(prepare)) => [0, prepare.share.txn.encoded_len() as u64],
+        Some(kv::Operation::Decide(decide)) => [1, decide.share.txn.encoded_len() as u64],
+        Some(kv::Operation::Replay(_)) => [0, 0],
+        _ => [command.items.len() as u64, command.encoded_len() as u64],
+    }
+}
+
+fn first_operation(command: &kv::Command) -> Option<&kv::Operation> {
+    command.items.first()?.operation.as_ref()
 }
 
 /// Returns the operations that a query counts as.
 fn operations_of(query: &Query) -> u64 {
-    if let Query::GetMany(keys) = query { keys.len() as u64 } else { 1 }
+    match query {
+        Query::GetMany(keys) => keys.len() as u64,
+        Query::Unchanged(_) => 0,
+        _ => 1,
+    }
 }
 
 /// Returns the bytes of keys and values in an answer.

@@ -11,8 +11,9 @@ use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
 
+use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
-use super::{Executor, JUDGED_MAX, no_leader, stopped, switch};
+use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped, switch};
 use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::auth::Identity;
 use crate::disk::{Effort, engine_error};
@@ -29,6 +30,15 @@ const COLD_PARTS_MAX: usize = 8;
 const REVISION_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of restarts of a read of the newest state that compaction has overtaken.
 const RESTARTS_MAX: usize = 64;
+
+/// The state that a query reads.
+#[derive(Clone, Copy)]
+enum Moment {
+    Newest,
+    /// The newest state if it has no claims, or else this one, whose claims have been checked.
+    Unclaimed(kv::ReadPoint),
+    Requested(Point),
+}
 
 impl Executor {
     /// Answers `query` of `who` from `replica`. If `gives_up` returns while the read waits for the
@@ -78,7 +88,7 @@ impl Executor {
             .flatten()
             .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
         let range = replica.options().range;
-        let answer = self.judged_answer(range, view.reader, who, spec, query, deadline).await;
+        let answer = self.judged_answer(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
         let answer = answer?;
@@ -101,19 +111,19 @@ impl Executor {
     /// Answers `query` if the users in the state that is read permit it to `who`.
     async fn judged_answer(
         &self,
-        range: RangeId,
-        reader: kv::Reader,
+        replica: &Replica,
         who: &Identity,
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
     ) -> Result<(kv::ReadPoint, Reply), ApiError> {
         if who.is_system() {
-            return self.answer(reader, spec, query, deadline).await;
+            return self.answer(replica, spec, query, deadline).await;
         }
+        let (range, reader) = (replica.options().range, replica.reader());
         for _ in 0..JUDGED_MAX {
             let auth = reader.auth().map_err(engine_error)?;
-            self.authorizer.allow_query(range, &reader, &auth, who, query, deadline).await?;
+            self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
             let answer = match query {
                 Query::Role(_) => (reader.point(), Reply::Role),
                 Query::Authenticate { name, password, address } => {
@@ -122,7 +132,7 @@ impl Executor {
                         self.authorizer.token_for(&auth, caller, password, deadline).await?;
                     (reader.point(), Reply::Token(token))
                 }
-                query => self.answer(reader.clone(), spec, query, deadline).await?,
+                query => self.answer(replica, spec, query, deadline).await?,
             };
             let now = reader.auth().map_err(engine_error)?;
             if !is_outdated(&auth, &now) {
@@ -154,60 +164,84 @@ impl Executor {
                 what: format!("too many reads are waiting on range {}", range.0),
                 retry_after: Duration::from_millis(20),
             },
+            ReadError::Claimed => claimed(range),
             ReadError::NotMember => not_hosted(range),
             ReadError::Stopped => stopped(range),
         }
     }
 
-    /// Answers `query` at once if memory holds the answer, otherwise on a thread that may wait for
-    /// the disk. Also returns the point the answer was formed at.
-    pub(super) async fn answer(
+    /// Serves `query` at a point that the claims on its keys allow, and also returns that point.
+    async fn answer(
         &self,
-        reader: kv::Reader,
+        replica: &Replica,
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
     ) -> Result<(kv::ReadPoint, Reply), ApiError> {
-        let at = spec.at;
+        let reader = replica.reader();
+        for _ in 0..RESTARTS_MAX {
+            let mut at = spec.at.map_or(Moment::Newest, Moment::Requested);
+            if respects_claims(spec, query) {
+                let (mut point, parts) = reader.point_with_parts().map_err(engine_error)?;
+                if parts.is_some() {
+                    point = Box::pin(self.await_claims(replica, spec, query, deadline)).await?;
+                }
+                at = Moment::Unclaimed(point);
+            }
+            match self.answer_at(reader, at, spec, query, deadline).await {
+                Err(ApiError::Compacted { .. })
+                    if matches!(
+                        (at, query),
+                        (Moment::Unclaimed(_), _) | (Moment::Newest, Query::GetMany(_))
+                    ) => {}
+                answer => return answer,
+            }
+        }
+        Err(ApiError::NotReady("the history was compacted while it was being read".into()))
+    }
+
+    /// Answers `query` at once if memory holds the answer, otherwise on a thread that may wait for
+    /// the disk. Also returns the point the answer was formed at.
+    async fn answer_at(
+        &self,
+        reader: &kv::Reader,
+        at: Moment,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
         if let Query::Get(key) = query {
             let cached =
-                pinned(&reader, at, |at| reader.get_cached(key, at)).map_err(engine_error)?;
+                pinned(reader, at, |at| reader.get_cached(key, at)).map_err(engine_error)?;
             if let (point, kv::Cached::Answer(entry)) = cached {
                 return Ok((point, Reply::Get(entry)));
             }
         }
         if let Query::GetMany(keys) = query {
-            for _ in 0..RESTARTS_MAX {
-                if let Some(answered) = self.get_many(&reader, spec, keys, deadline).await? {
-                    return Ok(answered);
-                }
-            }
-            return Err(ApiError::NotReady(
-                "the history was compacted while it was being read".into(),
-            ));
+            return self.get_many(reader, at, spec, keys, deadline).await;
         }
         let (query, effort) = (query.clone(), query.effort());
         let read = move |reader: &kv::Reader| pinned(reader, at, |at| look(reader, at, &query));
-        self.disk.read_disk(effort, deadline, &reader, read).await
+        self.disk.read_disk(effort, deadline, reader, read).await
     }
 
     /// Looks `keys` up in memory and reads those that are only on disk in parts, on several threads
-    /// at the same time. Returns `None` if the state was compacted meanwhile: start again.
+    /// at the same time.
     async fn get_many(
         &self,
         reader: &kv::Reader,
+        at: Moment,
         spec: &ReadSpec,
         keys: &[Bytes],
         deadline: Deadline,
-    ) -> Result<Option<(kv::ReadPoint, Reply)>, ApiError> {
+    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
         let look = |at| {
             // Each attempt takes its own room, so that one that a compaction ends does not count.
             let taken = spec.room.begin();
             let cached = reader.multi_get_cached_within(keys, at, &|bytes| taken.add(bytes))?;
             Ok((at, taken, cached))
         };
-        let (point, (at_point, taken, cached)) =
-            pinned(reader, spec.at, look).map_err(engine_error)?;
+        let (point, (at_point, taken, cached)) = pinned(reader, at, look).map_err(engine_error)?;
         let mut found = vec![None; keys.len()];
         let mut cold = Vec::new();
         for ((cached, slot), key) in
@@ -231,17 +265,13 @@ impl Executor {
         });
         let mut entries = Vec::with_capacity(cold.len());
         for read in join_all(reads).await {
-            match read {
-                Ok(part) => entries.extend(part.ok_or_else(too_large)?),
-                Err(ApiError::Compacted { .. }) if spec.at.is_none() => return Ok(None),
-                Err(error) => return Err(error),
-            }
+            entries.extend(read?.ok_or_else(too_large)?);
         }
         for ((_, slot), entry) in cold.into_iter().zip(entries) {
             *slot = entry;
         }
         taken.keep();
-        Ok(Some((point, Reply::GetMany(found))))
+        Ok((point, Reply::GetMany(found)))
     }
 }
 
@@ -306,22 +336,30 @@ fn named_revision(spec: &ReadSpec, query: &Query) -> Revision {
 /// was read, `read` runs again at a newer one.
 fn pinned<T>(
     reader: &kv::Reader,
-    at: Option<Point>,
+    at: Moment,
     read: impl Fn(kv::At) -> kv::Result<T>,
 ) -> kv::Result<(kv::ReadPoint, T)> {
     let mut restarts = 0;
     loop {
-        let newest = reader.point();
+        let (newest, may_restart) = match at {
+            Moment::Unclaimed(unclaimed) => match reader.point_with_parts()? {
+                (newest, None) => (newest, true),
+                (_, Some(_)) => (unclaimed, false),
+            },
+            _ => (reader.point(), matches!(at, Moment::Newest)),
+        };
         let (point, at_point) = match at {
-            None => (newest, kv::At::Point(newest)),
-            Some(Point { revision, clock_ms: 0 }) => (newest, kv::At::Revision(revision)),
-            Some(Point { revision, clock_ms }) => {
+            Moment::Newest | Moment::Unclaimed(_) => (newest, kv::At::Point(newest)),
+            Moment::Requested(Point { revision, clock_ms: 0 }) => {
+                (newest, kv::At::Revision(revision))
+            }
+            Moment::Requested(Point { revision, clock_ms }) => {
                 let point = kv::ReadPoint { revision, clock_ms, ..newest };
                 (point, kv::At::Point(point))
             }
         };
         match read(at_point) {
-            Err(kv::Error::Compacted { .. }) if at.is_none() && restarts < RESTARTS_MAX => {
+            Err(kv::Error::Compacted { .. }) if may_restart && restarts < RESTARTS_MAX => {
                 restarts += 1;
             }
             answer => return answer.map(|answer| (point, answer)),
@@ -369,6 +407,10 @@ fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
         }
         Query::Size(start) => reader.size(start, at).map(Reply::Size),
         Query::Etcd(txn) => reader.etcd(txn, at).map(Reply::Etcd),
+        Query::Unchanged(check) => {
+            let Point { revision, clock_ms } = check.since;
+            reader.is_unchanged(&check.keys, revision, clock_ms, at).map(Reply::Unchanged)
+        }
         Query::Role(_) => Ok(Reply::Role),
         // The engine knows no passwords.
         Query::Authenticate { .. } => Ok(Reply::Token(None)),

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_model::{LeaseId, RangeEpoch, RangeId};
-use holdfast_replica::{ProposeError, Replica};
+use holdfast_replica::{ProposeError, Replica, Waited, ends_transactions};
 use holdfast_runtime::Deadline;
 
 use super::backup::is_fill;
 use super::epochs::logged_epoch;
-use super::{Executor, JUDGED_MAX, no_leader, stopped};
+use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped};
 use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::query::{Proposed, sorted};
@@ -34,6 +35,7 @@ impl Executor {
         // Apply would refuse it too, but every attempt of every client would grow the log.
         if replica.reader().is_suspended()
             && replica.is_leader()
+            && !passes_suspension(command)
             && let Some(renewed) =
                 Box::pin(self.while_suspended(replica, who, command, deadline)).await?
         {
@@ -68,12 +70,20 @@ impl Executor {
         if let Some(leases) = renewals_of(command) {
             return self.renew(replica, leases, deadline).await;
         }
-        let mut proposed = replica.propose(command, deadline).await;
+        let mut waited = Waited::default();
+        let mut proposed = replica.propose_items(command, deadline, &mut waited).await;
         let range = replica.options().range;
         if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
             // A deletion makes room at once, not only when sizes are compared again.
-            proposed = replica.propose(command, deadline).await;
+            proposed = replica.propose_items(command, deadline, &mut waited).await;
         }
+        self.note_wait(waited.time);
+        let result = |outcome| match (&waited.error, outcome) {
+            (Some(error), kv::Outcome::Refused(kv::Refusal::Claimed { .. })) => {
+                Err(self.proposal_error(range, ProposeError::clone(error), deadline))
+            }
+            (_, outcome) => sorted(outcome),
+        };
         match proposed {
             Ok(committed) => Ok(Proposed {
                 header: Header {
@@ -83,7 +93,7 @@ impl Executor {
                     epoch: committed.epoch,
                     ..self.topology.header_of(replica)
                 },
-                items: committed.outcomes.into_iter().map(sorted).collect(),
+                items: committed.outcomes.into_iter().map(result).collect(),
             }),
             Err(error) => Err(self.proposal_error(range, error, deadline)),
         }
@@ -137,6 +147,8 @@ impl Executor {
                 reason: reason.to_owned(),
                 deadline: deadline.has_passed(),
             },
+            ProposeError::Claimed => claimed(range),
+            ProposeError::GaveWay => ApiError::GaveWay,
             ProposeError::Suspended => ApiError::Suspended,
             ProposeError::Stopped => stopped(range),
         }
@@ -186,6 +198,11 @@ impl Executor {
         self.observer.limited(&keyspace, unit);
         Some(ApiError::QuotaUsedUp { keyspace, quota, used, unit })
     }
+}
+
+/// Whether a command belongs to a transaction across ranges that began before a suspension.
+fn passes_suspension(command: &kv::Command) -> bool {
+    ends_transactions(command) && !defect!(SUSPENDED_REFUSES)
 }
 
 /// The leases of a command that only renews.

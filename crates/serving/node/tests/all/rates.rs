@@ -1,0 +1,29 @@
+//! The rate limit of a keyspace, applied to transactions across ranges.
+
+use holdfast_gateway::api::ApiError;
+use holdfast_testnode::eventually;
+use holdfast_wire::v1;
+
+use super::harness::Running;
+use super::transacting::{Keyspace, add, delete, quarters};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rate_refuses_the_whole_transaction_unless_it_only_deletes() {
+    let node = Running::single().await;
+    let space = Keyspace::create(&node, "four", 4).await;
+    let [a, b, c, _] = &quarters("k");
+    space.run([add(b, 1), add(c, 1)]).await.unwrap();
+    let limits = Some(v1::KeyspaceLimits { operations_per_second: Some(1), ..<_>::default() });
+    space.alter(v1::AlterKeyspaceRequest { limits, ..<_>::default() }).await;
+    eventually("the writes of the parts are refused", || async {
+        let before = space.value(b).await;
+        let result = space.run([delete(a), add(b, 1), add(c, 1)]).await;
+        assert_eq!(space.value(b).await == before, result.is_err());
+        assert_eq!(space.value(b).await, space.value(c).await);
+        matches!(result, Err(ApiError::Overloaded { .. }))
+    })
+    .await;
+    space.run([delete(b), delete(c)]).await.unwrap();
+    assert_eq!((space.entry(b).await, space.entry(c).await), (None, None));
+    node.stop().await;
+}

@@ -1,0 +1,70 @@
+//! The queries that wait for the claims of transactions across ranges, and the keys that they need.
+
+use std::slice;
+use std::time::Duration;
+
+use holdfast_kv::command::LeaseRevoke;
+use holdfast_kv::{Claims, ReadPoint};
+use holdfast_replica::{ClaimWait, Replica};
+use holdfast_runtime::Deadline;
+
+use super::Executor;
+use crate::api::{ApiError, ReadLevel, TxnEvent};
+use crate::query::{Query, ReadSpec};
+
+impl Executor {
+    /// Waits for the claims on the keys of a confirmed query, and returns the point to read at.
+    pub(super) async fn await_claims(
+        &self,
+        replica: &Replica,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<ReadPoint, ApiError> {
+        let claims = match query {
+            Query::Get(key) | Query::Versions { key, .. } => {
+                Claims::reading(slice::from_ref(key), &[])
+            }
+            Query::GetMany(keys) => Claims::reading(keys, &[]),
+            Query::Scan(scan) => Claims::reading(&[], &[(scan.start.clone(), scan.end.clone())]),
+            Query::Unchanged(check) => Claims::reading(&check.keys.keys, &check.keys.intervals),
+            // A lease that loses a key has only a shared claim.
+            Query::Lease { id, .. } => Claims::of(&LeaseRevoke { id: id.0 }.into()),
+            _ => Claims::reading(&[], &[]),
+        };
+        let is_weak =
+            spec.is_one_of_many || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
+        let mode = if is_weak { ClaimWait::FoundFirst } else { ClaimWait::All };
+        let mut waited = Duration::ZERO;
+        let point = replica.unclaimed_point(claims, mode, deadline, &mut waited).await;
+        self.note_wait(waited);
+        point.map_err(|error| self.read_error(replica.options().range, error, spec))
+    }
+
+    pub(super) fn note_wait(&self, waited: Duration) {
+        if !waited.is_zero() {
+            self.observer.transaction(TxnEvent::Waited(waited));
+        }
+    }
+}
+
+/// Whether a query promises the newest state of keys that a transaction can claim.
+pub(super) fn respects_claims(spec: &ReadSpec, query: &Query) -> bool {
+    let shows_keys = match query {
+        Query::Get(_)
+        | Query::GetMany(_)
+        | Query::Scan(_)
+        | Query::Versions { .. }
+        | Query::Unchanged(_) => true,
+        Query::Lease { keys, .. } => *keys,
+        // An etcd keyspace has one range.
+        Query::Etcd(_)
+        | Query::Leases { .. }
+        | Query::Lock(_)
+        | Query::Locks { .. }
+        | Query::Size(_)
+        | Query::Role(_)
+        | Query::Authenticate { .. } => false,
+    };
+    shows_keys && spec.level != ReadLevel::Follower && spec.at.is_none()
+}
