@@ -168,8 +168,8 @@ impl Report {
         let backup = self.comparison().join("\n");
         format!(
             "{backup}\nRanges may be kept until different times. Watches must start over, and \
-             locks that were granted later are lost.\n{} be refused permanently, and must stay \
-             switched off.",
+             locks that were granted later are lost. A transaction with a key in a range that lost \
+             writes may survive in part.\n{} be refused permanently, and must stay switched off.",
             self.subject(["will", "will"])
         )
     }
@@ -288,6 +288,7 @@ mod tests {
         ];
         assert_eq!(lines[..6], expected);
         assert!(lines[6].contains("It is unknown whether a backup is newer"));
+        assert!(lines[7].ends_with("a range that lost writes may survive in part."));
         assert_eq!(plan.document["ranges"][0]["backup_is_newer"], true);
         assert_eq!(plan.document["ranges"][3]["kept_revision"], 9);
     }

@@ -9,7 +9,7 @@ use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision, millis};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, Pool, sleep};
-use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
+use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -129,7 +129,14 @@ impl Coordinator {
             let system = self.registry.hosted().get(&RangeId(0)).cloned();
             let Some(system) = system.filter(|system| system.leads()) else { return Ok(None) };
             match self.attempt(&system, &mut job, &mut carried).await {
-                Ok(cut) => return Ok(Some(cut)),
+                Ok(cut) => {
+                    tracing::debug!(
+                        failures = job.failures,
+                        split_waits = job.split_waits,
+                        "took a cut"
+                    );
+                    return Ok(Some(cut));
+                }
                 Err(failure) if !failure.is_retryable() => return Err(failure),
                 // An attempt that the deadline interrupted says less than the one before it.
                 Err(_) if job.failures + job.split_waits > 0 && deadline.has_passed() => {}
@@ -203,15 +210,22 @@ impl Coordinator {
         job: &mut Job<'_>,
         hold: &mut Hold,
     ) -> Result<Marks, ApiError> {
-        let leaders = self.steps.prepare(scope, job.step()).await;
-        scope.check_leaders(|id| leaders.state(id))?;
-        let covered = scope.check_splits(|id| leaders.state(id));
-        job.waits_for_split = covered.is_err();
-        covered?;
-        let assignment = leaders.assignment();
-        let held = hold.for_attempt(leaders.round_trip);
         // A new ID for each attempt, so that a late step of an earlier one finds no gate.
         let cut_id = self.entropy.u64().max(1);
+        let drain_us = micros(hold.for_drain());
+        let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
+        let leaders = self.steps.prepare(scope, prepare, job.step()).await;
+        let assignment = leaders.assignment();
+        let held = hold.for_attempt(leaders.round_trip);
+        let complete = scope.check_leaders(|id| leaders.state(id)).and_then(|()| {
+            scope.check_splits(|id| leaders.state(id)).inspect_err(|_| job.waits_for_split = true)
+        });
+        if let Err(error) = complete {
+            // Attempts in quick succession would otherwise hold back decisions without a break.
+            let deadline = job.step().min(Deadline::after(held));
+            self.steps.open(&assignment, CutOpen { cut_id, mark: false }, deadline).await;
+            return Err(error);
+        }
         let request = job.request;
         let close = CutClose {
             cut_id,
@@ -234,6 +248,7 @@ impl Coordinator {
             hold.note_expired(held);
         }
         scope.check_step(&opened.failures)?;
+        scope.check_transactions(&opened.ranges).inspect_err(|_| hold.note_undrained())?;
         let wall_ms = millis(wall);
         Ok(Marks { id: cut_id, wall_ms, ranges: opened.ranges })
     }

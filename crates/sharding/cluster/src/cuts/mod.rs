@@ -7,12 +7,14 @@
 //! Invariants:
 //! * No gate is opened for a mark before the gates of all ranges of the cut have closed.
 //! * The keyspaces of a cut are those that range 0 has at its own mark.
+//! * A cut has each transaction across ranges completely or not at all.
 //! * Timers bound the waiting. The validity of a cut depends on none of them.
 
 mod coordinator;
 mod pace;
 mod participant;
 mod scope;
+mod sharing;
 mod steps;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use holdfast_wire::v1;
 use self::coordinator::Coordinator;
 use self::pace::before;
 use self::participant::Participant;
+use self::sharing::SharedCuts;
 use self::steps::Steps;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
@@ -47,6 +50,7 @@ pub(crate) struct Cuts {
     participant: Arc<Participant>,
     steps: Arc<Steps>,
     coordinator: Coordinator,
+    shared: SharedCuts,
 }
 
 impl Cuts {
@@ -59,6 +63,7 @@ impl Cuts {
             map: deps.map.clone(),
             own: shared.own.clone(),
             coordinator: Coordinator::new(deps, shared, &steps),
+            shared: SharedCuts::new(),
             participant,
             steps,
         }
@@ -70,13 +75,28 @@ impl Cuts {
         request: v1::CutRequest,
         deadline: Deadline,
     ) -> Result<v1::CutResponse, ApiError> {
+        self.request(Step::Coordinate(request), deadline).await
+    }
+
+    /// Returns the next cut that the leader of range 0 takes for the snapshot scans of `keyspace`.
+    pub(crate) async fn shared_cut(
+        &self,
+        keyspace: &str,
+        deadline: Deadline,
+    ) -> Result<v1::CutResponse, ApiError> {
+        self.request(Step::Share(keyspace.to_owned()), deadline).await
+    }
+
+    async fn request(
+        &self,
+        request: Step,
+        deadline: Deadline,
+    ) -> Result<v1::CutResponse, ApiError> {
         // The reason for a failure must reach the client before its own deadline passes.
         let deadline = before(deadline);
         loop {
             let cut = match self.system_leader() {
-                Some(node) if node == self.own.id() => {
-                    self.coordinator.cut(&request, deadline).await?
-                }
+                Some(node) if node == self.own.id() => self.coordinate(&request, deadline).await?,
                 Some(node) => self.forward(node, &request, deadline).await?,
                 None => None,
             };
@@ -95,13 +115,33 @@ impl Cuts {
         let timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_DEADLINE_MAX);
         let deadline = Deadline::after(timeout);
         let done = match request.step {
-            Some(Step::Coordinate(request)) => self.coordinator.cut(&request, deadline).await,
+            Some(step @ (Step::Coordinate(_) | Step::Share(_))) => {
+                self.coordinate(&step, deadline).await
+            }
             Some(step) => return self.participant.execute(step, deadline).await,
             None => Err(ApiError::Unimplemented("this step of a cut".into())),
         };
         match done {
             Ok(cut) => CutStepResponse { cut, ..CutStepResponse::default() },
             Err(error) => CutStepResponse { error: Some(error.info()), ..<_>::default() },
+        }
+    }
+
+    /// Serves a request for a whole cut. Returns `None` if this node does not lead range 0.
+    async fn coordinate(
+        &self,
+        request: &Step,
+        deadline: Deadline,
+    ) -> Result<Option<v1::CutResponse>, ApiError> {
+        match request {
+            Step::Coordinate(request) => self.coordinator.cut(request, deadline).await,
+            Step::Share(keyspace) if self.system_leader() == Some(self.own.id()) => {
+                let request =
+                    v1::CutRequest { keyspaces: vec![keyspace.clone()], ..<_>::default() };
+                let take = Box::pin(self.coordinator.cut(&request, deadline));
+                self.shared.next(keyspace, deadline, take).await
+            }
+            _ => Ok(None),
         }
     }
 
@@ -118,7 +158,7 @@ impl Cuts {
     async fn forward(
         &self,
         node: NodeId,
-        request: &v1::CutRequest,
+        request: &Step,
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let lost = async {
@@ -128,7 +168,7 @@ impl Cuts {
         };
         let response = tokio::select! {
             biased;
-            response = self.steps.send(node, Step::Coordinate(request.clone()), deadline) => {
+            response = self.steps.send(node, request.clone(), deadline) => {
                 response.unwrap_or_default()
             }
             () = lost => CutStepResponse::default(),

@@ -8,6 +8,8 @@ use holdfast_runtime::Deadline;
 const HOLD_MIN: Duration = Duration::from_millis(10);
 /// Longest time for which a cut can hold back writes.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(1);
+/// Shortest time after which the decisions of transactions continue by themselves.
+const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// A gate holds for at least this many round trips.
 const HOLD_ROUND_TRIPS: u32 = 3;
 /// Time limit of a step in the first attempt, and the most that it grows to.
@@ -29,6 +31,8 @@ const STEP_BACK_MS_MAX: u64 = 60_000;
 pub(super) struct Hold {
     /// The hold that earlier attempts suggest.
     learned: Duration,
+    /// The same for decisions, which are held back from the first step.
+    drain: Duration,
 }
 
 impl Hold {
@@ -42,9 +46,21 @@ impl Hold {
         self.learned = hold * 2;
     }
 
+    /// Returns the time for which decisions are held back.
+    pub(super) fn for_drain(self) -> Duration {
+        self.drain.clamp(DRAIN_MIN, HOLD_MAX)
+    }
+
+    /// Notes that a cut had only a part of a transaction.
+    pub(super) fn note_undrained(&mut self) {
+        self.drain = self.for_drain() * 2;
+    }
+
     /// Notes a valid cut. The hold shrinks slowly, so that most cuts need only one attempt.
     pub(super) fn note_valid(&mut self) {
         self.learned = self.learned * 7 / 8;
+        // More slowly than the gate, since only a cut that fails uses all of this time.
+        self.drain = self.drain * 31 / 32;
     }
 }
 

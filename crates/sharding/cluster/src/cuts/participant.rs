@@ -1,16 +1,18 @@
-//! One node's part in a cut: it wakes the ranges that it leads, closes their gates, and opens them.
+//! One node's part in a cut: it drains the ranges that it leads, closes their gates and opens them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, defect};
 use holdfast_kv::command::Mark;
 use holdfast_model::RangeId;
-use holdfast_replica::{Gate, Hosted, MarkError, PendingMark, ReadLevel, ReadRequest};
-use holdfast_runtime::Deadline;
+use holdfast_replica::{
+    DecisionHold, Gate, Hosted, MarkError, PendingMark, ReadLevel, ReadRequest,
+};
+use holdfast_runtime::{Deadline, stall_point};
 use holdfast_wire::peer::v1::cut_step_request::Step;
 use holdfast_wire::peer::v1::{
     CutClose, CutFailure, CutOpen, CutPrepare, CutRange, CutStepResponse,
@@ -34,6 +36,8 @@ pub(super) struct Participant {
     /// so a late step of one cannot open or close another. A lock, because steps arrive on any
     /// reactor.
     cuts: Mutex<VecDeque<(u64, Option<Closed>)>>,
+    /// The holds on decisions of the latest cuts, until their gates open.
+    drains: Mutex<VecDeque<(u64, Vec<DecisionHold>)>>,
 }
 
 /// A closed gate with the marks that wait for it.
@@ -52,6 +56,7 @@ impl Participant {
             registry: deps.registry.clone(),
             pause: shared.cut_pause.clone(),
             cuts: Mutex::default(),
+            drains: Mutex::default(),
         }
     }
 
@@ -62,7 +67,7 @@ impl Participant {
             Step::Prepare(prepare) => self.prepare(&prepare, deadline).await,
             Step::Close(close) => self.close(close, deadline).await,
             Step::Open(open) => self.open(open, deadline).await,
-            Step::Coordinate(_) => CutStepResponse::default(),
+            Step::Coordinate(_) | Step::Share(_) => CutStepResponse::default(),
         }
     }
 
@@ -78,6 +83,10 @@ impl Participant {
         }
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
+        // After the reads, so that a new leader knows the decisions of earlier terms.
+        if !led.is_empty() && !defect!(NO_DRAIN) {
+            self.drain(prepare, &led, deadline).await;
+        }
         let mut response = CutStepResponse::default();
         for (hosted, confirmed) in led.into_iter().zip(confirmed) {
             if let Ok(view) = confirmed
@@ -94,6 +103,24 @@ impl Participant {
         }
         response.elapsed_us = micros(self.clock.monotonic().saturating_sub(began));
         response
+    }
+
+    /// Holds back decisions, and waits until the transactions that are decided have finished. If
+    /// time runs out first, the marks show whether the cut is valid nevertheless.
+    async fn drain(&self, prepare: &CutPrepare, led: &[&Arc<Hosted>], deadline: Deadline) {
+        let until = Deadline::after(Duration::from_micros(prepare.drain_us).min(HOLD_MAX));
+        let holds = led.iter().map(|hosted| hosted.replica.hold_decisions(until)).collect();
+        {
+            let mut drains = self.drains.lock();
+            if drains.len() >= CUTS_REMEMBERED_MAX {
+                drains.pop_front();
+            }
+            drains.push_back((prepare.cut_id, holds));
+        }
+        for hosted in led {
+            hosted.replica.drain_decisions(until.min(deadline)).await;
+        }
+        stall_point("node has drained for a cut").await;
     }
 
     async fn close(&self, close: CutClose, deadline: Deadline) -> CutStepResponse {
@@ -137,6 +164,8 @@ impl Participant {
 
     async fn open(&self, open: CutOpen, deadline: Deadline) -> CutStepResponse {
         let mut response = CutStepResponse::default();
+        // Decisions that continue now are queued behind the marks.
+        self.drains.lock().retain(|(id, _)| *id != open.cut_id);
         let Some(Closed { gate, since, hold, marks }) = self.take(open.cut_id) else {
             return response;
         };
@@ -165,7 +194,12 @@ impl Participant {
                         point: Some(point),
                         data_bytes: hosted.data_bytes(),
                     };
-                    response.ranges.push(CutRange { span: Some(span), ..state_of(hosted) });
+                    response.ranges.push(CutRange {
+                        span: Some(span),
+                        parts: marked.parts,
+                        decisions: marked.decisions,
+                        ..state_of(hosted)
+                    });
                 }
                 (Ok(_), None) => response.failures.push(failure(range, &MarkError::LeaderChanged)),
                 (Err(error), _) => response.failures.push(failure(range, &error)),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::SYSTEM_KEYSPACE;
 use holdfast_placement::NodeState;
@@ -139,6 +140,18 @@ impl Scope {
     pub(super) fn check_step(&self, failures: &[CutFailure]) -> Result<(), ApiError> {
         let Some((first, others)) = failures.split_first() else { return Ok(()) };
         Err(ApiError::NotReady(self.sentence(first.range_id, &first.reason, others.len())))
+    }
+
+    /// Refuses marks at which a transaction is decided, but not finished in all of its ranges.
+    pub(super) fn check_transactions(&self, marked: &[CutRange]) -> Result<(), ApiError> {
+        let decided: BTreeSet<_> = marked.iter().flat_map(|range| &range.decisions).collect();
+        match marked.iter().find(|range| range.parts.iter().any(|id| decided.contains(id))) {
+            Some(range) if !defect!(MARKS_NOT_COMPARED) => {
+                let reason = "a transaction across ranges did not finish in time";
+                Err(ApiError::NotReady(self.sentence(range.range_id, reason, 0)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Refuses a suspended range of a keyspace in service, unless an export has suspended it. The

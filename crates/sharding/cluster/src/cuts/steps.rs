@@ -63,11 +63,18 @@ impl Steps {
     }
 
     /// Finds the leaders of `scope`, which also opens the connections for the later steps. Returns
-    /// as soon as all are found, so a slow node that leads none of them delays nothing.
-    pub(super) async fn prepare(&self, scope: &Scope, deadline: Deadline) -> Leaders {
+    /// as soon as all are found, so a slow node that leads none of them delays nothing. `prepare`
+    /// is the step without its ranges.
+    pub(super) async fn prepare(
+        &self,
+        scope: &Scope,
+        prepare: CutPrepare,
+        deadline: Deadline,
+    ) -> Leaders {
         let ranges = scope.range_ids();
         let began = self.clock.monotonic();
-        let step = Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect() });
+        let step =
+            Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect(), ..prepare });
         let mut responses = FuturesUnordered::new();
         for node in self.transport.connected().into_iter().chain([self.own.id()]) {
             let response = self.send(node, step.clone(), deadline);

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Advance, Resume, Suspend};
 use holdfast_kv::{Operation, Outcome};
 use holdfast_model::{KeyspaceKind, RangeId};
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1;
 
 use super::dropping::id_of;
+use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 use crate::system_range::store::SystemStore;
 
@@ -29,6 +31,8 @@ pub(super) struct Summary {
     pub(super) revision: u64,
     /// Whether all are empty. Only a suspension examines this.
     pub(super) is_empty: bool,
+    /// The number of parts of transactions.
+    parts: u64,
 }
 
 /// Sends commands of one order. Each fails unless all ranges have carried it out, and can be
@@ -41,8 +45,21 @@ pub(super) struct Commands<'a> {
 }
 
 impl Commands<'_> {
+    /// Suspends the ranges of a keyspace, and waits until its transactions have finished: until
+    /// then, they can still change it.
     pub(super) async fn suspend(&self, keyspace: &KeyspaceRecord) -> Result<Summary, ApiError> {
-        self.send(keyspace, Suspend { order: self.order }.into(), Some(true)).await
+        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        loop {
+            let suspend = Suspend { order: self.order }.into();
+            let summary = self.send(keyspace, suspend, Some(true)).await?;
+            if summary.parts == 0 || defect!(SWAP_WITH_PARTS) {
+                return Ok(summary);
+            }
+            if deadline.has_passed() {
+                return Err(ApiError::NotReady("waiting for a transaction to finish".into()));
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Resumes the ranges of a keyspace, except those that a recovery still has to fill.
@@ -76,9 +93,13 @@ impl Commands<'_> {
         }
         let add = |all: Summary, one: Summary| async move {
             let revision = all.revision.max(one.revision);
-            Ok(Summary { revision, is_empty: all.is_empty && one.is_empty })
+            Ok(Summary {
+                revision,
+                is_empty: all.is_empty && one.is_empty,
+                parts: all.parts + one.parts,
+            })
         };
-        let none = Summary { revision: 0, is_empty: true };
+        let none = Summary { revision: 0, is_empty: true, parts: 0 };
         stream::iter(commands).buffer_unordered(AT_ONCE).try_fold(none, add).await
     }
 
@@ -92,10 +113,10 @@ impl Commands<'_> {
         let outcome = self.store.command_range(range, operation, deadline).await;
         let failed = |why: String| ApiError::NoQuorum(format!("range {} {why}", range.0));
         match outcome.map_err(|error| failed(format!("is unavailable ({error})")))? {
-            Outcome::Filled { suspended, revision, is_empty, .. }
+            Outcome::Filled { suspended, revision, is_empty, parts, .. }
                 if expected.is_none_or(|expected| expected == suspended) =>
             {
-                Ok(Summary { revision: revision.0, is_empty })
+                Ok(Summary { revision: revision.0, is_empty, parts })
             }
             Outcome::Filled { .. } => Err(failed("has received a later command".into())),
             other => Err(ApiError::unexpected("range command", &other)),

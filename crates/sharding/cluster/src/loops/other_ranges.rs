@@ -47,6 +47,7 @@ impl OtherRanges {
             cursor: <_>::default(),
             revision: Revision(state.revision),
             clock_ms: 0,
+            parts: 0,
             is_empty: !state.has_keys,
             compacted: Revision(0),
         })

@@ -16,7 +16,7 @@ use holdfast_env::{Clock, sometimes};
 use holdfast_gateway::MapCache;
 use holdfast_kv::{Command, LogPosition, Operation};
 use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
-use holdfast_placement::split::{Parent, ParentStep, SplitWait, may_publish, parent_step};
+use holdfast_placement::split::{Parent, ParentStep, may_publish, parent_step};
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, Stop, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
@@ -24,7 +24,7 @@ use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
 
 use super::status::SplitStatus;
-use super::writes;
+use super::{eighths, writes};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::keyspaces::ReplicaCreator;
 use crate::shared::Shared;
@@ -368,12 +368,7 @@ async fn propose(
 ) -> Result<(), String> {
     let replica = &turn.hosted.replica;
     // These have come since the plan. The range would refuse the entry.
-    if let count @ 1.. = replica.reader().loose_attachments() {
-        return Err(SplitWait::LooseAttachments(count).to_string());
-    }
-    if is_automatic && replica.reader().has_loose_transactions() {
-        return Err(SplitWait::LooseTransactions.to_string());
-    }
+    eighths::check(replica.reader(), is_automatic).map_err(|wait| wait.to_string())?;
     let child = RangeDescriptor::try_from(child.clone()).map_err(|error| error.to_string())?;
     stall_point("parent proposes its split").await;
     replica.split(&child, epoch, planned_on, is_automatic).await.map_err(|error| match error {

@@ -6,6 +6,7 @@
 //! void are destroyed like any others that were removed.
 
 mod commands;
+mod eighths;
 mod executor;
 mod failures;
 mod planner;

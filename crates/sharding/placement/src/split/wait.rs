@@ -32,7 +32,8 @@ pub enum SplitWait {
     Counting(NodeId),
     /// This many keys and locks could be parted from their leases.
     LooseAttachments(u64),
-    /// Transactions have used keys that could be separated, so it splits only on request.
+    /// Transactions have used keys that could be separated, so it splits only on request. Only
+    /// ranges below apply behaviour 4 record this, and later ones keep it.
     LooseTransactions,
     /// It or the other half of its last split still has to rewrite the tables that they share.
     Rewriting,
@@ -84,8 +85,8 @@ impl fmt::Display for SplitWait {
                  these leases expire, or give each lease and its keys the same {{tag}}"
             ),
             Self::LooseTransactions => {
-                "transactions have used keys without a common {tag}, and could be refused after \
-                 the split; give their keys the same {tag}, then run `holdfast cluster split`"
+                "transactions have used keys without a common {tag} before cluster version 6, and \
+                 may rely on a single range; finish the upgrade, then run `holdfast cluster split`"
             }
             Self::NoSpace { node: NodeId(node), needed_bytes, free_bytes } => &format!(
                 "node {node} has {} MB of free disk space beyond its reserve, but needs more than \

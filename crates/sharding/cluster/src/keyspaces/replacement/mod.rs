@@ -5,7 +5,7 @@
 //! the leader of range 0 carries out its steps (`steps.rs`), each idempotent:
 //!
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
-//!    This waits until neither keyspace has a planned split.
+//!    This waits until neither keyspace has a planned split or an unfinished transaction.
 //! 2. **Resume** the successor's ranges, and swap the names in one transaction. First confirm
 //!    the leases whose keys stay the same (`leases.rs`); step 1 has made all of them stale.
 //!
