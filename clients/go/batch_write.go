@@ -78,7 +78,7 @@ func (op *Op) item() (*pb.BatchWriteItem, error) {
 		item.Operation = &pb.BatchWriteItem_Delete{Delete: op.delete()}
 	case opIncrement:
 		item.Operation = &pb.BatchWriteItem_Increment{Increment: op.increment()}
-	case opDeleteInterval:
+	case opDeleteRange:
 		return nil, invalid("BatchWrite cannot delete an interval; use Txn")
 	default:
 		return nil, invalid("BatchWrite cannot read; use BatchGet")

@@ -3,34 +3,36 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"strings"
 )
 
 // lowestKey stands for an empty start, at which no session could be opened.
 const lowestKey = "\x00"
 
-// OpGetPrefix reads up to limit keys that start with prefix in a transaction, like [OpGetInterval].
-func OpGetPrefix(prefix string, limit int) Op {
-	end := prefixEnd(prefix)
-	if end == "" {
-		end = strings.Repeat("\xff", MaxKeyBytes+1)
+// OpGetRange reads up to limit keys from start up to but excluding end in a transaction, from all
+// ranges. An empty end means no upper bound, and a limit of 0 means 1,000.
+func OpGetRange(start, end string, limit int) Op {
+	if limit < 0 || limit > 1<<30 {
+		return Op{err: invalid("the limit must be from 0 to 2^30, but is %d", limit)}
 	}
-	return OpGetInterval(cmp.Or(prefix, lowestKey), end, limit)
+	return Op{kind: opGetRange, key: cmp.Or(start, lowestKey), end: end, limit: limit}
 }
 
-// OpDeleteInterval deletes the keys from start up to but excluding end in a transaction. An empty end
+// OpGetPrefix reads up to limit keys that start with prefix, like [OpGetRange].
+func OpGetPrefix(prefix string, limit int) Op { return OpGetRange(prefix, prefixEnd(prefix), limit) }
+
+// OpDeleteRange deletes the keys from start up to but excluding end in a transaction. An empty end
 // means no upper bound. With more than 100,000 keys, the transaction fails with [ErrTooLarge].
-func OpDeleteInterval(start, end string) Op {
-	return Op{kind: opDeleteInterval, key: cmp.Or(start, lowestKey), end: end}
+func OpDeleteRange(start, end string) Op {
+	return Op{kind: opDeleteRange, key: cmp.Or(start, lowestKey), end: end}
 }
 
 // OpDeletePrefix deletes the keys that start with prefix, which must not be empty, like
-// [OpDeleteInterval].
+// [OpDeleteRange].
 func OpDeletePrefix(prefix string) Op {
 	if prefix == "" {
 		return Op{err: invalid("the prefix must not be empty")}
 	}
-	return OpDeleteInterval(prefix, prefixEnd(prefix))
+	return OpDeleteRange(prefix, prefixEnd(prefix))
 }
 
 // DeletePrefixAtomic deletes all keys that start with prefix in one transaction, and returns their

@@ -14,7 +14,8 @@ const (
 	opPut
 	opDelete
 	opIncrement
-	opDeleteInterval
+	opGetRange
+	opDeleteRange
 )
 
 // An Op is one operation of a transaction or batch.
@@ -105,7 +106,7 @@ func OpGet(key string) Op { return Op{kind: opGet, key: key} }
 
 // OpGetInterval reads up to limit keys from start up to but excluding end. A limit of 0 means 1,000.
 // In a keyspace that never splits, an interval without a {tag} covers only the range of the
-// transaction's first key.
+// transaction's first key. [OpGetRange] always covers all ranges.
 func OpGetInterval(start, end string, limit int) Op {
 	op := Op{kind: opGet, key: start, end: end, limit: limit}
 	if end == "" || limit < 0 || limit > 1<<30 {
@@ -135,6 +136,12 @@ func (op *Op) check() error {
 		checkSize("value", len(op.value), MaxValueBytes),
 		checkSize("request", op.size(), MaxRequestBytes),
 	)
+}
+
+func (op Op) isRead() bool { return op.kind == opGet || op.kind == opGetRange }
+
+func (op Op) hasSingleKey() bool {
+	return op.end == "" && op.kind != opGetRange && op.kind != opDeleteRange
 }
 
 // size is an upper bound on the encoded size.

@@ -24,7 +24,7 @@ var _ = []any{
 }
 
 func testAcrossRanges(t *testing.T, nodes *cluster, c *Client) {
-	nodes.run(t, "keyspace", "create", "wide", "--ranges", "4", "--splits", "auto")
+	nodes.run(t, "keyspace", "create", "wide", "--ranges", "8", "--splits", "never")
 	c = c.Keyspace("wide")
 	t.Run("each result has the revision of its key", func(t *testing.T) { testRevisions(t, c) })
 	t.Run("intervals cover all ranges", func(t *testing.T) { testIntervals(t, c) })
@@ -67,7 +67,7 @@ func testIntervals(t *testing.T, c *Client) {
 	deposit(t, c, "i/")
 	must(c.Put(ctx, "\xff\xff", nil))
 	done := must(c.TxnDetailed(ctx, Txn{Then: []Op{
-		OpDeleteInterval("i/0", "i/3"), OpGetPrefix("i/", 0), OpGetPrefix("", 2), OpGetPrefix("\xff", 0),
+		OpDeleteRange("i/0", "i/3"), OpGetPrefix("i/", 0), OpGetPrefix("", 2), OpGetPrefix("\xff", 0),
 	}}))
 	equal(t, fmt.Sprint(done.Counts, done.Results[0].Deleted, done.Results[2].More), "[3 7 2 1] true true")
 	equal(t, must(c.DeletePrefixAtomic(ctx, "i/")), 7)
@@ -231,9 +231,9 @@ func TestSessionIsOpenedAtTheFirstKey(t *testing.T) {
 	}}))
 	for i, txn := range []Txn{
 		{If: []Compare{Exists("a")}, Then: []Op{OpDelete("x")}},
-		{Then: []Op{OpDeleteInterval("x", "")}, Else: []Op{OpGet("b"), OpDelete("y")}},
+		{Then: []Op{OpDeleteRange("x", "")}, Else: []Op{OpGet("b"), OpDelete("y")}},
 		{Then: []Op{OpGetPrefix("c", 0), OpDeletePrefix("x")}},
-		{Then: []Op{OpGet("x")}},
+		{Then: []Op{OpGet("x"), OpGetRange("", "", 0)}},
 	} {
 		is(t, failure(c.Keyspace(fmt.Sprint(i)).Txn(t.Context(), txn)), ErrUnimplemented)
 	}

@@ -173,13 +173,13 @@ func (txn Txn) decode(reply *pb.TxnResponse) (TxnDetails, error) {
 	result := TxnDetails{TxnResult: TxnResult{Succeeded: reply.Succeeded, Revision: reply.Revision}}
 	for i, r := range reply.Results {
 		kind := branch[i].kind
-		one := OpResult{More: r.More, Deleted: (kind == opDelete || kind == opDeleteInterval) && r.Count > 0, Value: r.Value}
+		one := OpResult{More: r.More, Deleted: (kind == opDelete || kind == opDeleteRange) && r.Count > 0, Value: r.Value}
 		for _, entry := range r.Entries {
 			one.Entries = append(one.Entries, toEntry(entry, nil))
 		}
 		result.Results = append(result.Results, one)
 		// Servers before 0.3.0 send neither points nor a revision for each result, but use one range.
-		if len(reply.Points) == 0 && kind != opGet && r.Count > 0 {
+		if len(reply.Points) == 0 && !branch[i].isRead() && r.Count > 0 {
 			r.Revision = reply.Revision
 		}
 		result.Revisions = append(result.Revisions, r.Revision)
@@ -200,7 +200,7 @@ func (txn Txn) firstKey() []byte {
 		return txn.If[0].message.Key
 	}
 	ops := slices.Concat(txn.Then, txn.Else)
-	single := slices.IndexFunc(ops, func(op Op) bool { return op.end == "" && op.kind != opDeleteInterval })
+	single := slices.IndexFunc(ops, Op.hasSingleKey)
 	return []byte(ops[max(single, 0)].key)
 }
 
@@ -219,7 +219,7 @@ func (txn Txn) encode(request *pb.TxnRequest) (writes bool, _ error) {
 			if err != nil {
 				return false, err
 			}
-			if steps = append(steps, step); op.kind != opGet {
+			if steps = append(steps, step); !op.isRead() {
 				writes = true
 			}
 		}
@@ -244,7 +244,10 @@ func (op *Op) step() (*pb.TxnOperation, error) {
 		step.Operation = &pb.TxnOperation_Put{Put: op.put()}
 	case opDelete:
 		step.Operation = &pb.TxnOperation_Delete{Delete: op.delete()}
-	case opDeleteInterval:
+	case opGetRange:
+		interval := &pb.TxnGetRange{Start: []byte(op.key), End: []byte(op.end), Limit: uint32(op.limit)}
+		step.Operation = &pb.TxnOperation_GetRange{GetRange: interval}
+	case opDeleteRange:
 		interval := &pb.TxnDeleteRange{Start: []byte(op.key), End: []byte(op.end)}
 		step.Operation = &pb.TxnOperation_DeleteRange{DeleteRange: interval}
 	case opIncrement:

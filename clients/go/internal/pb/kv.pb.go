@@ -122,7 +122,7 @@ func (x WatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchEvent_Kind.Descriptor instead.
 func (WatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32, 0}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33, 0}
 }
 
 type GetRequest struct {
@@ -968,6 +968,7 @@ type TxnOperation struct {
 	//	*TxnOperation_Delete
 	//	*TxnOperation_Increment
 	//	*TxnOperation_DeleteRange
+	//	*TxnOperation_GetRange
 	Operation     isTxnOperation_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1055,6 +1056,15 @@ func (x *TxnOperation) GetDeleteRange() *TxnDeleteRange {
 	return nil
 }
 
+func (x *TxnOperation) GetGetRange() *TxnGetRange {
+	if x != nil {
+		if x, ok := x.Operation.(*TxnOperation_GetRange); ok {
+			return x.GetRange
+		}
+	}
+	return nil
+}
+
 type isTxnOperation_Operation interface {
 	isTxnOperation_Operation()
 }
@@ -1079,6 +1089,10 @@ type TxnOperation_DeleteRange struct {
 	DeleteRange *TxnDeleteRange `protobuf:"bytes,5,opt,name=delete_range,json=deleteRange,proto3,oneof"`
 }
 
+type TxnOperation_GetRange struct {
+	GetRange *TxnGetRange `protobuf:"bytes,6,opt,name=get_range,json=getRange,proto3,oneof"`
+}
+
 func (*TxnOperation_Get) isTxnOperation_Operation() {}
 
 func (*TxnOperation_Put) isTxnOperation_Operation() {}
@@ -1088,6 +1102,68 @@ func (*TxnOperation_Delete) isTxnOperation_Operation() {}
 func (*TxnOperation_Increment) isTxnOperation_Operation() {}
 
 func (*TxnOperation_DeleteRange) isTxnOperation_Operation() {}
+
+func (*TxnOperation_GetRange) isTxnOperation_Operation() {}
+
+type TxnGetRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnGetRange) Reset() {
+	*x = TxnGetRange{}
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnGetRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnGetRange) ProtoMessage() {}
+
+func (x *TxnGetRange) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnGetRange.ProtoReflect.Descriptor instead.
+func (*TxnGetRange) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TxnGetRange) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *TxnGetRange) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *TxnGetRange) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
 
 type TxnDeleteRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1099,7 +1175,7 @@ type TxnDeleteRange struct {
 
 func (x *TxnDeleteRange) Reset() {
 	*x = TxnDeleteRange{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1187,7 @@ func (x *TxnDeleteRange) String() string {
 func (*TxnDeleteRange) ProtoMessage() {}
 
 func (x *TxnDeleteRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1200,7 @@ func (x *TxnDeleteRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDeleteRange.ProtoReflect.Descriptor instead.
 func (*TxnDeleteRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TxnDeleteRange) GetStart() []byte {
@@ -1152,7 +1228,7 @@ type TxnGet struct {
 
 func (x *TxnGet) Reset() {
 	*x = TxnGet{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1240,7 @@ func (x *TxnGet) String() string {
 func (*TxnGet) ProtoMessage() {}
 
 func (x *TxnGet) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1253,7 @@ func (x *TxnGet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnGet.ProtoReflect.Descriptor instead.
 func (*TxnGet) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TxnGet) GetKey() []byte {
@@ -1214,7 +1290,7 @@ type TxnPut struct {
 
 func (x *TxnPut) Reset() {
 	*x = TxnPut{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1302,7 @@ func (x *TxnPut) String() string {
 func (*TxnPut) ProtoMessage() {}
 
 func (x *TxnPut) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1315,7 @@ func (x *TxnPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnPut.ProtoReflect.Descriptor instead.
 func (*TxnPut) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TxnPut) GetKey() []byte {
@@ -1287,7 +1363,7 @@ type TxnDelete struct {
 
 func (x *TxnDelete) Reset() {
 	*x = TxnDelete{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1375,7 @@ func (x *TxnDelete) String() string {
 func (*TxnDelete) ProtoMessage() {}
 
 func (x *TxnDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1388,7 @@ func (x *TxnDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDelete.ProtoReflect.Descriptor instead.
 func (*TxnDelete) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TxnDelete) GetKey() []byte {
@@ -1339,7 +1415,7 @@ type TxnIncrement struct {
 
 func (x *TxnIncrement) Reset() {
 	*x = TxnIncrement{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1427,7 @@ func (x *TxnIncrement) String() string {
 func (*TxnIncrement) ProtoMessage() {}
 
 func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1440,7 @@ func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnIncrement.ProtoReflect.Descriptor instead.
 func (*TxnIncrement) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TxnIncrement) GetKey() []byte {
@@ -1395,7 +1471,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1483,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1496,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TxnRequest) GetKeyspace() string {
@@ -1478,7 +1554,7 @@ type TxnResult struct {
 
 func (x *TxnResult) Reset() {
 	*x = TxnResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1566,7 @@ func (x *TxnResult) String() string {
 func (*TxnResult) ProtoMessage() {}
 
 func (x *TxnResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1579,7 @@ func (x *TxnResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResult.ProtoReflect.Descriptor instead.
 func (*TxnResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TxnResult) GetEntries() []*Entry {
@@ -1555,7 +1631,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1643,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1656,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TxnResponse) GetHeader() *Header {
@@ -1635,7 +1711,7 @@ type ItemStatus struct {
 
 func (x *ItemStatus) Reset() {
 	*x = ItemStatus{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1723,7 @@ func (x *ItemStatus) String() string {
 func (*ItemStatus) ProtoMessage() {}
 
 func (x *ItemStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1736,7 @@ func (x *ItemStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemStatus.ProtoReflect.Descriptor instead.
 func (*ItemStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ItemStatus) GetGrpcCode() int32 {
@@ -1689,7 +1765,7 @@ type BatchGetRequest struct {
 
 func (x *BatchGetRequest) Reset() {
 	*x = BatchGetRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1777,7 @@ func (x *BatchGetRequest) String() string {
 func (*BatchGetRequest) ProtoMessage() {}
 
 func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1790,7 @@ func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetRequest.ProtoReflect.Descriptor instead.
 func (*BatchGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchGetRequest) GetKeyspace() string {
@@ -1757,7 +1833,7 @@ type BatchGetItem struct {
 
 func (x *BatchGetItem) Reset() {
 	*x = BatchGetItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +1845,7 @@ func (x *BatchGetItem) String() string {
 func (*BatchGetItem) ProtoMessage() {}
 
 func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +1858,7 @@ func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetItem.ProtoReflect.Descriptor instead.
 func (*BatchGetItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BatchGetItem) GetStatus() *ItemStatus {
@@ -1823,7 +1899,7 @@ type BatchGetResponse struct {
 
 func (x *BatchGetResponse) Reset() {
 	*x = BatchGetResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1911,7 @@ func (x *BatchGetResponse) String() string {
 func (*BatchGetResponse) ProtoMessage() {}
 
 func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1924,7 @@ func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetResponse.ProtoReflect.Descriptor instead.
 func (*BatchGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BatchGetResponse) GetHeader() *Header {
@@ -1881,7 +1957,7 @@ type BatchWriteItem struct {
 
 func (x *BatchWriteItem) Reset() {
 	*x = BatchWriteItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +1969,7 @@ func (x *BatchWriteItem) String() string {
 func (*BatchWriteItem) ProtoMessage() {}
 
 func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +1982,7 @@ func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteItem.ProtoReflect.Descriptor instead.
 func (*BatchWriteItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BatchWriteItem) GetOperation() isBatchWriteItem_Operation {
@@ -1991,7 +2067,7 @@ type BatchWriteRequest struct {
 
 func (x *BatchWriteRequest) Reset() {
 	*x = BatchWriteRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2079,7 @@ func (x *BatchWriteRequest) String() string {
 func (*BatchWriteRequest) ProtoMessage() {}
 
 func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2092,7 @@ func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteRequest.ProtoReflect.Descriptor instead.
 func (*BatchWriteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BatchWriteRequest) GetKeyspace() string {
@@ -2063,7 +2139,7 @@ type BatchWriteResult struct {
 
 func (x *BatchWriteResult) Reset() {
 	*x = BatchWriteResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2151,7 @@ func (x *BatchWriteResult) String() string {
 func (*BatchWriteResult) ProtoMessage() {}
 
 func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2164,7 @@ func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResult.ProtoReflect.Descriptor instead.
 func (*BatchWriteResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BatchWriteResult) GetStatus() *ItemStatus {
@@ -2157,7 +2233,7 @@ type BatchWriteResponse struct {
 
 func (x *BatchWriteResponse) Reset() {
 	*x = BatchWriteResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2245,7 @@ func (x *BatchWriteResponse) String() string {
 func (*BatchWriteResponse) ProtoMessage() {}
 
 func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2258,7 @@ func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResponse.ProtoReflect.Descriptor instead.
 func (*BatchWriteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BatchWriteResponse) GetHeader() *Header {
@@ -2220,7 +2296,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2308,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2321,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ScanRequest) GetKeyspace() string {
@@ -2355,7 +2431,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2367,7 +2443,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2380,7 +2456,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ScanResponse) GetHeader() *Header {
@@ -2453,7 +2529,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2541,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2554,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WatchRequest) GetRequest() isWatchRequest_Request {
@@ -2557,7 +2633,7 @@ type WatchCreate struct {
 
 func (x *WatchCreate) Reset() {
 	*x = WatchCreate{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2645,7 @@ func (x *WatchCreate) String() string {
 func (*WatchCreate) ProtoMessage() {}
 
 func (x *WatchCreate) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2658,7 @@ func (x *WatchCreate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCreate.ProtoReflect.Descriptor instead.
 func (*WatchCreate) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WatchCreate) GetWatchId() uint64 {
@@ -2678,7 +2754,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2766,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2779,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WatchCancel) GetWatchId() uint64 {
@@ -2721,7 +2797,7 @@ type WatchProgress struct {
 
 func (x *WatchProgress) Reset() {
 	*x = WatchProgress{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2809,7 @@ func (x *WatchProgress) String() string {
 func (*WatchProgress) ProtoMessage() {}
 
 func (x *WatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2822,7 @@ func (x *WatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProgress.ProtoReflect.Descriptor instead.
 func (*WatchProgress) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 type WatchEvent struct {
@@ -2760,7 +2836,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2848,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2861,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchEvent) GetKind() WatchEvent_Kind {
@@ -2826,7 +2902,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +2914,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +2927,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchResponse) GetWatchId() uint64 {
@@ -2997,14 +3073,19 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x12OPERATOR_NOT_EQUAL\x10\x02\x12\x11\n" +
 	"\rOPERATOR_LESS\x10\x03\x12\x14\n" +
 	"\x10OPERATOR_GREATER\x10\x04B\b\n" +
-	"\x06target\"\x9c\x02\n" +
+	"\x06target\"\xd5\x02\n" +
 	"\fTxnOperation\x12'\n" +
 	"\x03get\x18\x01 \x01(\v2\x13.holdfast.v1.TxnGetH\x00R\x03get\x12'\n" +
 	"\x03put\x18\x02 \x01(\v2\x13.holdfast.v1.TxnPutH\x00R\x03put\x120\n" +
 	"\x06delete\x18\x03 \x01(\v2\x16.holdfast.v1.TxnDeleteH\x00R\x06delete\x129\n" +
 	"\tincrement\x18\x04 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrement\x12@\n" +
-	"\fdelete_range\x18\x05 \x01(\v2\x1b.holdfast.v1.TxnDeleteRangeH\x00R\vdeleteRangeB\v\n" +
-	"\toperation\"8\n" +
+	"\fdelete_range\x18\x05 \x01(\v2\x1b.holdfast.v1.TxnDeleteRangeH\x00R\vdeleteRange\x127\n" +
+	"\tget_range\x18\x06 \x01(\v2\x18.holdfast.v1.TxnGetRangeH\x00R\bgetRangeB\v\n" +
+	"\toperation\"K\n" +
+	"\vTxnGetRange\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"8\n" +
 	"\x0eTxnDeleteRange\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\"M\n" +
@@ -3179,7 +3260,7 @@ func file_holdfast_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_holdfast_v1_kv_proto_goTypes = []any{
 	(Compare_Operator)(0),      // 0: holdfast.v1.Compare.Operator
 	(WatchEvent_Kind)(0),       // 1: holdfast.v1.WatchEvent.Kind
@@ -3193,126 +3274,128 @@ var file_holdfast_v1_kv_proto_goTypes = []any{
 	(*IncrementResponse)(nil),  // 9: holdfast.v1.IncrementResponse
 	(*Compare)(nil),            // 10: holdfast.v1.Compare
 	(*TxnOperation)(nil),       // 11: holdfast.v1.TxnOperation
-	(*TxnDeleteRange)(nil),     // 12: holdfast.v1.TxnDeleteRange
-	(*TxnGet)(nil),             // 13: holdfast.v1.TxnGet
-	(*TxnPut)(nil),             // 14: holdfast.v1.TxnPut
-	(*TxnDelete)(nil),          // 15: holdfast.v1.TxnDelete
-	(*TxnIncrement)(nil),       // 16: holdfast.v1.TxnIncrement
-	(*TxnRequest)(nil),         // 17: holdfast.v1.TxnRequest
-	(*TxnResult)(nil),          // 18: holdfast.v1.TxnResult
-	(*TxnResponse)(nil),        // 19: holdfast.v1.TxnResponse
-	(*ItemStatus)(nil),         // 20: holdfast.v1.ItemStatus
-	(*BatchGetRequest)(nil),    // 21: holdfast.v1.BatchGetRequest
-	(*BatchGetItem)(nil),       // 22: holdfast.v1.BatchGetItem
-	(*BatchGetResponse)(nil),   // 23: holdfast.v1.BatchGetResponse
-	(*BatchWriteItem)(nil),     // 24: holdfast.v1.BatchWriteItem
-	(*BatchWriteRequest)(nil),  // 25: holdfast.v1.BatchWriteRequest
-	(*BatchWriteResult)(nil),   // 26: holdfast.v1.BatchWriteResult
-	(*BatchWriteResponse)(nil), // 27: holdfast.v1.BatchWriteResponse
-	(*ScanRequest)(nil),        // 28: holdfast.v1.ScanRequest
-	(*ScanResponse)(nil),       // 29: holdfast.v1.ScanResponse
-	(*WatchRequest)(nil),       // 30: holdfast.v1.WatchRequest
-	(*WatchCreate)(nil),        // 31: holdfast.v1.WatchCreate
-	(*WatchCancel)(nil),        // 32: holdfast.v1.WatchCancel
-	(*WatchProgress)(nil),      // 33: holdfast.v1.WatchProgress
-	(*WatchEvent)(nil),         // 34: holdfast.v1.WatchEvent
-	(*WatchResponse)(nil),      // 35: holdfast.v1.WatchResponse
-	(*ReadOptions)(nil),        // 36: holdfast.v1.ReadOptions
-	(*Header)(nil),             // 37: holdfast.v1.Header
-	(*Entry)(nil),              // 38: holdfast.v1.Entry
-	(*Staleness)(nil),          // 39: holdfast.v1.Staleness
-	(*Condition)(nil),          // 40: holdfast.v1.Condition
-	(*SessionTag)(nil),         // 41: holdfast.v1.SessionTag
-	(*ReadPoint)(nil),          // 42: holdfast.v1.ReadPoint
-	(*ErrorInfo)(nil),          // 43: holdfast.v1.ErrorInfo
+	(*TxnGetRange)(nil),        // 12: holdfast.v1.TxnGetRange
+	(*TxnDeleteRange)(nil),     // 13: holdfast.v1.TxnDeleteRange
+	(*TxnGet)(nil),             // 14: holdfast.v1.TxnGet
+	(*TxnPut)(nil),             // 15: holdfast.v1.TxnPut
+	(*TxnDelete)(nil),          // 16: holdfast.v1.TxnDelete
+	(*TxnIncrement)(nil),       // 17: holdfast.v1.TxnIncrement
+	(*TxnRequest)(nil),         // 18: holdfast.v1.TxnRequest
+	(*TxnResult)(nil),          // 19: holdfast.v1.TxnResult
+	(*TxnResponse)(nil),        // 20: holdfast.v1.TxnResponse
+	(*ItemStatus)(nil),         // 21: holdfast.v1.ItemStatus
+	(*BatchGetRequest)(nil),    // 22: holdfast.v1.BatchGetRequest
+	(*BatchGetItem)(nil),       // 23: holdfast.v1.BatchGetItem
+	(*BatchGetResponse)(nil),   // 24: holdfast.v1.BatchGetResponse
+	(*BatchWriteItem)(nil),     // 25: holdfast.v1.BatchWriteItem
+	(*BatchWriteRequest)(nil),  // 26: holdfast.v1.BatchWriteRequest
+	(*BatchWriteResult)(nil),   // 27: holdfast.v1.BatchWriteResult
+	(*BatchWriteResponse)(nil), // 28: holdfast.v1.BatchWriteResponse
+	(*ScanRequest)(nil),        // 29: holdfast.v1.ScanRequest
+	(*ScanResponse)(nil),       // 30: holdfast.v1.ScanResponse
+	(*WatchRequest)(nil),       // 31: holdfast.v1.WatchRequest
+	(*WatchCreate)(nil),        // 32: holdfast.v1.WatchCreate
+	(*WatchCancel)(nil),        // 33: holdfast.v1.WatchCancel
+	(*WatchProgress)(nil),      // 34: holdfast.v1.WatchProgress
+	(*WatchEvent)(nil),         // 35: holdfast.v1.WatchEvent
+	(*WatchResponse)(nil),      // 36: holdfast.v1.WatchResponse
+	(*ReadOptions)(nil),        // 37: holdfast.v1.ReadOptions
+	(*Header)(nil),             // 38: holdfast.v1.Header
+	(*Entry)(nil),              // 39: holdfast.v1.Entry
+	(*Staleness)(nil),          // 40: holdfast.v1.Staleness
+	(*Condition)(nil),          // 41: holdfast.v1.Condition
+	(*SessionTag)(nil),         // 42: holdfast.v1.SessionTag
+	(*ReadPoint)(nil),          // 43: holdfast.v1.ReadPoint
+	(*ErrorInfo)(nil),          // 44: holdfast.v1.ErrorInfo
 }
 var file_holdfast_v1_kv_proto_depIdxs = []int32{
-	36, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
-	37, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
-	38, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
-	39, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
-	40, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
-	41, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
-	37, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
-	38, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
-	38, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
-	40, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
-	41, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
-	37, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
-	38, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
-	38, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
-	42, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
-	41, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
-	37, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
+	37, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
+	38, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
+	39, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
+	40, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
+	41, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
+	42, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
+	38, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
+	39, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
+	39, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
+	41, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
+	42, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
+	38, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
+	39, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
+	39, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
+	43, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
+	42, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
+	38, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
 	0,  // 17: holdfast.v1.Compare.operator:type_name -> holdfast.v1.Compare.Operator
-	13, // 18: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
-	14, // 19: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
-	15, // 20: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
-	16, // 21: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
-	12, // 22: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
-	10, // 23: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
-	11, // 24: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
-	11, // 25: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
-	41, // 26: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
-	38, // 27: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
-	37, // 28: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	18, // 29: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
-	42, // 30: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
-	43, // 31: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
-	36, // 32: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
-	20, // 33: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
-	38, // 34: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
-	39, // 35: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
-	37, // 36: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
-	22, // 37: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
-	14, // 38: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
-	15, // 39: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
-	16, // 40: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
-	40, // 41: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
-	24, // 42: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
-	41, // 43: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
-	20, // 44: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
-	38, // 45: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
-	38, // 46: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
-	37, // 47: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
-	26, // 48: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
-	36, // 49: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
-	37, // 50: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
-	38, // 51: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
-	42, // 52: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
-	39, // 53: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
-	31, // 54: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
-	32, // 55: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	33, // 56: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
-	1,  // 57: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
-	38, // 58: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
-	38, // 59: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
-	37, // 60: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
-	43, // 61: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
-	34, // 62: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
-	2,  // 63: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
-	4,  // 64: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
-	6,  // 65: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
-	8,  // 66: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
-	17, // 67: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
-	21, // 68: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
-	25, // 69: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
-	28, // 70: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
-	30, // 71: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
-	3,  // 72: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
-	5,  // 73: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
-	7,  // 74: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
-	9,  // 75: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
-	19, // 76: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
-	23, // 77: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
-	27, // 78: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
-	29, // 79: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
-	35, // 80: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
-	72, // [72:81] is the sub-list for method output_type
-	63, // [63:72] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	14, // 18: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
+	15, // 19: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
+	16, // 20: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
+	17, // 21: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
+	13, // 22: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
+	12, // 23: holdfast.v1.TxnOperation.get_range:type_name -> holdfast.v1.TxnGetRange
+	10, // 24: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
+	11, // 25: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
+	11, // 26: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
+	42, // 27: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
+	39, // 28: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
+	38, // 29: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	19, // 30: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
+	43, // 31: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
+	44, // 32: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
+	37, // 33: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
+	21, // 34: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
+	39, // 35: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
+	40, // 36: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
+	38, // 37: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
+	23, // 38: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
+	15, // 39: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
+	16, // 40: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
+	17, // 41: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
+	41, // 42: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
+	25, // 43: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
+	42, // 44: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
+	21, // 45: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
+	39, // 46: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
+	39, // 47: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
+	38, // 48: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
+	27, // 49: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
+	37, // 50: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
+	38, // 51: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
+	39, // 52: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
+	43, // 53: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
+	40, // 54: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
+	32, // 55: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
+	33, // 56: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	34, // 57: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
+	1,  // 58: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
+	39, // 59: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
+	39, // 60: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
+	38, // 61: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
+	44, // 62: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
+	35, // 63: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
+	2,  // 64: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
+	4,  // 65: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
+	6,  // 66: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
+	8,  // 67: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
+	18, // 68: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
+	22, // 69: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
+	26, // 70: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
+	29, // 71: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
+	31, // 72: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
+	3,  // 73: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
+	5,  // 74: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
+	7,  // 75: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
+	9,  // 76: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
+	20, // 77: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
+	24, // 78: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
+	28, // 79: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
+	30, // 80: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
+	36, // 81: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
+	73, // [73:82] is the sub-list for method output_type
+	64, // [64:73] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_kv_proto_init() }
@@ -3337,14 +3420,15 @@ func file_holdfast_v1_kv_proto_init() {
 		(*TxnOperation_Delete)(nil),
 		(*TxnOperation_Increment)(nil),
 		(*TxnOperation_DeleteRange)(nil),
+		(*TxnOperation_GetRange)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[12].OneofWrappers = []any{}
-	file_holdfast_v1_kv_proto_msgTypes[22].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[13].OneofWrappers = []any{}
+	file_holdfast_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
 		(*BatchWriteItem_Put)(nil),
 		(*BatchWriteItem_Delete)(nil),
 		(*BatchWriteItem_Increment)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[28].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[29].OneofWrappers = []any{
 		(*WatchRequest_Create)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Progress)(nil),
@@ -3355,7 +3439,7 @@ func file_holdfast_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_kv_proto_rawDesc), len(file_holdfast_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,15 +20,7 @@ from ._context import Context
 from ._follow import Follow
 from ._lease import Lease
 from ._lock import Claim, Lock
-from ._operations import (
-    Compare,
-    Delete,
-    DeletePrefix,
-    Get,
-    Increment,
-    Put,
-    Step,
-)
+from ._operations import Compare, Delete, DeletePrefix, Get, Increment, Put, Step
 from ._proto import kv_pb2 as kv
 from ._session import Sessions
 from ._transact import Transaction

@@ -51,7 +51,7 @@ def txn(request: kv.TxnRequest, response: kv.TxnResponse) -> TxnResult:
 
 
 def txn_result(operation: kv.TxnOperation, result: kv.TxnResult, revision: int) -> Result:
-    if operation.get.range_end:
+    if operation.HasField("get_range"):
         return Result(entries=tuple(map(entry, result.entries)), more=result.more)
     if operation.HasField("delete_range"):
         return Result(result.revision, deleted=result.count > 0, count=result.count)

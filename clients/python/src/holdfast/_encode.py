@@ -35,7 +35,6 @@ _OPERATORS = {
 }
 _COMPARED_NUMBERS = ("revision", "create_revision", "version", "lease_id")
 _KEY_LOWEST = b"\x00"
-_AFTER_ALL_KEYS = b"\xff" * (limits.KEY_BYTES_MAX + 1)
 
 
 def read_options(
@@ -124,9 +123,7 @@ def txn_operation(operation: Step) -> kv.TxnOperation:
     if isinstance(operation, GetRange | GetPrefix):
         start, end = interval(operation)
         limit = limits.integer("limit", operation.limit, 1, 2**32 - 1)
-        return kv.TxnOperation(
-            get=kv.TxnGet(key=start, range_end=end or _AFTER_ALL_KEYS, limit=limit)
-        )
+        return kv.TxnOperation(get_range=kv.TxnGetRange(start=start, end=end, limit=limit))
     if isinstance(operation, DeleteRange | DeletePrefix):
         start, end = interval(operation)
         return kv.TxnOperation(delete_range=kv.TxnDeleteRange(start=start, end=end))

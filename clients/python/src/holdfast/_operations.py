@@ -52,8 +52,7 @@ class Increment:
 class GetRange:
     """Reads up to `limit` keys from `start` up to but excluding `end`, in a transaction.
 
-    An empty `end` means no upper bound. In a keyspace that never splits, an interval without a
-    `{tag}` covers only the range of the transaction's first key.
+    An empty `end` means no upper bound.
     """
 
     start: Data

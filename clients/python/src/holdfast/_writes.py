@@ -8,14 +8,7 @@ from . import _limits as limits
 from . import _once as once
 from ._context import Context
 from ._failure import Failure
-from ._operations import (
-    Compare,
-    Delete,
-    Get,
-    Increment,
-    Put,
-    Step,
-)
+from ._operations import Compare, Delete, Get, GetPrefix, GetRange, Increment, Put, Step
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
 from ._transport import Endpoint
@@ -40,7 +33,7 @@ def txn(
         success=[encode.txn_operation(operation) for operation in success],
         failure=[encode.txn_operation(operation) for operation in failure],
     )
-    if not all(step.HasField("get") for step in (*request.success, *request.failure)):
+    if not all(isinstance(step, Get | GetRange | GetPrefix) for step in (*success, *failure)):
         place = _first_key([*compares, *success, *failure])
         response = once.write(context, "Kv/Txn", request, kv.TxnResponse, place, timeout)
     else:

@@ -168,18 +168,30 @@ class Compare(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ...) -> None: ...
 
 class TxnOperation(_message.Message):
-    __slots__ = ("get", "put", "delete", "increment", "delete_range")
+    __slots__ = ("get", "put", "delete", "increment", "delete_range", "get_range")
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
     DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
+    GET_RANGE_FIELD_NUMBER: _ClassVar[int]
     get: TxnGet
     put: TxnPut
     delete: TxnDelete
     increment: TxnIncrement
     delete_range: TxnDeleteRange
-    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., delete_range: _Optional[_Union[TxnDeleteRange, _Mapping]] = ...) -> None: ...
+    get_range: TxnGetRange
+    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., delete_range: _Optional[_Union[TxnDeleteRange, _Mapping]] = ..., get_range: _Optional[_Union[TxnGetRange, _Mapping]] = ...) -> None: ...
+
+class TxnGetRange(_message.Message):
+    __slots__ = ("start", "end", "limit")
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    start: bytes
+    end: bytes
+    limit: int
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class TxnDeleteRange(_message.Message):
     __slots__ = ("start", "end")
