@@ -27,15 +27,7 @@ pub(crate) fn to_message(result: ItemResult) -> peer::ForwardOutcome {
 
 fn kind_of(outcome: kv::Outcome) -> Kind {
     match outcome {
-        kv::Outcome::Applied(m) => Kind::Applied(peer::ForwardMutation {
-            revision: m.revision.0,
-            create_revision: m.create_revision.0,
-            version: m.version,
-            previous: m.previous.map(convert::entry),
-            count: m.count,
-            number: m.number,
-            more: m.more,
-        }),
+        kv::Outcome::Applied(mutation) => Kind::Applied(mutation_message(mutation)),
         kv::Outcome::ConditionFailed { current } => {
             Kind::ConditionFailed(peer::ForwardFound { entry: current.map(convert::entry) })
         }
@@ -44,13 +36,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         kv::Outcome::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
         kv::Outcome::Noop => Kind::Noop(true),
         kv::Outcome::Etcd(etcd) => Kind::Etcd(etcd_message(etcd)),
-        kv::Outcome::Lease(l) => Kind::Lease(peer::ForwardLease {
-            id: l.id.0,
-            ttl_ms: l.ttl_ms,
-            expires_at_ms: l.expires_at_ms,
-            keys_removed: l.keys_removed,
-            revision: l.revision.0,
-        }),
+        kv::Outcome::Lease(lease) => Kind::Lease(lease_message(lease)),
         kv::Outcome::Renewed(renewals) => {
             let renewals = renewals.into_iter().map(renewal_message).collect();
             Kind::Renewed(peer::ForwardRenewed { renewals })
@@ -64,15 +50,8 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         }
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Marked {
-            revision,
-            clock_ms,
-            span: Span { start, end },
-            parts,
-            decisions,
-            has_overdue_part,
-        } => {
-            let revision = revision.0;
+        kv::Outcome::Marked { revision, clock_ms, span, parts, decisions, has_overdue_part } => {
+            let (revision, Span { start, end }) = (revision.0, span);
             Kind::Marked(peer::ForwardMarked {
                 revision,
                 clock_ms,
@@ -117,15 +96,7 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
         return Err(ApiError::BadResult("a forwarded result has an unknown type".into()));
     };
     Ok(match kind {
-        Kind::Applied(m) => kv::Outcome::Applied(kv::Mutation {
-            revision: Revision(m.revision),
-            create_revision: Revision(m.create_revision),
-            version: m.version,
-            previous: m.previous.map(convert::entry_from),
-            count: m.count,
-            number: m.number,
-            more: m.more,
-        }),
+        Kind::Applied(mutation) => kv::Outcome::Applied(mutation_from(mutation)),
         Kind::ConditionFailed(found) => {
             kv::Outcome::ConditionFailed { current: found.entry.map(convert::entry_from) }
         }
@@ -134,13 +105,7 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
         Kind::Resolved(resolved) => kv::Outcome::Resolved(resolved.branch),
         Kind::Noop(_) => kv::Outcome::Noop,
         Kind::Etcd(etcd) => kv::Outcome::Etcd(etcd_from(etcd)?),
-        Kind::Lease(l) => kv::Outcome::Lease(kv::LeaseOutcome {
-            id: LeaseId(l.id),
-            ttl_ms: l.ttl_ms,
-            expires_at_ms: l.expires_at_ms,
-            keys_removed: l.keys_removed,
-            revision: Revision(l.revision),
-        }),
+        Kind::Lease(lease) => kv::Outcome::Lease(lease_from(lease)),
         Kind::Renewed(renewed) => {
             kv::Outcome::Renewed(renewed.renewals.into_iter().map(renewal_from).collect())
         }
@@ -186,6 +151,50 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
         Kind::LeaseDigests(page) => kv::Outcome::LeaseDigests(digests_from(page)),
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
+}
+
+fn mutation_message(mutation: kv::Mutation) -> peer::ForwardMutation {
+    peer::ForwardMutation {
+        revision: mutation.revision.0,
+        create_revision: mutation.create_revision.0,
+        version: mutation.version,
+        previous: mutation.previous.map(convert::entry),
+        count: mutation.count,
+        number: mutation.number,
+        more: mutation.more,
+    }
+}
+
+fn mutation_from(mutation: peer::ForwardMutation) -> kv::Mutation {
+    kv::Mutation {
+        revision: Revision(mutation.revision),
+        create_revision: Revision(mutation.create_revision),
+        version: mutation.version,
+        previous: mutation.previous.map(convert::entry_from),
+        count: mutation.count,
+        number: mutation.number,
+        more: mutation.more,
+    }
+}
+
+fn lease_message(lease: kv::LeaseOutcome) -> peer::ForwardLease {
+    peer::ForwardLease {
+        id: lease.id.0,
+        ttl_ms: lease.ttl_ms,
+        expires_at_ms: lease.expires_at_ms,
+        keys_removed: lease.keys_removed,
+        revision: lease.revision.0,
+    }
+}
+
+fn lease_from(lease: peer::ForwardLease) -> kv::LeaseOutcome {
+    kv::LeaseOutcome {
+        id: LeaseId(lease.id),
+        ttl_ms: lease.ttl_ms,
+        expires_at_ms: lease.expires_at_ms,
+        keys_removed: lease.keys_removed,
+        revision: Revision(lease.revision),
+    }
 }
 
 fn txn_message(txn: kv::TxnOutcome) -> peer::ForwardTxn {
@@ -528,8 +537,8 @@ mod tests {
         answers.into_iter()
     }
 
-    fn outcomes() -> Vec<kv::Outcome> {
-        let steps = vec![
+    fn steps() -> Vec<kv::TxnResult> {
+        vec![
             kv::TxnResult::Get(Some(entry())),
             kv::TxnResult::Get(None),
             kv::TxnResult::Range { entries: vec![entry()], more: true },
@@ -537,7 +546,10 @@ mod tests {
             kv::TxnResult::Delete { count: 1, previous: vec![entry()] },
             kv::TxnResult::Increment(-4),
             kv::TxnResult::Txn { succeeded: true, results: vec![kv::TxnResult::Increment(1)] },
-        ];
+        ]
+    }
+
+    fn outcomes() -> Vec<kv::Outcome> {
         let state = kv::LockState {
             owner: "o".into(),
             token: Revision(8),
@@ -567,7 +579,7 @@ mod tests {
                 succeeded: true,
                 revision: Revision(5),
                 changed: true,
-                results: steps,
+                results: steps(),
                 results_lost: false,
                 across: Some(Box::new(kv::Across { revisions: vec![0, 5], ..<_>::default() })),
             }),
