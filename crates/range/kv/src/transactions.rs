@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::{Engine, Family, ReadPoint};
-use holdfast_model::Revision;
+use holdfast_model::{LeaseId, Revision};
 use prost::Message;
 
 use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, SpanPoint};
@@ -126,6 +126,11 @@ impl Parts {
     /// Whether a part preserves a key that is due at range time `clock_ms`.
     pub(crate) fn has_overdue(&self, clock_ms: u64) -> bool {
         self.iter().any(|part| part.claims.is_overdue(clock_ms))
+    }
+
+    /// Whether a part has claimed a lease, which keeps it from ending.
+    pub(crate) fn preserve_lease(&self, id: LeaseId) -> bool {
+        self.iter().any(|it| it.claims.leases.contains_key(&id.0)) && !defect!(CLAIMED_LEASE_ENDS)
     }
 
     pub(crate) fn has_room_for(&self, part: &TxnPart) -> bool {

@@ -80,11 +80,6 @@ impl Applier<'_> {
         self.transactions.parts.iter().any(preserves) && !defect!(CLAIMED_KEY_EXPIRES)
     }
 
-    pub(super) fn is_lease_claimed(&self, id: LeaseId) -> bool {
-        let claims = |part: &TxnPart| part.claims.leases.contains_key(&id.0);
-        self.transactions.parts.iter().any(claims) && !defect!(CLAIMED_LEASE_ENDS)
-    }
-
     #[inline(never)]
     pub(super) fn prepare(&mut self, prepare: Prepare) -> OrStop<Outcome> {
         let Prepare { attempt, home, mut share } = prepare;

@@ -183,7 +183,7 @@ impl Applier<'_> {
     pub(super) fn lease_due(&mut self, id: LeaseId) -> Result<u64> {
         let Some(mut record) = self.lease(id)? else { return Ok(0) };
         if record.expires_at_ms <= self.work.clock_ms || defect!(LEASE_ENDS_AT_FIRST_EXPIRY) {
-            if !self.is_lease_claimed(id) {
+            if !self.transactions.parts.preserve_lease(id) {
                 return self.end_lease(id, &record);
             }
             record.indexed_ms = self.work.clock_ms.saturating_add(CLAIMED_DELAY_MS);

@@ -116,7 +116,7 @@ impl Applier<'_> {
     /// Removes an expired holder. A lock without a holder is granted to the first live waiter.
     fn hand_on(&mut self, name: &Bytes, lock: &mut LockRecord) -> Result<()> {
         if let Some(holder) = &lock.holder
-            && self.is_alive(holder)?
+            && self.keeps_lock(holder)?
         {
             return Ok(());
         }
@@ -161,6 +161,12 @@ impl Applier<'_> {
         Ok(())
     }
 
+    /// A claimed lease keeps its locks as well as its keys. Otherwise a transaction that requires
+    /// one of those keys could commit after the next holder has begun.
+    fn keeps_lock(&self, holder: &Party) -> Result<bool> {
+        Ok(self.is_alive(holder)? || self.transactions.parts.preserve_lease(LeaseId(holder.lease)))
+    }
+
     fn is_alive(&self, party: &Party) -> Result<bool> {
         if party.lease == 0 {
             return Ok(party.expires_at_ms > self.work.clock_ms);
@@ -203,7 +209,7 @@ impl Applier<'_> {
     pub(super) fn lock_now(&self, name: &Bytes) -> Result<LockState> {
         let mut lock = self.lock(name)?;
         if let Some(holder) = &lock.holder
-            && !self.is_alive(holder)?
+            && !self.keeps_lock(holder)?
         {
             lock.holder = None;
         }

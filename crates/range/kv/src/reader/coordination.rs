@@ -183,8 +183,8 @@ impl Reader {
         })
     }
 
-    /// Returns a lock as of the newest read point. An expired holder is not shown; a holder that
-    /// depends on a lease is shown with the expiry of the lease.
+    /// Returns a lock as of the newest read point. An expired holder is not shown, unless its lease
+    /// is claimed. A holder that depends on a lease is shown with the expiry of the lease.
     ///
     /// # Errors
     /// [`Error::WrongSpan`]; otherwise as [`Reader::lease`].
@@ -250,7 +250,9 @@ impl Reader {
                 let lease = self.read_lease(view, LeaseId(holder.lease))?;
                 holder.expires_at_ms = lease.map_or(0, |lease| lease.expires_at_ms);
             }
-            if holder.expires_at_ms <= clock_ms {
+            if holder.expires_at_ms <= clock_ms
+                && !self.parts().preserve_lease(LeaseId(holder.lease))
+            {
                 lock.holder = None;
             }
         }
