@@ -111,7 +111,7 @@ impl Claims {
     }
 
     /// Whether a key that is kept from expiring is due at range time `clock_ms`.
-    pub(crate) fn is_overdue(&self, clock_ms: u64) -> bool {
+    pub fn is_overdue(&self, clock_ms: u64) -> bool {
         self.keys.iter().chain(&self.intervals).any(|claim| (1..=clock_ms).contains(&claim.due_ms))
     }
 
