@@ -14,6 +14,7 @@ use holdfast_kv::{Command, Item, Kind, Operation, Outcome, PerCommand, PerEntry}
 use holdfast_model::LeaseId;
 use prost::Message;
 
+use crate::script::commands::operation;
 use crate::world::{World, open_uncached};
 
 const LEASES: u64 = 8;
@@ -178,6 +179,46 @@ fn apply_reads_nothing_from_the_disk_once_what_is_cold_was_read() {
     let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_)));
     assert_eq!(refused.count(), 0, "{outcomes:?}");
     assert!(matches!(outcomes.last(), Some(Outcome::Expired { keys: 200, more: false })));
+}
+
+/// Applies a line of a script while nothing is in memory. Returns whether the entry counts as long.
+/// Unless it does, apply cannot read the disk.
+fn apply_cold(world: &mut World, line: &str) -> bool {
+    *world = cold(std::mem::replace(world, World::bare()));
+    let envelope = world.envelope(vec![Command::single(operation(line))]);
+    world.append(Kind::Normal(envelope.encode_to_vec().into()));
+    let mut prepared = world.machine.prepare(&world.log[world.log.len() - 1..]).unwrap();
+    for part in prepared.take_cold(4) {
+        prepared.warm(part.read().unwrap());
+    }
+    let is_long = prepared.is_long();
+    let any_read = Fault::new(DiskOperation::Read, Effect::Eio).forever();
+    if !is_long {
+        world.disk.inject(any_read);
+    }
+    let outcome = &world.machine.apply_prepared(prepared, 0).expect(line).outcomes[0][0][0];
+    assert!(matches!(outcome, Outcome::Voted(_) | Outcome::Txn(_)), "{line}: {outcome:?}");
+    world.disk.remove_faults();
+    is_long
+}
+
+#[test]
+fn steps_of_a_commit_are_prefetched_or_count_as_long() {
+    let mut world = cold_world();
+    world.one(operation("configure behaviour=4"));
+    let share = "leased/0101.exists=true then incr:number/0007=1 del:leased/0013 \
+                 put:plain/0003=1:lease=3 range:leased/0150..leased/0154 else get:plain/0170";
+    for line in [
+        &format!("prepare 1 {share}"),
+        "finish 1 then",
+        &format!("decide 2 1 yes {share}"),
+        "prepare 3 then range:mortal/0010..mortal/0014",
+    ] {
+        assert!(!apply_cold(&mut world, line), "{line}");
+    }
+    world.clock_ms += 10_000;
+    assert!(apply_cold(&mut world, "finish 3 then"), "it searches for overdue keys");
+    assert!(apply_cold(&mut world, "replay 9 1000 then then get:plain/0001"));
 }
 
 #[test]
