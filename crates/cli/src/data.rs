@@ -142,14 +142,14 @@ pub async fn run(cli: &Cli, client: &Client) -> Result<Exit> {
         Command::Get { key, escaped, read, revision } => {
             get(cli, client, (key, *escaped), read, *revision).await
         }
-        Command::Del { key, prefix, all, escaped, if_revision } => {
+        Command::Del { key, prefix, all, atomic, escaped, if_revision } => {
             let prefix = prefix.as_ref().map(|text| output::given(text, *escaped)).transpose()?;
             match prefix_of(prefix, *all)? {
                 Some(_) if cli.keyspace.is_empty() => Err(refused(
                     "the keyspace name is empty, perhaps because a shell variable is unset; \
                      specify the keyspace, even if it is `default`",
                 )),
-                Some(prefix) => deleted(cli, delete_prefix(cli, client, prefix).await?),
+                Some(prefix) => deleted(cli, delete_prefix(cli, client, prefix, *atomic).await?),
                 None => {
                     let key = key.as_deref().unwrap_or_default();
                     delete(cli, client, (key, *escaped), *if_revision).await

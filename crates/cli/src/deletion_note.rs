@@ -139,8 +139,11 @@ pub fn wall() -> Duration {
 ///
 /// # Errors
 /// Those of the deletion. A note that cannot be written does not prevent it.
-pub async fn delete_prefix(cli: &Cli, client: &Client, prefix: Bytes) -> Result<u64> {
+pub async fn delete_prefix(cli: &Cli, client: &Client, prefix: Bytes, atomic: bool) -> Result<u64> {
     let mut delete = client.delete_prefix(prefix.clone());
+    if atomic {
+        delete = delete.atomic();
+    }
     // Plain lines, even if colours are unwanted.
     if output::is_followed() {
         delete = delete.on_progress(|deleted| output::note(&format!("{deleted} keys deleted …")));

@@ -258,15 +258,15 @@ async fn bench(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
 
 async fn with_client(cli: &Cli, client: &Client) -> Result<Exit> {
     match &cli.command {
-        Command::Mget { keys, escaped, read } => {
-            several::get(cli, client, keys, *escaped, read).await
+        Command::Mget { keys, atomic, escaped, read } => {
+            several::get(cli, client, keys, *atomic, *escaped, read).await
         }
         Command::Mset { pairs } => several::set(cli, client, pairs).await,
         Command::Undelete(arguments) => undelete::run(cli, client, arguments).await,
         Command::Txn => several::transact(cli, client).await,
         Command::Scan(arguments) => streams::scan(cli, client, arguments).await,
-        Command::Watch { prefix, from, limit } => {
-            streams::watch(cli, client, prefix, *from, *limit).await
+        Command::Watch { prefix, from, after, limit } => {
+            streams::watch(cli, client, prefix, *from, after.as_deref(), *limit).await
         }
         Command::Load(arguments) => {
             holdfast_transfer::load(client, &cli.keyspace, cli.output, arguments).await

@@ -10,6 +10,8 @@
 //! get balance/a
 //! ```
 
+use holdfast_client::Operation;
+
 /// A condition of a compare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Test {
@@ -23,28 +25,15 @@ pub enum Test {
     Version(u64),
 }
 
-/// One operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScriptOperation {
-    /// Write a key.
-    Put(String, String),
-    /// Delete a key.
-    Delete(String),
-    /// Read a key.
-    Get(String),
-    /// Add to a number.
-    Increment(String, i64),
-}
-
 /// A parsed script.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Script {
     /// The compares; all must hold for `success` to run.
     pub compares: Vec<(String, Test)>,
     /// The operations that run if all compares hold.
-    pub success: Vec<ScriptOperation>,
+    pub success: Vec<Operation>,
     /// The operations that run otherwise.
-    pub failure: Vec<ScriptOperation>,
+    pub failure: Vec<Operation>,
 }
 
 /// The section of a script to which the next line belongs.
@@ -110,18 +99,36 @@ fn test(words: &[&str]) -> Result<Test, String> {
     }
 }
 
-fn step(words: &[&str]) -> Result<ScriptOperation, String> {
-    match words {
-        ["put", key, value] => Ok(ScriptOperation::Put((*key).to_owned(), (*value).to_owned())),
-        ["del", key] => Ok(ScriptOperation::Delete((*key).to_owned())),
-        ["get", key] => Ok(ScriptOperation::Get((*key).to_owned())),
-        ["incr", key] => Ok(ScriptOperation::Increment((*key).to_owned(), 1)),
-        ["incr", key, by] => Ok(ScriptOperation::Increment((*key).to_owned(), number(by)?)),
-        _ => {
-            Err("invalid operation; expected put KEY VALUE, del KEY, get KEY or incr KEY [BY]"
-                .into())
+fn step(words: &[&str]) -> Result<Operation, String> {
+    let own = str::to_owned;
+    Ok(match *words {
+        ["put", key, value] => Operation::put(own(key), own(value)),
+        ["del", key] => Operation::delete(own(key)),
+        ["get", key] => Operation::get(own(key)),
+        ["incr", key] => Operation::increment(own(key), 1),
+        ["incr", key, by] => Operation::increment(own(key), number(by)?),
+        // An empty word most often comes from an unset variable.
+        ["del-prefix", ""] => {
+            return Err(
+                "the prefix is empty and matches every key; use `del --all --atomic`".into()
+            );
         }
-    }
+        ["get-range" | "del-range", _, "", ..] => return Err("END must not be empty".into()),
+        ["get-prefix", prefix] => Operation::get_prefix(own(prefix), 0),
+        ["get-prefix", prefix, limit] => Operation::get_prefix(own(prefix), number(limit)?),
+        ["get-range", start, end] => Operation::get_interval(own(start), own(end), 0),
+        ["get-range", start, end, limit] => {
+            Operation::get_interval(own(start), own(end), number(limit)?)
+        }
+        ["del-prefix", prefix] => Operation::delete_prefix(own(prefix)),
+        ["del-range", start, end] => Operation::delete_range(own(start), own(end)),
+        _ => {
+            return Err("invalid operation; expected put KEY VALUE, del KEY, get KEY, \
+                 incr KEY [BY], get-prefix PREFIX [LIMIT], get-range START END [LIMIT], \
+                 del-prefix PREFIX or del-range START END"
+                .into());
+        }
+    })
 }
 
 /// Splits a line at white space; `"…"` keeps it, with `\" \\ \n \t` inside.
@@ -181,23 +188,14 @@ mod tests {
                 ("b".to_owned(), Test::Exists(false))
             ]
         );
-        assert_eq!(
-            script.success,
-            [
-                ScriptOperation::Put("a".into(), "x\ty".into()),
-                ScriptOperation::Increment("n".into(), -3)
-            ]
-        );
-        assert_eq!(script.failure, [ScriptOperation::Get("a".into())]);
+        assert_eq!(script.success, [Operation::put("a", "x\ty"), Operation::increment("n", -3)]);
+        assert_eq!(script.failure, [Operation::get("a")]);
     }
 
     #[test]
     fn a_script_may_have_a_byte_order_mark_and_line_ends_of_windows() {
         let script = parse("\u{feff}put a 1\r\nget a\r\n").unwrap();
-        assert_eq!(
-            script.success,
-            [ScriptOperation::Put("a".into(), "1".into()), ScriptOperation::Get("a".into())]
-        );
+        assert_eq!(script.success, [Operation::put("a", "1"), Operation::get("a")]);
     }
 
     #[test]
@@ -207,6 +205,8 @@ mod tests {
             ("if a ~ b", "line 1: invalid condition"),
             ("then\nif a = b", "line 2: invalid operation"),
             ("put a \"b", "line 1: the closing quote"),
+            ("del-prefix \"\"", "line 1: the prefix is empty"),
+            ("del-range a \"\"", "line 1: END must not"),
             ("incr a x", "line 1: \"x\" is not a number"),
         ] {
             let error = parse(text).unwrap_err();

@@ -36,3 +36,14 @@ pub fn level(read: &ReadArgs) -> Result<ReadLevel> {
         Read::Lease => Ok(ReadLevel::Lease),
     }
 }
+
+/// Checks the options of a read that `flag` makes atomic.
+///
+/// # Errors
+/// The read is not linearizable.
+pub fn require_linearizable(read: &ReadArgs, flag: &str) -> Result<()> {
+    match level(read)? {
+        ReadLevel::Linearizable => Ok(()),
+        _ => Err(refused(format!("{flag} requires a linearizable read; omit --read"))),
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
-use holdfast_client::{BatchAnswer, Client, Compare, Error, Operation, Relation, TxnAnswer};
+use holdfast_client::{BatchAnswer, Client, Compare, Error, Relation, TxnDetails};
 use holdfast_model::Revision;
 use serde_json::{Map, Value, json};
 
@@ -11,7 +11,7 @@ use crate::args::{Cli, Output, ReadArgs};
 use crate::data::{bytes_json, entry_json, input, missing, missing_json, to_wall_time};
 use crate::exit::{Exit, call_json, refused};
 use crate::output;
-use crate::script::{self, ScriptOperation, Test};
+use crate::script::{self, Test};
 use crate::session;
 
 /// Maximum size of a script.
@@ -45,25 +45,30 @@ pub async fn get(
     cli: &Cli,
     client: &Client,
     keys: &[String],
+    atomic: bool,
     escaped: bool,
     read: &ReadArgs,
 ) -> Result<Exit> {
     check_count(keys.len())?;
     let show = output::form(escaped);
     let names = keys.iter().map(|key| output::given(key, escaped)).collect::<Result<Vec<_>>>()?;
-    let mut batch = client.batch_get(names.clone()).level(session::level(read)?);
-    if let Some(bound) = read.max_staleness {
-        batch = batch.max_staleness(bound);
+    let mut answers: Vec<_> = if atomic {
+        session::require_linearizable(read, "--atomic")?;
+        client.get_together(names.clone()).await?.into_iter().map(Ok).collect()
+    } else {
+        let mut batch = client.batch_get(names.clone()).level(session::level(read)?);
+        if let Some(bound) = read.max_staleness {
+            batch = batch.max_staleness(bound);
+        }
+        batch.send().await?.into_iter().map(|answer| answer.map(|found| found.entry)).collect()
+    };
+    if cli.output == Output::Json {
+        to_wall_time(client, answers.iter_mut().flatten().flatten()).await;
     }
     let mut exit = Exit::Done;
-    let mut answers = batch.send().await?;
-    if cli.output == Output::Json {
-        let entries = answers.iter_mut().flatten().filter_map(|answer| answer.entry.as_mut());
-        to_wall_time(client, entries).await;
-    }
     for ((key, name), answer) in keys.iter().zip(&names).zip(answers) {
         let entry = match answer {
-            Ok(answer) => answer.entry,
+            Ok(entry) => entry,
             Err(error) => {
                 exit = fail(cli, key, name, &error);
                 continue;
@@ -191,15 +196,6 @@ fn compare(key: String, test: Test) -> Compare {
     }
 }
 
-fn operation(step: ScriptOperation) -> Operation {
-    match step {
-        ScriptOperation::Put(key, value) => Operation::put(key, value),
-        ScriptOperation::Delete(key) => Operation::delete(key),
-        ScriptOperation::Get(key) => Operation::get(key),
-        ScriptOperation::Increment(key, by) => Operation::increment(key, by),
-    }
-}
-
 /// `txn`: exit code 1 if the compares did not hold.
 ///
 /// # Errors
@@ -213,26 +209,29 @@ pub async fn transact(cli: &Cli, client: &Client) -> Result<Exit> {
         txn = txn.when(compare(key, test));
     }
     for step in script.success {
-        txn = txn.then(operation(step));
+        txn = txn.then(step);
     }
     for step in script.failure {
-        txn = txn.or_else(operation(step));
+        txn = txn.or_else(step);
     }
-    let answer = txn.send().await?;
-    print(cli, &answer)?;
-    Ok(if answer.succeeded { Exit::Done } else { Exit::No })
+    let details = txn.send_detailed().await?;
+    print(cli, &details)?;
+    Ok(if details.answer.succeeded { Exit::Done } else { Exit::No })
 }
 
-fn print(cli: &Cli, answer: &TxnAnswer) -> Result<()> {
+fn print(cli: &Cli, details: &TxnDetails) -> Result<()> {
+    let answer = &details.answer;
     if cli.output == Output::Json {
-        let results: Vec<_> = answer
-            .results
-            .iter()
-            .map(|r| {
-                let entries: Vec<_> = r.entries.iter().map(entry_json).collect();
-                json!({"count": r.count, "value": r.value, "entries": entries})
+        let results = answer.results.iter().zip(&details.revisions).map(|(result, revision)| {
+            json!({
+                "count": result.count,
+                "value": result.value,
+                "entries": result.entries.iter().map(entry_json).collect::<Vec<_>>(),
+                "more": result.more,
+                "revision": revision.0,
             })
-            .collect();
+        });
+        let results: Vec<_> = results.collect();
         let succeeded = answer.succeeded;
         let revision = answer.revision.0;
         let text = json!({"succeeded": succeeded, "revision": revision, "results": results});
@@ -246,11 +245,17 @@ fn print(cli: &Cli, answer: &TxnAnswer) -> Result<()> {
                 output::readable(&entry.value)
             ))?;
         }
+        if result.more {
+            output::note(&format!("the interval has more than these {} keys", result.count));
+        }
     }
     let word = if answer.succeeded { "succeeded" } else { "condition failed" };
     match answer.revision.0 {
         // The transaction changed nothing.
         0 => output::note(word),
+        revision if details.revisions.iter().any(|other| other.0 > revision) => {
+            output::note(&format!("{word}, revision {revision} or higher; `-o json` shows each"));
+        }
         revision => output::note(&format!("{word}, revision {revision}")),
     }
     Ok(())

@@ -1,15 +1,24 @@
 //! Commands that stream: scan and watch.
 
-use anyhow::Result;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_client::{Client, Entry, EventKind};
 use holdfast_model::Revision;
+use holdfast_terminal::files;
 use serde_json::json;
 
 use crate::args::{Cli, Output, ScanArgs};
 use crate::data::{bytes_json, entry_json};
-use crate::exit::Exit;
+use crate::exit::{Exit, refused};
 use crate::output;
 use crate::session;
+
+/// Maximum size of a file with a watch token, far above that for the most ranges.
+const TOKEN_BYTES_MAX: u64 = 1 << 20;
 
 fn print(cli: &Cli, entry: &Entry, arguments: &ScanArgs) -> Result<()> {
     let show = output::form(arguments.escaped);
@@ -41,6 +50,10 @@ pub async fn scan(cli: &Cli, client: &Client, arguments: &ScanArgs) -> Result<Ex
     if arguments.reverse {
         scan = scan.reverse();
     }
+    if arguments.snapshot {
+        session::require_linearizable(&arguments.read, "--snapshot")?;
+        scan = scan.snapshot();
+    }
     let mut scan = scan.start()?;
     while let Some(page) = scan.next_page().await? {
         for mut entry in page.entries {
@@ -50,7 +63,27 @@ pub async fn scan(cli: &Cli, client: &Client, arguments: &ScanArgs) -> Result<Ex
             print(cli, &entry, arguments)?;
         }
     }
+    if let Some(path) = &arguments.watch_token {
+        let line = BASE64_URL_SAFE_NO_PAD.encode(scan.watch_token()?) + "\n";
+        files::write(path, &line).with_context(|| path.display().to_string())?;
+    }
     Ok(Exit::Done)
+}
+
+/// Reads the token that `scan` has written; `-` is standard input.
+fn read_token(path: &Path) -> Result<Vec<u8>> {
+    let name = path.display();
+    let mut text = Vec::new();
+    let read = match path == Path::new("-") {
+        true => std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text),
+        false => {
+            File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text))
+        }
+    };
+    read.map_err(|error| refused(format!("cannot read {name}: {error}")))?;
+    // With an empty token, the watch would start now and skip changes.
+    let token = BASE64_URL_SAFE_NO_PAD.decode(text.trim_ascii()).ok().filter(|t| !t.is_empty());
+    token.ok_or_else(|| refused(format!("{name} has no token; write it with `scan --watch-token`")))
 }
 
 /// `watch`: ends after `limit` events (0 = no limit).
@@ -62,13 +95,25 @@ pub async fn watch(
     client: &Client,
     prefix: &str,
     from: Option<u64>,
+    after: Option<&Path>,
     limit: u64,
 ) -> Result<Exit> {
     let mut builder = client.watch_prefix(prefix.to_owned());
     if let Some(revision) = from {
         builder = builder.from_revision(Revision(revision));
     }
-    let mut watch = builder.start().await?;
+    if let Some(path) = after {
+        builder = builder.resume(read_token(path)?);
+    }
+    // The start fetches the map, which shows whether the keyspace can have several ranges.
+    let started = builder.clone().start().await;
+    if builder.may_skip_changes() && cli.output != Output::Json {
+        output::note(
+            "warning: --from is deprecated for a prefix without a {tag}, because it can skip \
+             changes; use `scan --watch-token FILE` and `watch --after FILE`",
+        );
+    }
+    let mut watch = started?;
     let mut seen = 0;
     loop {
         let batch = watch.next().await?;

@@ -66,7 +66,7 @@ impl Operation {
     /// `end` means no upper bound.
     ///
     /// Allowed only in transactions. With more than 100,000 keys, the transaction fails with
-    /// [`Error::TooLarge`](crate::Error::TooLarge).
+    /// [`Error::Invalid`](crate::Error::Invalid).
     pub fn delete_range(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         let delete = v1::TxnDeleteRange { start: start.into(), end: end.into() };
         Self(v1::txn_operation::Operation::DeleteRange(delete))

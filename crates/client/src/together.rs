@@ -55,7 +55,8 @@ impl GetTogether {
     /// Returns the entries in the order of the keys, with `None` for a key that does not exist.
     ///
     /// # Errors
-    /// * [`Error::TooLarge`] if the keys or their values exceed the limits of a transaction.
+    /// * [`Error::TooLarge`] if there are too many keys.
+    /// * [`Error::Invalid`] if their entries exceed 16 MiB together.
     /// * [`Error::Deadline`] if no node served the read in time.
     /// * Other errors if the request is rejected.
     pub async fn send(self) -> Result<Vec<Option<Entry>>, Error> {

@@ -209,6 +209,10 @@ pub enum Command {
         /// Delete all keys in the keyspace.
         #[arg(long, conflicts_with_all = ["key", "if_revision"])]
         all: bool,
+        /// With --prefix or --all, delete the keys in one transaction. If there are more than
+        /// 100,000, none is deleted.
+        #[arg(long, conflicts_with = "key")]
+        atomic: bool,
         /// Interpret escapes in the key or prefix (`\xe9`, `\n`, `\\`), as printed by
         /// `scan --escaped`.
         #[arg(long)]
@@ -257,6 +261,9 @@ pub enum Command {
         /// Keys to read.
         #[arg(required = true)]
         keys: Vec<String>,
+        /// Read all keys, at most 128, at one moment, so that no transaction appears in part.
+        #[arg(long)]
+        atomic: bool,
         /// Interpret escapes in the keys, as printed by `scan --escaped`, and escape the output.
         #[arg(long)]
         escaped: bool,
@@ -281,12 +288,20 @@ pub enum Command {
     #[command(visible_alias = "ls")]
     Scan(ScanArgs),
     /// Watch a key prefix and print changes as they happen.
+    ///
+    /// To list keys and then see exactly the later changes, run
+    /// `holdfast scan config/ --watch-token FILE` and then `holdfast watch config/ --after FILE`.
     Watch {
         /// Key prefix to watch; an empty prefix watches all keys.
         prefix: String,
-        /// Start at this revision; each range counts its own revisions.
+        /// Start at this revision. Each range counts its own revisions, so this can skip changes
+        /// and is deprecated for a prefix without a {tag}; use --after.
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
+        /// Start after the scan of the same prefix that wrote this file with --watch-token.
+        #[arg(long, value_name = "FILE", conflicts_with = "from")]
+        #[arg(value_hint = ValueHint::FilePath, value_parser = holdfast_terminal::files::named())]
+        after: Option<PathBuf>,
         /// Exit after this many events; 0 means no limit.
         #[arg(long, value_name = "N", default_value_t = 0)]
         limit: u64,
@@ -294,13 +309,15 @@ pub enum Command {
     /// Run a transaction read from standard input.
     ///
     /// Write one statement per line: first the conditions, then the word `then` and the operations
-    /// to run if all conditions hold, then the word `else` and the operations to run otherwise. All
-    /// keys must be in the same range. Exits with code 1 if a condition does not hold.
+    /// to run if all conditions hold, then the word `else` and the operations to run otherwise. It
+    /// can use any keys of the keyspace. Exits with code 1 if a condition does not hold.
     ///
     /// Conditions: `if KEY = VALUE`, `if KEY != VALUE`, `if KEY exists`, `if KEY missing`,
     /// `if KEY revision = N`, `if KEY version = N`.
     ///
-    /// Operations: `put KEY VALUE`, `del KEY`, `get KEY`, `incr KEY [BY]`.
+    /// Operations: `put KEY VALUE`, `del KEY`, `get KEY`, `incr KEY [BY]`,
+    /// `get-prefix PREFIX [LIMIT]`, `get-range START END [LIMIT]`, `del-prefix PREFIX`,
+    /// `del-range START END`. END is exclusive, and LIMIT is at most 1000, which is the default.
     ///
     /// Words are separated by whitespace. Put a word in double quotes to include whitespace or the
     /// escapes `\"`, `\\`, `\n` and `\t`.
@@ -467,6 +484,13 @@ pub struct ScanArgs {
     /// List the keys in descending order.
     #[arg(long)]
     pub reverse: bool,
+    /// List all keys as they were at one moment, so that no transaction appears in part.
+    #[arg(long)]
+    pub snapshot: bool,
+    /// After the scan, write a token for `watch --after` to this file.
+    #[arg(long, value_name = "FILE")]
+    #[arg(value_hint = ValueHint::FilePath, value_parser = holdfast_terminal::files::named())]
+    pub watch_token: Option<PathBuf>,
     /// Escape the output as on a terminal (`\xe9`, `\n`, `\\`), so that it is unambiguous, and
     /// interpret escapes in PREFIX.
     #[arg(long)]

@@ -88,7 +88,7 @@ impl DeletePrefix {
     }
 
     /// Deletes all keys in one transaction. With more than 100,000 keys, the request fails with
-    /// [`Error::TooLarge`] and deletes nothing.
+    /// [`Error::Invalid`] and deletes nothing.
     pub fn atomic(mut self) -> Self {
         self.is_atomic = true;
         self

@@ -85,6 +85,9 @@ pub struct DumpArgs {
     /// With `tsv`, such records are skipped and the command exits with code 2.
     #[arg(long, value_enum)]
     pub format: Option<Format>,
+    /// Dump all keys as they were at one moment, so that no transaction appears in part.
+    #[arg(long)]
+    pub snapshot: bool,
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {

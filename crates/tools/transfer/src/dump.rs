@@ -1,4 +1,4 @@
-//! `holdfast dump`: all records in key order, as of one point in time per range.
+//! `holdfast dump`: all records in key order, as of one point in time per range or for all.
 
 use anyhow::Result;
 use holdfast_client::{Client, Error, Scan, ScanPage};
@@ -75,7 +75,8 @@ async fn next_page(scan: &mut Scan) -> Result<Option<ScanPage>, Error> {
 /// # Errors
 /// Those of the scan. Records that TSV cannot hold are left out, and the exit code is 2 then.
 pub async fn run(client: &Client, arguments: &DumpArgs) -> Result<Exit> {
-    let mut scan = client.scan(arguments.prefix.clone()).start()?;
+    let scan = client.scan(arguments.prefix.clone());
+    let mut scan = if arguments.snapshot { scan.snapshot() } else { scan }.start()?;
     let mut out = Vec::with_capacity(2 * BUFFER_BYTES);
     let mut tally = Tally::default();
     while let Some(page) = next_page(&mut scan).await? {
