@@ -30,11 +30,14 @@ fn a_benchmark_leaves_the_keyspace_as_it_was() {
         let before = stored(&cli)?;
         let start =
             |workload| cli.start(["bench", workload, "--clients=2", "--seconds=1", "--keys=50"]);
-        for running in ["put", "get", "mixed", "cas"].map(start) {
+        for running in ["put", "get", "mixed", "cas", "txn"].map(start) {
             let finished = running?.finish()?.expect_code(0)?;
             ensure!(finished.stderr.contains("deleted the benchmark's"), "{finished:?}");
         }
         ensure!(stored(&cli)? == before);
+        cli.reports("bench txn-across", 2, "only one range")?;
+        cli.ok("keyspace create wide --ranges 2")?;
+        cli.exits("--keyspace wide bench txn-across --clients=2 --seconds=1 --keys=50", 0)?;
         // The signal arrives during the measurement, and then while the keys are filled.
         for line in ["put --seconds 1h", "get --keys 100000000"] {
             let running = cli.start(format!("bench {line}").split(' '))?;

@@ -109,6 +109,10 @@ pub enum Workload {
     /// Start a separate cluster, compare the workloads above with a gRPC echo server, and measure
     /// the cost of many ranges and of idle ranges.
     Suite,
+    /// Transactions that write two keys with the same {tag}.
+    Txn,
+    /// Transactions that write two keys in different ranges; requires a keyspace with several.
+    TxnAcross,
     /// Start a separate cluster with `--keys` records on three replicas, and measure the time from
     /// SIGKILL to full service.
     Restart,

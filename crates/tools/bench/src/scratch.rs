@@ -145,7 +145,11 @@ async fn unused_prefix(client: &Client, id_bytes: usize) -> Result<String> {
 
 /// Writes the keys that the workload reads, and runs it.
 async fn load(plan: &Plan, arguments: &BenchArgs, progress: impl Fn(String)) -> Result<Outcome> {
-    if !matches!(arguments.workload, Workload::Put | Workload::Cas) {
+    let only_write = [Workload::Put, Workload::Cas, Workload::Txn, Workload::TxnAcross];
+    if arguments.workload == Workload::TxnAcross {
+        plan.require_several_ranges()?;
+    }
+    if !only_write.contains(&arguments.workload) {
         progress(format!("writing {} keys first", arguments.keys));
         plan.fill().await?;
     }

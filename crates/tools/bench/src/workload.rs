@@ -11,7 +11,8 @@ use holdfast_admin as admin;
 use holdfast_admin::health::health;
 use holdfast_admin::network;
 use holdfast_client::{Client, Operation, ReadLevel};
-use holdfast_model::{History, Revision};
+use holdfast_model::{History, Revision, position};
+use holdfast_terminal::exit::refused;
 use holdfast_wire::v1;
 
 use crate::Target;
@@ -75,6 +76,8 @@ pub fn name(workload: Workload) -> &'static str {
         Workload::GetFollower => "get follower",
         Workload::Mixed => "mixed 90/10",
         Workload::Cas => "cas",
+        Workload::Txn => "txn one tag",
+        Workload::TxnAcross => "txn two ranges",
         Workload::Suite => "suite",
         Workload::Restart => "restart",
         Workload::Expiry => "expiry",
@@ -308,6 +311,8 @@ impl Plan {
             Workload::Put => return self.put(number).await,
             Workload::Mixed if write => return self.put(number).await,
             Workload::Cas => return own.swap(&self.client, self.value(number)).await,
+            Workload::Txn => return self.put_both(self.tagged_pair(number), number).await,
+            Workload::TxnAcross => return self.put_both(self.distant_pair(number)?, number).await,
             Workload::GetLease => ReadLevel::Lease,
             Workload::GetFollower => ReadLevel::Follower,
             _ => ReadLevel::Linearizable,
@@ -317,6 +322,41 @@ impl Plan {
             Some(_) => Ok(()),
             None => bail!("a key that was written is missing"),
         }
+    }
+
+    /// Checks that transactions can cover two ranges.
+    ///
+    /// # Errors
+    /// The keyspace has one range, or there are too few keys.
+    pub fn require_several_ranges(&self) -> Result<()> {
+        let name = self.client.keyspace_name();
+        if self.client.map().keyspace(name).is_ok_and(|keyspace| keyspace.ranges == 1) {
+            return Err(refused(format!(
+                "keyspace {name} has only one range; use one from `keyspace create --ranges 8`"
+            )));
+        }
+        self.distant_pair(0).map(drop)
+    }
+
+    /// Returns two keys with the same tag, which is one of half as many as there are keys.
+    fn tagged_pair(&self, number: u64) -> [Bytes; 2] {
+        let width = self.key_bytes.saturating_sub(self.prefix.len() + "{}a".len());
+        ['a', 'b'].map(|last| format!("{}{{{:0width$}}}{last}", self.prefix, number / 2).into())
+    }
+
+    /// Returns a key and the next one in the other half of the ring, where the first split is.
+    fn distant_pair(&self, number: u64) -> Result<[Bytes; 2]> {
+        let half = |key: &Bytes| position(key) >> 63;
+        let first = self.key(number);
+        let mut others = (1..self.keys).map(|step| self.key((number + step) % self.keys));
+        let second = others.find(|other| half(other) != half(&first));
+        Ok([first, second.ok_or_else(|| refused("too few keys for two ranges; increase --keys"))?])
+    }
+
+    async fn put_both(&self, keys: [Bytes; 2], number: u64) -> Result<()> {
+        let [first, second] = keys.map(|key| Operation::put(key, self.value(number)));
+        self.client.txn().then(first).then(second).await?;
+        Ok(())
     }
 
     /// Writes a key unconditionally.
