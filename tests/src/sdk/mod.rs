@@ -12,6 +12,7 @@
 //! * Every check that is left out is listed in [`LEFT_OUT`], which the report repeats.
 //! Source: `clients/DRIVER.md`.
 
+mod connection;
 mod driver;
 mod faults;
 mod holders;
@@ -19,6 +20,10 @@ mod judge;
 mod kv;
 mod pair;
 mod protocol;
+// Its `main` is for the build with a released SDK.
+#[allow(dead_code)]
+#[path = "../../released/driver.rs"]
+mod rust_driver;
 mod watches;
 
 use std::fmt;
@@ -28,6 +33,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, ensure};
 
+pub(crate) use connection::Connection;
+pub use connection::Connector;
 pub use faults::Fault;
 pub use judge::{LEFT_OUT, checkers};
 pub(crate) use pair::Pair;
@@ -104,20 +111,31 @@ impl Sdk {
     /// # Errors
     /// If the SDK's `check` script fails or prints no command.
     pub fn prepare(language: Language) -> Result<Option<Self>> {
-        let script = format!("../clients/{language}/check");
-        let mut check = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
-        check.arg("driver").stderr(Stdio::inherit());
-        let output = check.output().with_context(|| format!("cannot run {check:?}"))?;
-        let text = String::from_utf8(output.stdout)?;
-        if text.contains("SKIPPED") {
-            return Ok(None);
-        }
-        ensure!(output.status.success(), "{check:?} failed with {}: {text}", output.status);
-        let command: Vec<String> = text.lines().map(str::to_owned).collect();
-        ensure!(!command.is_empty(), "{check:?} printed no command");
+        let command = driver_command(&format!("../clients/{language}/check"), "driver")?;
         let faults = Fault::ALL.to_vec();
-        Ok(Some(Self { language, faults, has_splits: false, defect: None, command }))
+        Ok(command.map(|command| Self {
+            language,
+            faults,
+            has_splits: false,
+            defect: None,
+            command,
+        }))
     }
+}
+
+/// Runs a script that prepares a driver. Returns the driver's command, or `None` if it is skipped.
+fn driver_command(script: &str, argument: &str) -> Result<Option<Vec<String>>> {
+    let mut check = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
+    check.arg(argument).stderr(Stdio::inherit());
+    let output = check.output().with_context(|| format!("cannot run {check:?}"))?;
+    let text = String::from_utf8(output.stdout)?;
+    if text.contains("SKIPPED") {
+        return Ok(None);
+    }
+    ensure!(output.status.success(), "{check:?} failed with {}: {text}", output.status);
+    let command: Vec<String> = text.lines().map(str::to_owned).collect();
+    ensure!(!command.is_empty(), "{check:?} printed no command");
+    Ok(Some(command))
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

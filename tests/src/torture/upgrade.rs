@@ -12,7 +12,7 @@
 //! If the older version knows users, they are changed and checked in every mixture, and across
 //! their migration. Once the upgrade is finalized, the older version must refuse to start and leave
 //! the data as it is. Its command line client and its example programs must then work in keyspaces
-//! whose ranges split.
+//! whose ranges split. A transaction across ranges is refused until the upgrade is finalized.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -34,6 +34,7 @@ use crate::nemesis::Kind;
 use crate::node::files;
 use crate::report::Report;
 use crate::splits::alter_splits;
+use crate::trials::transfers::upgrade::{is_accepted, is_refused};
 
 const NODES: usize = 3;
 /// The nemeses that each mixture must survive.
@@ -90,6 +91,7 @@ pub async fn upgrade(released: &Path, seed: u64) -> Result<Report> {
         Some(users) => println!("{}", users.migrate(&cluster, finalize).await?),
         None => println!("{}", finalize(&cluster.cli())?),
     }
+    println!("{}", is_accepted(&cluster).await?);
     println!("{}", stays_out(&mut cluster).await?);
     if let Some(users) = &mut users {
         users.change_and_check(&cluster).await.context("users after the restart")?;
@@ -126,6 +128,7 @@ async fn exchange(
     let failed = &counts.failed;
     let shown = failed.get(..SHOWN_MAX).unwrap_or(failed);
     ensure!(failed.is_empty(), "{} calls failed, such as {shown:#?}", failed.len());
+    is_refused(cluster).await?;
     let mut replicas = 0;
     for keyspace in KEYSPACES {
         replicas += hashes::are_equal(cluster, keyspace).await.context(keyspace)?;

@@ -23,6 +23,7 @@ mod space;
 mod splits;
 mod stall;
 mod strangers;
+pub(crate) mod transfers;
 pub(crate) mod turnover;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ use crate::report::Report;
 pub use disasters::disasters;
 pub use drops::drops;
 pub use splits::presplit::{Newcomer, Presplit};
+pub use transfers::transfers;
 
 /// A kind of run.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -85,6 +87,12 @@ pub(crate) enum Trial {
     /// Three nodes with a range of 5 GB become five, and each gets 0.75 to 1.25 of its share
     /// without a command. Uses at least 2 GB, because balancing starts at 1 GiB per node.
     Spread,
+    /// 64 clients transfer between ten untagged keys while one range grows to 64, with the current
+    /// Rust SDK and the three released SDKs. No request may fail, and snapshot scans and restored
+    /// backups must have the same total.
+    Transfers,
+    /// A node that coordinates such transfers is killed. No key may stay blocked for more than 3 s.
+    Claims,
 }
 
 /// Runs `trials` one after the other at `scale` percent of their size, and prints their figures.
@@ -127,6 +135,8 @@ impl Trial {
             Self::Rewrite => splits::rewrite::trial(scale).await,
             Self::Presplit => splits::presplit::trial(scale).await,
             Self::Spread => splits::spread::trial(scale).await,
+            Self::Transfers => transfers::growth::trial().await,
+            Self::Claims => transfers::kills::trial(scale).await,
         }
     }
 }

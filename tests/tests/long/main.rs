@@ -8,6 +8,7 @@ mod alerts;
 mod authority;
 mod backup_jobs;
 mod balance;
+mod bank;
 mod borders;
 mod checkout;
 mod clocks;

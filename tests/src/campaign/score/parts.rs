@@ -36,6 +36,7 @@ pub(super) const PARTS: &[Part] = &[
     part("steps", "steps")
         .limits(&[("runs", AtLeast(200.0)), (CASES, AtLeast(KillInMove::CASES as f64))]),
     part("splits", "trials --only splits").seed_offset(None),
+    part("transfers", "trials --only transfers,claims").seed_offset(None),
     part("rewrite", "trials --only rewrite --scale 25").seed_offset(None),
     part("spread", "trials --only spread --scale 40").seed_offset(None),
     part("split-steps", "splits")
