@@ -118,6 +118,10 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.cuts.cut(request, call.deadline))
     }
 
+    fn shared_cut<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, v1::CutResponse> {
+        Box::pin(self.0.cuts.shared_cut(keyspace, call.deadline))
+    }
+
     fn release_marks<'a>(
         &'a self,
         call: &'a Call,

@@ -73,6 +73,9 @@ pub(crate) struct ReadSpec {
     /// Whether this is a part of a call that the keyspace's rate has admitted. It is charged, but
     /// not refused: the call would have to begin again, and would cost as much each time.
     pub is_admitted: bool,
+    /// Whether this is a part of a read of several ranges, which waits only for the claims that it
+    /// finds first.
+    pub is_one_of_many: bool,
 }
 
 impl ReadSpec {
@@ -98,6 +101,8 @@ pub(crate) enum Query {
     Get(Bytes),
     GetMany(Vec<Bytes>),
     Scan(ScanQuery),
+    /// The second round of a snapshot.
+    Unchanged(Box<UnchangedQuery>),
     Lease {
         id: LeaseId,
         keys: bool,
@@ -139,6 +144,7 @@ impl Query {
     pub fn effort(&self) -> Effort {
         match self {
             Self::Scan(_)
+            | Self::Unchanged(_)
             | Self::Leases { .. }
             | Self::Locks { .. }
             | Self::Versions { .. }
@@ -174,12 +180,20 @@ pub(crate) struct ScanQuery {
     pub reverse: bool,
 }
 
+/// Asks whether `keys` are still as they were at the point `since`.
+#[derive(Clone, Debug)]
+pub(crate) struct UnchangedQuery {
+    pub since: Point,
+    pub keys: kv::KeySet,
+}
+
 /// The answer of a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
     Get(Option<kv::Entry>),
     GetMany(Vec<Option<kv::Entry>>),
     Page(Page),
+    Unchanged(bool),
     Lease(Option<LeaseState>),
     Leases(Vec<ListedLease>),
     Lock(kv::LockState),
@@ -239,7 +253,10 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         R::SessionUnanswered { .. }
         | R::SessionMemory { .. }
         | R::SessionTableFull { .. }
+        | R::TooManyParts
         | R::LockQueueFull { .. } => ApiError::Overloaded { what: text, retry_after: FULL_RETRY },
+        R::Claimed { .. } => ApiError::GaveWay,
+        R::TermEnded | R::NotReady => ApiError::NotReady(text),
         R::SessionOwner => ApiError::PermissionDenied,
         R::WrongSpan { epoch } => ApiError::wrong_span(epoch, text),
         R::NotANumber | R::Overflow => ApiError::NotANumber(text),

@@ -6088,7 +6088,7 @@ pub mod compare {
 /// One step of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnOperation {
-    #[prost(oneof = "txn_operation::Operation", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "txn_operation::Operation", tags = "1, 2, 3, 4, 5, 6")]
     pub operation: ::core::option::Option<txn_operation::Operation>,
 }
 /// Nested message and enum types in `TxnOperation`.
@@ -6103,15 +6103,44 @@ pub mod txn_operation {
         Delete(super::TxnDelete),
         #[prost(message, tag = "4")]
         Increment(super::TxnIncrement),
+        #[prost(message, tag = "5")]
+        DeleteRange(super::TxnDeleteRange),
+        #[prost(message, tag = "6")]
+        GetRange(super::TxnGetRange),
     }
+}
+/// Reads an interval of keys in a transaction, in all ranges.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TxnGetRange {
+    /// The lower bound of the keys, inclusive.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    /// The upper bound of the keys, exclusive. Empty means no upper bound.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
+    /// The maximum number of keys to return. 0 means 1,000.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+/// Deletes an interval of keys in a transaction, in all ranges. With more than 100,000 keys, the
+/// transaction fails and changes nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TxnDeleteRange {
+    /// The lower bound of the keys, inclusive.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    /// The upper bound of the keys, exclusive. Empty means no upper bound.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
 }
 /// Reads a key, or an interval of keys, in a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnGet {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// If set, reads the keys from `key` up to but excluding `range_end`. Only keys in the
-    /// transaction's own range are returned.
+    /// If set, reads the keys from `key` up to but excluding `range_end`. In a keyspace that never
+    /// splits, an interval without a `{tag}` covers only the range of the transaction's first key.
+    /// Prefer `TxnGetRange`, which always covers all ranges.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
     /// The maximum number of keys to return. 0 means 1,000.
@@ -6186,6 +6215,10 @@ pub struct TxnResult {
     /// For a get of an interval, whether it has more keys than were returned.
     #[prost(bool, tag = "4")]
     pub more: bool,
+    /// The revision of the step's change, or 0 if it changed nothing. If it changed several ranges,
+    /// the lowest of their revisions.
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
 }
 /// The result of a transaction. If a transaction is retried after its results have been compacted,
 /// the retry fails with `FAILED_PRECONDITION`, although the transaction was applied exactly once.
@@ -6199,9 +6232,17 @@ pub struct TxnResponse {
     /// One result for each step of the branch that ran.
     #[prost(message, repeated, tag = "3")]
     pub results: ::prost::alloc::vec::Vec<TxnResult>,
-    /// The revision of the changes, or 0 if nothing changed.
+    /// The revision of the changes, or 0 if nothing changed. If several ranges changed, the lowest of
+    /// their revisions. Use `TxnResult.revision` in a later condition.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
+    /// A read point for each range of the transaction, which includes its changes.
+    #[prost(message, repeated, tag = "5")]
+    pub points: ::prost::alloc::vec::Vec<ReadPoint>,
+    /// If `revision` is not 0, the ranges of `points` that the transaction did not change. Every other
+    /// point has the revision of the change in its range.
+    #[prost(uint64, repeated, tag = "6")]
+    pub unchanged_range_ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// The status of one item of a batch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6368,6 +6409,10 @@ pub struct ScanRequest {
     /// 4 MiB, unless a single value is larger than that.
     #[prost(uint32, tag = "12")]
     pub page_keys: u32,
+    /// Shows all ranges as they were at one moment, so that every transaction appears whole or not at
+    /// all. Requires a linearizable read.
+    #[prost(bool, tag = "13")]
+    pub snapshot: bool,
 }
 /// One page of a scan.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6391,6 +6436,14 @@ pub struct ScanResponse {
     /// the range has never been written to, or is on a node that runs an older version.
     #[prost(uint64, repeated, tag = "6")]
     pub now_ms: ::prost::alloc::vec::Vec<u64>,
+    /// A `resume_token` for a watch of the same prefix, which then delivers exactly the changes after
+    /// this scan. Set on the first page of a scan without `start`, `end` and `resume_token`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub watch_token: ::prost::bytes::Bytes,
+    /// Confirms `ScanRequest.snapshot`, which older servers ignore. Not set for a resumed scan, which
+    /// continues at the read points of its token.
+    #[prost(bool, tag = "8")]
+    pub snapshot: bool,
 }
 /// A message from the client on a watch stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6425,9 +6478,9 @@ pub struct WatchCreate {
     /// Watches all keys that start with `key`. An empty `key` then matches all keys.
     #[prost(bool, tag = "4")]
     pub prefix: bool,
-    /// The first revision to deliver, or 0 to start from now. It applies to every range of the watch,
-    /// so use `resume_token` if the watch covers several ranges. If a range has not reached this
-    /// revision yet, the watch delivers no events until it does.
+    /// The first revision to deliver, or 0 to start from now. Each range has its own revisions, so use
+    /// it only for one key, `{tag}` or range, and `ScanResponse.watch_token` otherwise. A watch of
+    /// several ranges that would certainly skip events fails with `ERROR_CODE_FUTURE_REVISION`.
     #[prost(uint64, tag = "5")]
     pub from_revision: u64,
     /// Resumes after the events that this token covers. Takes precedence over `from_revision`.
@@ -6713,8 +6766,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Kv", "Increment"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs an atomic transaction. All of its keys must be in the same range, and all of its changes
-        /// share one revision.
+        /// Runs a strictly serializable transaction on any keys of a keyspace. Its changes take one
+        /// revision in each range that it changes.
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
@@ -6865,8 +6918,8 @@ pub mod kv_server {
             tonic::Response<super::IncrementResponse>,
             tonic::Status,
         >;
-        /// Runs an atomic transaction. All of its keys must be in the same range, and all of its changes
-        /// share one revision.
+        /// Runs a strictly serializable transaction on any keys of a keyspace. Its changes take one
+        /// revision in each range that it changes.
         async fn txn(
             &self,
             request: tonic::Request<super::TxnRequest>,

@@ -217,6 +217,8 @@ impl Kv for RangeZero {
             points: vec![(RangeId(0), Point { revision: Revision(self.revision()), clock_ms: 0 })],
             now_ms: Vec::new(),
             staleness: None,
+            watch_token: Bytes::new(),
+            snapshot: false,
         };
         stream::iter([Ok(page)]).boxed()
     }

@@ -40,6 +40,10 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Takes a consistent cut, and tries again until the deadline while attempts fail.
     fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse>;
 
+    /// Returns a cut of one keyspace that began after this request and keeps no marks. Concurrent
+    /// requests share it, and at most one such cut begins per second.
+    fn shared_cut<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, v1::CutResponse>;
+
     /// Releases the marks of a holder, whose name must not be empty.
     fn release_marks<'a>(
         &'a self,

@@ -54,8 +54,6 @@ pub type ItemFound = Result<GetResult, ApiError>;
 pub type ItemWritten = Result<Answer<kv::Outcome>, ApiError>;
 
 /// One put, delete, increment or transaction.
-///
-/// All keys of a transaction must be in one range.
 #[derive(Clone, Debug)]
 pub struct Write {
     /// Keyspace; empty = `default`.
@@ -173,6 +171,8 @@ pub struct Scan {
     /// Keys that have these bytes after `prefix` are folded into one [`ScanPage::prefixes`] each,
     /// which counts as one key. Empty = none are. Not together with `start` and `end`.
     pub delimiter: Bytes,
+    /// Show all ranges as they were at one moment. Requires a linearizable read.
+    pub snapshot: bool,
 }
 
 /// Part of a scan.
@@ -192,6 +192,11 @@ pub struct ScanPage {
     pub now_ms: Vec<u64>,
     /// Follower reads only: the largest bound of all ranges.
     pub staleness: Option<Staleness>,
+    /// Starts a watch of the scan's prefix, which delivers exactly the later changes. Only on the
+    /// first page of a scan without `start`, `end` and `resume_token`.
+    pub watch_token: Bytes,
+    /// Confirms [`Scan::snapshot`], on every page of a scan without `resume_token`.
+    pub snapshot: bool,
 }
 
 /// Follows the changes of a key, of an interval, or of all keys with a prefix.
@@ -206,7 +211,8 @@ pub struct Watch {
     /// First key after the interval, empty = to the last one; `None` = no interval. Not together
     /// with `prefix`.
     pub end: Option<Bytes>,
-    /// First revision wanted, in every range; 0 = from now on.
+    /// First revision wanted, in every range; 0 = from now on. Each range has its own revisions, so
+    /// a watch of several ranges starts from [`ScanPage::watch_token`] instead.
     pub from: Revision,
     /// Token of an earlier watch, which continues after what that one delivered; takes precedence
     /// over `from`.

@@ -129,7 +129,8 @@ impl KvService {
             let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
             let place = Locator::Together { keyspace, low, high, is_planned: false };
             let spec = self.topology.spec_at_level(place, read, level, None);
-            let spec = ReadSpec { room: room.clone(), ..spec };
+            let is_one_of_many = members.len() < keys.len();
+            let spec = ReadSpec { room: room.clone(), is_one_of_many, ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
                 let result = self.router.read(call, place, &spec, &query).await;

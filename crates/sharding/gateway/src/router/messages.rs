@@ -15,7 +15,8 @@ use crate::api::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRol
 use crate::convert;
 use crate::limits::at_most;
 use crate::query::{
-    ItemResult, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, refused,
+    ItemResult, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, UnchangedQuery,
+    refused,
 };
 
 /// Encodes a read for another node.
@@ -34,6 +35,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
             reverse: scan.reverse,
             spares_long: scan.spares_long,
         }),
+        Query::Unchanged(query) => Asked::Unchanged(unchanged_message(query)),
         Query::Lease { id, .. } => Asked::Lease(id.0),
         Query::Leases { after, limit } => Asked::Leases(peer::ForwardLeases {
             after: after.0,
@@ -72,6 +74,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         at_clock_ms: at.clock_ms,
         lease_keys: matches!(query, Query::Lease { keys: true, .. }),
         admitted: spec.is_admitted,
+        one_of_many: spec.is_one_of_many,
         epoch: spec.epoch.0,
         query: Some(asked),
     }
@@ -90,6 +93,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         min: point(message.min_revision, message.min_clock_ms),
         at: point(message.at_revision, message.at_clock_ms),
         is_admitted: message.admitted,
+        is_one_of_many: message.one_of_many,
         epoch: RangeEpoch(message.epoch),
         ..ReadSpec::default()
     };
@@ -104,6 +108,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
             keys_only: scan.keys_only,
             reverse: scan.reverse,
         }),
+        Some(Asked::Unchanged(asked)) => Query::Unchanged(Box::new(unchanged_from(asked))),
         Some(Asked::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
         Some(Asked::Leases(peer::ForwardLeases { after, limit })) => {
             at_most("number of leases to list", LEASES_LISTED_MAX, limit as usize)?;
@@ -155,6 +160,7 @@ pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
             answer.resume_key = page.resume;
             answer.next_is_long = page.next_is_long;
         }
+        Reply::Unchanged(is_unchanged) => answer.unchanged = is_unchanged,
         Reply::Lease(lease) => {
             answer.lease = Some(peer::ForwardLeaseState {
                 found: lease.is_some(),
@@ -217,6 +223,7 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
             resume: answer.resume_key,
             next_is_long: answer.next_is_long,
         }),
+        Query::Unchanged(_) => Reply::Unchanged(answer.unchanged),
         Query::Lease { .. } => {
             let lease = answer.lease.ok_or_else(|| short("the lease"))?;
             let peer::ForwardLeaseState { found, ttl_ms, expires_at_ms, keys } = lease;
@@ -260,6 +267,19 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
         Query::Authenticate { .. } => Reply::Token(answer.token),
     };
     Ok(ReadAnswer { header, now_ms, staleness, reply })
+}
+
+fn unchanged_message(query: &UnchangedQuery) -> peer::ForwardUnchanged {
+    let kv::KeySet { keys, intervals } = query.keys.clone();
+    let intervals = intervals.into_iter().map(|(start, end)| peer::ForwardInterval { start, end });
+    let Point { revision, clock_ms } = query.since;
+    peer::ForwardUnchanged { revision: revision.0, clock_ms, keys, intervals: intervals.collect() }
+}
+
+fn unchanged_from(message: peer::ForwardUnchanged) -> UnchangedQuery {
+    let since = Point { revision: Revision(message.revision), clock_ms: message.clock_ms };
+    let intervals = message.intervals.into_iter().map(|one| (one.start, one.end)).collect();
+    UnchangedQuery { since, keys: kv::KeySet { keys: message.keys, intervals } }
 }
 
 /// Decodes the transaction of a forwarded read.
@@ -335,6 +355,7 @@ mod tests {
             min: Some(Point { revision: Revision(4), clock_ms: 9 }),
             at: Some(Point { revision: Revision(3), clock_ms: 0 }),
             is_admitted: true,
+            is_one_of_many: true,
             epoch: RangeEpoch(3),
             ..ReadSpec::default()
         };
@@ -361,7 +382,9 @@ mod tests {
         let locks = Query::Locks { prefix: "a".into(), after: "ab".into(), limit: 4 };
         let versions = Query::Versions { key: "k".into(), limit: 5 };
         let others = [query, Query::Etcd(txn), leases, locks, versions, Query::Size("k".into())];
-        for query in others.into_iter().chain(logins).chain(roles) {
+        let keys = kv::KeySet { keys: vec!["k".into()], intervals: vec![("a".into(), "b".into())] };
+        let unchanged = Query::Unchanged(UnchangedQuery { since: spec.min.unwrap(), keys }.into());
+        for query in others.into_iter().chain(logins).chain(roles).chain([unchanged]) {
             let (back, asked) = read_from(read_message(&spec, &query)).unwrap();
             assert_eq!(format!("{back:?} {asked:?}"), format!("{spec:?} {query:?}"));
         }

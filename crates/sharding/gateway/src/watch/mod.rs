@@ -15,6 +15,7 @@
 mod arm;
 mod forwarded;
 mod replaced;
+mod skipping;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -102,6 +103,10 @@ async fn open(
         Err(error) if error.is_about_caller() => return Err(error),
         Err(error) => return Ok(refused(header, error, &request)),
     };
+    let parts = arms.iter().map(|(arm, _)| arm.part()).collect();
+    if let Err(error) = skipping::check_first_revision(&service, &call, &request, parts).await {
+        return Ok(refused(header, error, &request));
+    }
     if let [(_, only)] = arms.as_slice() {
         header = *only;
     }
@@ -194,6 +199,14 @@ async fn question(
         needs_leader: request.needs_leader,
     };
     Ok(Question { filter, fingerprint, begins })
+}
+
+/// Returns the fingerprint of all watches of `prefix` in `range`, whatever their options are.
+pub(crate) fn fingerprint_of_prefix(keyspace: KeyspaceId, prefix: &Bytes, range: RangeId) -> u64 {
+    fingerprint_of(
+        keyspace,
+        &Watch { key: prefix.clone(), prefix: true, range, ..Watch::default() },
+    )
 }
 
 fn fingerprint_of(keyspace: KeyspaceId, request: &Watch) -> u64 {

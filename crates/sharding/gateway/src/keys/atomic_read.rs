@@ -1,0 +1,222 @@
+//! Transactions of several ranges that only read, as a [snapshot](super::snapshot) in two rounds.
+//!
+//! They take no log entry and no claim. One that meets repeated changes, or the limit on the size
+//! of results, is left to the two-phase commit, so the state machine alone applies that limit.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{RangeRead, SpanPoint, Txn, TxnOperation, TxnStep, tag_position};
+use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
+use holdfast_model::{Span, position};
+use holdfast_runtime::stall_point;
+use holdfast_wire::v1::ErrorCode;
+
+use super::{KvService, read_interval};
+use crate::api::{Answer, ApiError, Call, Header, Point};
+use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
+use crate::router::fan_out;
+use crate::topology::{Locator, Part};
+
+/// Maximum number of attempts.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The keys that the compares and both branches of a transaction read.
+struct Reads<'a> {
+    keyspace: &'a str,
+    keys: kv::KeySet,
+    /// The position of the first key.
+    home: u64,
+    reads_all_ranges: bool,
+}
+
+/// The result of both rounds.
+#[derive(Default)]
+struct Moment {
+    /// Each range with the header of its read point.
+    ranges: Vec<(Part, Header)>,
+    /// The single keys that exist.
+    entries: BTreeMap<Bytes, kv::Entry>,
+}
+
+impl KvService {
+    /// Runs `txn`, which has passed the checks of permissions and limits. Returns `None` if it has
+    /// to run as an ordinary transaction.
+    pub(crate) async fn read_atomically(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        txn: &Txn,
+    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+        let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
+        let Some(reads) = Reads::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
+        // As for the coordinator of a transaction, the other ranges may be on any node.
+        let call = &Call { direct: false, ..call.clone() };
+        for attempt in 0..ATTEMPTS_MAX {
+            let result = match self.read_moment(call, &reads, attempt > 0).await {
+                Ok(Some(moment)) => self.run_at(call, &reads, txn, &moment).await,
+                Ok(None) => continue,
+                Err(error) => Err(error),
+            };
+            match result {
+                Err(ApiError::Split { .. } | ApiError::Compacted { .. }) => {}
+                Err(error) if error.info().code() == ErrorCode::TooLarge => break,
+                result => return result,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs both rounds. Returns `None` if the second one finds a change.
+    async fn read_moment(
+        &self,
+        call: &Call,
+        reads: &Reads<'_>,
+        is_admitted: bool,
+    ) -> Result<Option<Moment>, ApiError> {
+        let keyspace = reads.keyspace;
+        // All ranges share its budget of bytes.
+        let spec = &ReadSpec { is_one_of_many: true, ..ReadSpec::default() };
+        let read = |(part, keys): (Part, kv::KeySet)| async move {
+            stall_point("transaction reads").await;
+            // Only the home refuses a transaction for the keyspace's rate.
+            let is_admitted = is_admitted || !part.span.contains(reads.home);
+            let spec = ReadSpec { is_admitted, ..spec.clone() };
+            let query = Query::GetMany(keys.keys.clone());
+            let served = self.router.read(call, Locator::Part { keyspace, part }, &spec, &query);
+            (part, keys, served.await)
+        };
+        let requests: Vec<_> = self.shares(reads)?.into_iter().map(read).collect();
+        let (mut moment, mut checks) = (Moment::default(), Vec::new());
+        for (part, keys, served) in fan_out(requests).await {
+            let served = served?;
+            checks.push((part, UnchangedQuery { since: served.point(), keys }));
+            moment.ranges.push((part, served.header));
+            let Reply::GetMany(found) = served.reply else {
+                return Err(ApiError::unexpected("transaction", &served.reply));
+            };
+            moment.entries.extend(found.into_iter().flatten().map(|one| (one.key.clone(), one)));
+        }
+        Ok(self.confirm(call, keyspace, checks).await?.then_some(moment))
+    }
+
+    /// Divides the keys by range, in ring order.
+    fn shares(&self, reads: &Reads<'_>) -> Result<Vec<(Part, kv::KeySet)>, ApiError> {
+        let parts = self.topology.ranges_at(reads.keyspace, None)?;
+        let index_of = |at: u64| parts.partition_point(|part| part.span.start <= at) - 1;
+        let mut shares: BTreeMap<usize, kv::KeySet> = BTreeMap::new();
+        for key in &reads.keys.keys {
+            shares.entry(index_of(position(key))).or_default().keys.push(key.clone());
+        }
+        for interval @ (start, end) in &reads.keys.intervals {
+            let only = reads.position_of(start, end).map(index_of);
+            for index in only.map_or(0..parts.len(), |only| only..only + 1) {
+                shares.entry(index).or_default().intervals.push(interval.clone());
+            }
+        }
+        Ok(shares.into_iter().map(|(index, keys)| (parts[index], keys)).collect())
+    }
+
+    /// Runs `txn` at `moment`. Returns `None` if its results reach their limit.
+    async fn run_at(
+        &self,
+        call: &Call,
+        reads: &Reads<'_>,
+        txn: &Txn,
+        moment: &Moment,
+    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+        let home = moment.ranges.iter().find(|(part, _)| part.span.contains(reads.home));
+        let Some(&(home, header)) = home else { return Ok(None) };
+        let succeeded = txn.compares.iter().all(|one| one.holds(moment.entries.get(&one.key)));
+        let (mut results, mut bytes) = (Vec::new(), 0);
+        for TxnStep { operation } in txn.branch(succeeded) {
+            results.push(match operation {
+                Some(TxnOperation::Get(get)) => {
+                    let entry = moment.entries.get(&get.key);
+                    bytes += entry.map_or(0, kv::Entry::weight);
+                    kv::TxnResult::Get(entry.cloned())
+                }
+                Some(TxnOperation::Range(read)) => {
+                    let (read, left) = (limited(read), REQUEST_BYTES_MAX - bytes);
+                    let points = moment.points_at(reads.position_of(&read.start, &read.end));
+                    let (entries, more) =
+                        read_interval(&self.router, call, home.keyspace, &points, &read, left)
+                            .await?;
+                    if more && entries.len() < read.limit as usize {
+                        return Ok(None);
+                    }
+                    bytes += entries.iter().map(kv::Entry::weight).sum::<usize>();
+                    kv::TxnResult::Range { entries, more }
+                }
+                _ => return Ok(None),
+            });
+            if bytes > REQUEST_BYTES_MAX {
+                return Ok(None);
+            }
+        }
+        let points = moment.ranges.iter().map(|(part, header)| span_point(part, header)).collect();
+        let outcome = kv::TxnOutcome {
+            succeeded,
+            revision: header.revision,
+            changed: false,
+            results,
+            results_lost: false,
+            across: Some(Box::new(kv::Across { points, ..kv::Across::default() })),
+        };
+        Ok(Some(Answer { header, value: kv::Outcome::Txn(outcome) }))
+    }
+}
+
+impl<'a> Reads<'a> {
+    /// Returns `None` unless `txn` only compares single keys and reads.
+    fn of(keyspace: &'a str, txn: &Txn, reads_all_ranges: bool) -> Option<Self> {
+        let (mut keys, mut intervals) = (Vec::new(), Vec::new());
+        for compare in &txn.compares {
+            keys.push(compare.end.is_empty().then(|| compare.key.clone())?);
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match step.operation.as_ref()? {
+                TxnOperation::Get(get) => keys.push(get.key.clone()),
+                TxnOperation::Range(read) => intervals.push((read.start.clone(), read.end.clone())),
+                _ => return None,
+            }
+        }
+        let home = position(keys.first().or(intervals.first().map(|(start, _)| start))?);
+        keys.sort_unstable();
+        keys.dedup();
+        Some(Self { keyspace, keys: kv::KeySet { keys, intervals }, home, reads_all_ranges })
+    }
+
+    /// Returns a position of the only range in which an interval is read; `None` = all ranges.
+    fn position_of(&self, start: &[u8], end: &[u8]) -> Option<u64> {
+        tag_position(start, end).or((!self.reads_all_ranges).then_some(self.home))
+    }
+}
+
+impl Moment {
+    /// Returns the point of the range at `position`, or of all ranges.
+    fn points_at(&self, position: Option<u64>) -> Vec<(Span, Point)> {
+        let points = self.ranges.iter().map(|&(part, Header { revision, clock_ms, .. })| {
+            (part.span, Point { revision, clock_ms })
+        });
+        points.filter(|(span, _)| position.is_none_or(|at| span.contains(at))).collect()
+    }
+}
+
+/// Returns `read` with the limit that applies to it in a transaction.
+fn limited(read: &RangeRead) -> RangeRead {
+    let most = u32::try_from(SCAN_PAGE_KEYS_MAX).unwrap_or(u32::MAX);
+    RangeRead { limit: if read.limit == 0 { most } else { read.limit.min(most) }, ..read.clone() }
+}
+
+fn span_point(part: &Part, header: &Header) -> SpanPoint {
+    SpanPoint {
+        range: part.range.0,
+        span_start: part.span.start,
+        span_end: part.span.end,
+        revision: header.revision.0,
+        clock_ms: header.clock_ms,
+        ..SpanPoint::default()
+    }
+}

@@ -1,0 +1,495 @@
+//! The merge of an interval from several ranges by key, each at one pinned point.
+//!
+//! The first part of a range pins its read point, unless that is given. All later parts are read at
+//! that point, from any replica that has reached it.
+//!
+//! With a delimiter, all keys of a folder count as one, and the scan goes on behind them. Each
+//! folder can take another look at every range, so a page may end before it is full.
+//!
+//! If a range splits, both halves continue at its point and behind its last key.
+//!
+//! Memory: every range buffers one part. The more ranges there are, the smaller the parts, and a
+//! value that is longer than a part is read only when it is the next one of all ranges.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_kv::command::RangeRead;
+use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
+use holdfast_model::{KeyspaceId, RangeId, Span, millis};
+use holdfast_runtime::Deadline;
+
+use super::folding::{Folding, beyond};
+use crate::api::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
+use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery};
+use crate::router::{Router, fan_out};
+use crate::timing::RequestTimer;
+use crate::token::{Kind, SpanPosition, Token};
+use crate::topology::{Locator, Part, Topology, no_keyspace};
+
+/// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.
+const PART_KEYS_MIN: usize = 16;
+/// Minimum number of bytes of a part.
+pub(super) const PART_BYTES_MIN: usize = 64 * 1024;
+/// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
+const PARTS_BYTES_MAX: usize = 256 * PART_BYTES_MIN;
+/// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
+/// header, its staleness, and the heads of its two tokens.
+const PAGE_HEAD_BYTES: usize = 224;
+/// Maximum size of a range in an encoded page in bytes: its point and its time, and its span in
+/// both tokens.
+const PAGE_RANGE_BYTES: usize = 114;
+/// Maximum number of bytes of an encoded entry besides its key and value: five numbers, three
+/// lengths.
+const ENTRY_HEAD_BYTES: usize = 72;
+
+/// Reads an interval for a transaction, in the spans of `points` and at those points. Returns the
+/// entries that fit into the limit of `read` and into `bytes_max`, and whether there are more.
+///
+/// # Errors
+/// [`ApiError::Compacted`] if a point is no longer readable.
+pub(crate) async fn read_interval(
+    router: &Router,
+    call: &Call,
+    keyspace: KeyspaceId,
+    points: &[(Span, Point)],
+    read: &RangeRead,
+    bytes_max: usize,
+) -> Result<(Vec<kv::Entry>, bool), ApiError> {
+    let name = router.topology().keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
+    let interval = Interval { start: read.start.clone(), end: read.end.clone() };
+    let cursors = Cursor::at_points(router, call, (&name, keyspace), points, &interval).await?;
+    let limit = if read.limit == 0 { SCAN_PAGE_KEYS_MAX } else { read.limit as usize };
+    // One further entry shows whether there are more.
+    let scan = Scan {
+        keyspace: name,
+        keys_only: read.keys_only,
+        limit: limit as u64 + 1,
+        page_keys: limit + 1,
+        ..Scan::default()
+    };
+    let mut merge = Merge::new(&scan, cursors, SCAN_PAGE_BYTES_MAX);
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    while !merge.is_over() {
+        for entry in merge.fill(call, Source { router, timer: None }, true).await?.entries {
+            bytes += entry.weight();
+            if entries.len() == limit || bytes > bytes_max {
+                return Ok((entries, true));
+            }
+            entries.push(entry);
+        }
+    }
+    Ok((entries, false))
+}
+
+/// The error of a read whose keyspace has passed its name to another one.
+pub(super) fn replaced(keyspace: &str) -> ApiError {
+    ApiError::NotHere(format!("keyspace {keyspace:?} was replaced while it was being read"))
+}
+
+/// The services that a merge reads with.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub router: &'a Router,
+    /// Needed only for [`Cursor::now_ms`].
+    pub timer: Option<&'a RequestTimer>,
+}
+
+/// One range of a scan.
+#[derive(Clone)]
+pub(super) struct Cursor {
+    pub part: Part,
+    /// Set by the first part, or by the token.
+    pub pinned: Option<Point>,
+    /// The range's time when its last part was read, and this node's monotonic time then.
+    clock: Option<(u64, Duration)>,
+    /// Entries that were read but not delivered.
+    buffer: VecDeque<kv::Entry>,
+    /// The interval that is still to be read; `None` = nothing.
+    rest: Option<Interval>,
+    /// Whether the next entry, at the beginning of `rest`, was left out because it is long.
+    long: Long,
+}
+
+/// An entry that is longer than a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Long {
+    /// No such entry is known.
+    No,
+    /// The entry waits for its turn.
+    Waits,
+    /// The entry is the next one in the order of all ranges.
+    Wanted,
+}
+
+impl Cursor {
+    pub(super) fn new(part: Part, pinned: Option<Point>, rest: &Interval) -> Self {
+        let rest = (!rest.is_empty()).then(|| rest.clone());
+        Self { part, pinned, clock: None, buffer: VecDeque::new(), rest, long: Long::No }
+    }
+
+    /// Returns a cursor for each of `ranges` that owns part of a span of the token.
+    pub(super) fn resumed(ranges: &[Part], rest: &Interval, token: &Token) -> Vec<Self> {
+        let resumed =
+            |part: &Part| Some(Self::new(*part, Some(token.point_at(part.span.start)?), rest));
+        ranges.iter().filter_map(resumed).collect()
+    }
+
+    /// Returns a cursor for every range that owns part of a span in `points`.
+    pub(super) async fn at_points(
+        router: &Router,
+        call: &Call,
+        keyspace: (&str, KeyspaceId),
+        points: &[(Span, Point)],
+        interval: &Interval,
+    ) -> Result<Vec<Self>, ApiError> {
+        let mut seen: Vec<_> =
+            points.iter().map(|&(span, point)| SpanPosition { span, point }).collect();
+        seen.sort_unstable_by_key(|seen| seen.span.start);
+        let token = Token { kind: Kind::Scan, fingerprint: 0, last_key: None, seen };
+        let (name, id) = keyspace;
+        let ranges = router.plan(call, name, RangeId(0), None, Some(&token)).await?;
+        if ranges.iter().any(|part| part.keyspace != id) {
+            return Err(replaced(name));
+        }
+        Ok(Self::resumed(&ranges, interval, &token))
+    }
+
+    /// Whether another part has to be read to know the next entry.
+    fn is_dry(&self) -> bool {
+        self.buffer.is_empty() && self.rest.is_some() && self.long != Long::Waits
+    }
+
+    /// The place of the next entry in the order of keys, if it is known. In reverse, a long entry
+    /// is just before this place.
+    fn next_place(&self, reverse: bool) -> Option<&Bytes> {
+        let rest = self.rest.as_ref().filter(|_| self.long != Long::No);
+        let long = rest.map(|rest| if reverse { &rest.end } else { &rest.start });
+        self.buffer.front().map(|entry| &entry.key).or(long)
+    }
+
+    /// Returns the folder of the next entry, if it is in one. A long entry is not read for that.
+    fn next_folder(&self, folding: &Folding, reverse: bool) -> Option<Bytes> {
+        let place = self.next_place(reverse).filter(|_| folding.is_on())?;
+        // In reverse, the place of a long entry is the first one behind its key.
+        let is_behind = reverse && self.buffer.is_empty();
+        let key_bytes = place.len().saturating_sub(usize::from(is_behind));
+        folding.folder(&place.slice(..key_bytes))
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.buffer.is_empty() && self.rest.is_none()
+    }
+
+    /// The range's time, milliseconds, at the monotonic time `now` of this node; 0 if unknown.
+    pub(super) fn now_ms(&self, now: Duration) -> u64 {
+        let Some((range_ms, at)) = self.clock else { return 0 };
+        let since = millis(now.saturating_sub(at));
+        range_ms.saturating_add(since)
+    }
+
+    /// Leaves out the keys of `folder`, read or not.
+    fn skip(&mut self, folder: &Bytes, reverse: bool) {
+        while self.buffer.front().is_some_and(|entry| entry.key.starts_with(folder)) {
+            self.buffer.pop_front();
+        }
+        let Some(rest) = self.rest.take() else { return };
+        let left = beyond(&rest, folder, reverse);
+        if left != rest {
+            self.long = Long::No;
+        }
+        self.rest = (!left.is_empty()).then_some(left);
+    }
+}
+
+/// The page that is being filled.
+pub(super) struct Filling {
+    pub entries: Vec<kv::Entry>,
+    pub prefixes: Vec<Bytes>,
+    bytes: usize,
+    /// The folder at the end of the page; `None` if the last entry comes after it.
+    folder: Option<Bytes>,
+}
+
+impl Filling {
+    fn len(&self) -> usize {
+        self.entries.len() + self.prefixes.len()
+    }
+
+    /// The last key or folder of the page.
+    pub(super) fn last(&self) -> Option<Bytes> {
+        self.folder.clone().or_else(|| self.entries.last().map(|entry| entry.key.clone()))
+    }
+}
+
+/// A merge in progress.
+pub(super) struct Merge {
+    keyspace: String,
+    read: ReadOptions,
+    keys_only: bool,
+    reverse: bool,
+    folding: Folding,
+    /// Whether the last part of a range ended in a folder, or might have.
+    was_folded: bool,
+    /// In ring order.
+    pub cursors: Vec<Cursor>,
+    /// Keys that are left until the scan's limit.
+    left: u64,
+    page_keys: usize,
+    page_bytes: usize,
+    /// The header of the range, if there is only one.
+    pub header: Option<Header>,
+    pub staleness: Option<Staleness>,
+}
+
+impl Merge {
+    /// Begins the merge for `request`, whose `page_keys` must not be 0.
+    pub(super) fn new(request: &Scan, cursors: Vec<Cursor>, page_bytes: usize) -> Self {
+        let folding = Folding::new(&request.prefix, request.delimiter.clone());
+        Self {
+            keyspace: request.keyspace.clone(),
+            read: request.read.clone(),
+            keys_only: request.keys_only,
+            reverse: request.reverse,
+            was_folded: folding.is_on(),
+            folding,
+            cursors,
+            left: if request.limit == 0 { u64::MAX } else { request.limit },
+            page_keys: request.page_keys,
+            page_bytes,
+            header: None,
+            staleness: None,
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.left == 0 || self.cursors.iter().all(Cursor::is_done)
+    }
+
+    /// Reads the first part of every range that has no point yet.
+    pub(super) async fn pin(
+        &mut self,
+        call: &Call,
+        source: Source<'_>,
+        mut is_admitted: bool,
+    ) -> Result<(), ApiError> {
+        while self.cursors.iter().any(|cursor| cursor.pinned.is_none() && cursor.is_dry()) {
+            is_admitted |= self.refill(call, source, is_admitted).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the next page, with at least one entry unless nothing is left. A page with folders
+    /// takes about half of the call's time at most, and ends where the keyspace's rate does.
+    pub(super) async fn fill(
+        &mut self,
+        call: &Call,
+        source: Source<'_>,
+        mut is_admitted: bool,
+    ) -> Result<Filling, ApiError> {
+        let patience = Deadline::after(call.deadline.remaining() / 2);
+        let bytes = PAGE_HEAD_BYTES + self.cursors.len() * PAGE_RANGE_BYTES;
+        let mut page = Filling { entries: Vec::new(), prefixes: Vec::new(), bytes, folder: None };
+        loop {
+            let goes_on = is_admitted && (page.len() == 0 || !self.folding.is_on());
+            let ranges = self.cursors.len();
+            let refilled = self.refill(call, source, goes_on).await;
+            page.bytes += (self.cursors.len() - ranges) * PAGE_RANGE_BYTES;
+            match refilled {
+                Ok(has_read) => is_admitted |= has_read,
+                Err(error) if page.len() > 0 && error.retry_after().is_some() => break,
+                Err(error) => return Err(error),
+            }
+            let full = self.take(&mut page);
+            let is_late = self.folding.is_on() && page.len() > 0 && patience.has_passed();
+            if full || is_late || self.is_over() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Moves entries to the page in order, as long as the next entry of every range is known.
+    /// Returns true if the page is full. An encoded page stays below its limit, which is the
+    /// largest message that most gRPC clients accept.
+    fn take(&mut self, page: &mut Filling) -> bool {
+        let folding = self.folding.clone();
+        let reverse = self.reverse;
+        self.was_folded = false;
+        loop {
+            if page.len() >= self.page_keys || self.left == 0 {
+                return true;
+            }
+            if self.cursors.iter().any(Cursor::is_dry) {
+                return false;
+            }
+            let page_bytes = self.page_bytes;
+            let Some(next) = self.next_cursor() else { return false };
+            let folder = next.next_folder(&folding, reverse);
+            let (key_bytes, value_bytes) = match (&folder, next.buffer.front()) {
+                (Some(folder), _) => (folder.len(), 0),
+                (None, Some(head)) => (head.key.len(), head.value.len()),
+                (None, None) => {
+                    next.long = Long::Wanted;
+                    return false;
+                }
+            };
+            let weight = ENTRY_HEAD_BYTES + key_bytes + value_bytes;
+            // The token repeats the last key.
+            if page.len() > 0 && page.bytes + weight + key_bytes >= page_bytes {
+                return true;
+            }
+            if folder.is_none() {
+                page.entries.extend(next.buffer.pop_front());
+            }
+            page.bytes += weight;
+            self.left -= 1;
+            if let Some(folder) = &folder {
+                self.cursors.iter_mut().for_each(|cursor| cursor.skip(folder, reverse));
+                self.was_folded = true;
+                page.prefixes.push(folder.clone());
+            }
+            page.folder = folder;
+        }
+    }
+
+    /// The range whose next key is first in the scan's order.
+    fn next_cursor(&mut self) -> Option<&mut Cursor> {
+        let reverse = self.reverse;
+        let with_next = self.cursors.iter_mut().filter(|c| c.next_place(reverse).is_some());
+        with_next.min_by(|a, b| -> Ordering {
+            let order = a.next_place(reverse).cmp(&b.next_place(reverse));
+            if reverse { order.reverse() } else { order }
+        })
+    }
+
+    /// Returns the number of keys and of bytes that are read from a range at a time.
+    fn part_size(&self) -> (usize, usize) {
+        let count = self.cursors.len().max(1);
+        let bytes_min = PART_BYTES_MIN.min(PARTS_BYTES_MAX / count);
+        if self.was_folded {
+            // Most keys of a long part could have the same prefix.
+            return (PART_KEYS_MIN, bytes_min);
+        }
+        let keys_max = self.page_keys.max(PART_KEYS_MIN);
+        let limit = (self.page_keys * 2 / count).clamp(PART_KEYS_MIN, keys_max);
+        (limit, (self.page_bytes / count).max(bytes_min))
+    }
+
+    /// Reads the next part of every range whose next entry is unknown, all at the same time.
+    /// Returns whether any was read. If so, those that were refused for the keyspace's rate are
+    /// left to the next attempt, unless they belong to a page that `is_admitted`.
+    async fn refill(
+        &mut self,
+        call: &Call,
+        source: Source<'_>,
+        is_admitted: bool,
+    ) -> Result<bool, ApiError> {
+        let Source { router, timer } = source;
+        let count = self.cursors.len().max(1);
+        let (limit, bytes_max) = self.part_size();
+        let mut level = None;
+        let parts = self.cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_dry());
+        let reads = parts.map(|(index, cursor)| {
+            let rest = cursor.rest.clone().unwrap_or_default();
+            let query = Query::Scan(ScanQuery {
+                start: rest.start,
+                end: rest.end,
+                limit,
+                bytes_max,
+                // With a single range, only one long entry is in memory at a time. One that may be
+                // in a folder may not be needed.
+                spares_long: (count > 1 || self.was_folded) && cursor.long != Long::Wanted,
+                keys_only: self.keys_only,
+                reverse: self.reverse,
+            });
+            let place = Locator::Part { keyspace: &self.keyspace, part: cursor.part };
+            let spec = match cursor.pinned {
+                None => {
+                    let (topology, read) = (router.topology(), &self.read);
+                    let level = *level.get_or_insert_with(|| topology.level_of(place, read));
+                    let spec = topology.spec_at_level(place, read, level, None);
+                    ReadSpec { is_admitted, is_one_of_many: count > 1, ..spec }
+                }
+                // An empty range at revision 0 has no point to read at, nor anything to return.
+                pinned => ReadSpec {
+                    level: ReadLevel::Follower,
+                    max_staleness: None,
+                    min: pinned,
+                    at: pinned,
+                    is_admitted,
+                    ..ReadSpec::default()
+                },
+            };
+            async move {
+                let served = router.read_for_scan(call, place, &spec, &query).await;
+                (index, served, timer.map(RequestTimer::now).unwrap_or_default())
+            }
+        });
+        let reads: Vec<_> = reads.collect();
+        let answers = fan_out(reads).await;
+        let has_read = answers.iter().any(|(_, served, _)| served.is_ok());
+        // From the last one, because a division moves the cursors behind it.
+        for (index, served, at) in answers.into_iter().rev() {
+            match served {
+                Ok(served) => self.accept(index, served, at)?,
+                Err(error) if has_read && !is_admitted && error.retry_after().is_some() => {}
+                Err(error) => self.divide(router.topology(), index, error)?,
+            }
+        }
+        Ok(has_read)
+    }
+
+    /// Replaces a cursor whose range has split by its halves. Returns any other `error`.
+    fn divide(
+        &mut self,
+        topology: &Topology,
+        index: usize,
+        error: ApiError,
+    ) -> Result<(), ApiError> {
+        // It was dry, so it has no entries that would have to be shared out.
+        let Some(whole) = self.cursors.get(index).cloned() else { return Err(error) };
+        let halves = topology.divide(&self.keyspace, whole.part, &error).ok_or(error)?;
+        let half = |part| Cursor { part, long: Long::No, ..whole.clone() };
+        self.cursors.splice(index..=index, halves.into_iter().map(half));
+        Ok(())
+    }
+
+    /// Takes in the next part of a range, which was read at the monotonic time `at`.
+    fn accept(&mut self, index: usize, served: ReadAnswer, at: Duration) -> Result<(), ApiError> {
+        let single = self.cursors.len() == 1;
+        let Some(cursor) = self.cursors.get_mut(index) else { return Ok(()) };
+        // A node of an earlier release does not report the time.
+        let now_ms = served.now_ms.max(served.header.clock_ms);
+        cursor.clock = (served.now_ms > 0).then_some((now_ms, at));
+        cursor.part = cursor.part.begun();
+        if cursor.pinned.is_none() {
+            cursor.pinned = Some(served.point());
+            self.staleness = match (self.staleness, served.staleness) {
+                (Some(a), Some(b)) => Some(a.together_with(b)),
+                (a, b) => a.or(b),
+            };
+        }
+        if single {
+            let pinned = cursor.pinned.unwrap_or_default();
+            let revision = pinned.revision;
+            let clock_ms = pinned.clock_ms;
+            self.header = Some(Header { revision, clock_ms, ..served.header });
+        }
+        let Reply::Page(Page { entries, resume, next_is_long }) = served.reply else {
+            return Err(ApiError::unexpected("scan", &served.reply));
+        };
+        let rest = cursor.rest.take().unwrap_or_default();
+        cursor.rest = resume.map(|key| match self.reverse {
+            true => Interval { start: rest.start, end: key },
+            false => Interval { start: key, end: rest.end },
+        });
+        cursor.buffer.extend(entries);
+        cursor.long = if next_is_long { Long::Waits } else { Long::No };
+        Ok(())
+    }
+}

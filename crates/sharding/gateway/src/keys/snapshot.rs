@@ -1,0 +1,164 @@
+//! Snapshots: read points of several ranges that show one moment.
+//!
+//! Round 1 reads every range and pins its point. Round 2 begins when round 1 is complete, and asks
+//! every range linearizably whether the keys have changed since. If none has, the points show the
+//! moment between the rounds. A transaction that was decided before that moment has either finished
+//! in a range, or has a claim there for which round 2 waits.
+//!
+//! A scan whose keys keep changing takes the points of a cut instead.
+
+use holdfast_access::Interval;
+use holdfast_env::{defect, sometimes};
+use holdfast_kv as kv;
+use holdfast_model::{KeyspaceId, Revision, Span};
+use holdfast_runtime::stall_point;
+
+use super::KvService;
+use super::merge::{Cursor, Filling, Merge, replaced};
+use crate::api::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
+use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
+use crate::router::fan_out;
+use crate::topology::{Locator, Part};
+use crate::transactions::TRANSACTIONS_VERSION;
+
+/// Number of attempts in two rounds before a scan takes a cut.
+const ATTEMPTS_WITHOUT_CUT: usize = 2;
+/// Maximum number of attempts. A cut is repeated if it is compacted before the first page is read.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Refuses a snapshot scan that is not linearizable.
+pub(super) fn check_level(request: &Scan) -> Result<(), ApiError> {
+    if request.snapshot && request.read.level != ReadLevel::Linearizable {
+        let level = level_name(request.read.level);
+        let text = format!("a snapshot scan requires the read level linearizable, got {level}");
+        return Err(ApiError::Invalid(text));
+    }
+    Ok(())
+}
+
+impl KvService {
+    /// Pins the ranges of `merge`, which has read nothing yet, at one moment. Returns a page.
+    pub(super) async fn begin_snapshot(
+        &self,
+        call: &Call,
+        request: &Scan,
+        interval: &Interval,
+        merge: &mut Merge,
+    ) -> Result<Filling, ApiError> {
+        let mut attempts = 0;
+        loop {
+            // A single range takes no cut, and may split before it is read.
+            let is_cut = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
+            let page = async {
+                // The replicas check permissions and rates here, before the scan can cause a cut.
+                merge.pin(call, self.source(), attempts > 0).await?;
+                match is_cut || self.is_one_moment(call, request, interval, merge).await? {
+                    true => merge.fill(call, self.source(), true).await.map(Some),
+                    false => Ok(None),
+                }
+            };
+            match page.await {
+                Ok(Some(page)) => return Ok(page),
+                Ok(None) => {}
+                Err(ApiError::Compacted { .. }) if attempts + 1 < ATTEMPTS_MAX => {}
+                Err(error) => return Err(error),
+            }
+            attempts += 1;
+            // The entries of the failed attempt are released before the wait for a cut.
+            let unread = |cursor: Cursor| Cursor::new(cursor.part, None, interval);
+            let mut cursors: Vec<_> = merge.cursors.drain(..).map(unread).collect();
+            if attempts >= ATTEMPTS_WITHOUT_CUT {
+                cursors = self.at_cut(call, &request.keyspace, interval, &cursors).await?;
+            }
+            *merge = Merge::new(request, cursors, self.validator.limits.scan_page_bytes_max);
+        }
+    }
+
+    /// Runs the second round of a scan, unless it has only one range.
+    async fn is_one_moment(
+        &self,
+        call: &Call,
+        request: &Scan,
+        interval: &Interval,
+        merge: &Merge,
+    ) -> Result<bool, ApiError> {
+        if merge.cursors.len() == 1 {
+            return Ok(true);
+        }
+        // Once this node has the version, all nodes run a release that serves the second round.
+        if self.topology.local.version() < TRANSACTIONS_VERSION {
+            let what = "a snapshot scan of several ranges";
+            self.topology.require_version(TRANSACTIONS_VERSION, what)?;
+        }
+        let intervals = vec![(interval.start.clone(), interval.end.clone())];
+        let keys = kv::KeySet { keys: Vec::new(), intervals };
+        let read = |cursor: &Cursor| {
+            Some((cursor.part, UnchangedQuery { since: cursor.pinned?, keys: keys.clone() }))
+        };
+        let reads = merge.cursors.iter().filter_map(read).collect();
+        self.confirm(call, &request.keyspace, reads).await
+    }
+
+    /// Runs the second round: returns whether all `reads` of the first one are still current.
+    pub(super) async fn confirm(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        mut reads: Vec<(Part, UnchangedQuery)>,
+    ) -> Result<bool, ApiError> {
+        if defect!(READ_CHECKS_ONE_RANGE) {
+            reads.truncate(1);
+        }
+        let spec = &ReadSpec { is_admitted: true, is_one_of_many: true, ..ReadSpec::default() };
+        let ask = |(part, query)| async move {
+            stall_point("transaction reads").await;
+            let query = Query::Unchanged(Box::new(query));
+            self.router.read_for_scan(call, Locator::Part { keyspace, part }, spec, &query).await
+        };
+        let requests: Vec<_> = reads.into_iter().map(ask).collect();
+        let mut is_confirmed = true;
+        for response in fan_out(requests).await {
+            is_confirmed &= match response {
+                Ok(served) => served.reply == Reply::Unchanged(true),
+                Err(error) if error.is_split() => false,
+                Err(error) => return Err(error),
+            };
+        }
+        if is_confirmed {
+            sometimes!(SNAPSHOT_READ_CONFIRMED);
+        } else {
+            self.observer.transaction(TxnEvent::SnapshotRetried);
+        }
+        Ok(is_confirmed)
+    }
+
+    /// Returns cursors for the spans of `unread`, at the points of the next cut.
+    async fn at_cut(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        interval: &Interval,
+        unread: &[Cursor],
+    ) -> Result<Vec<Cursor>, ApiError> {
+        let (first, last) = match unread {
+            [first, .., last] => (first.part, last.part),
+            _ => return Ok(unread.to_vec()),
+        };
+        self.observer.transaction(TxnEvent::SnapshotCut);
+        let id = first.keyspace;
+        let name = self.topology.keyspace_with_id(id).ok_or_else(|| replaced(keyspace))?;
+        stall_point("scan asks for a cut").await;
+        let cut = self.cluster.shared_cut(call, &name).await?;
+        sometimes!(SNAPSHOT_READ_CUT);
+        let whole = Span { start: first.span.start, end: last.span.end };
+        let mut points = Vec::new();
+        for marked in &cut.spans {
+            let point = marked.point.filter(|_| KeyspaceId(marked.keyspace_id) == id);
+            let point = point.ok_or_else(|| replaced(&name))?;
+            let point = Point { revision: Revision(point.revision), clock_ms: point.clock_ms };
+            points.push((Span { start: marked.start, end: marked.end }, point));
+        }
+        points.retain(|(span, _)| whole.contains(span.start));
+        Cursor::at_points(&self.router, call, (keyspace, id), &points, interval).await
+    }
+}
