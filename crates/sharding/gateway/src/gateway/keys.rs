@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::FutureExt;
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_model::{KeyspaceKind, RangeId, millis, position};
@@ -14,6 +15,7 @@ use crate::api::{
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
+use crate::keys::DistantLease;
 use crate::topology::Locator;
 
 impl Gateway {
@@ -39,7 +41,12 @@ impl Gateway {
     pub fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.write(call, request).recorded(noted, ran)
+        let kv = &self.services.kv;
+        if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
+            let write = kv.write(call, request).boxed();
+            return kv.write_explained(call, distant, write).recorded(noted, ran);
+        }
+        kv.write(call, request).recorded(noted, ran)
     }
 
     /// Does the same as [`Gateway::write`] for a conditional put or delete, but only in `range`. If
@@ -52,7 +59,12 @@ impl Gateway {
     ) -> Reply<'a, Answer<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.write_in_range(call, request, range).recorded(noted, ran)
+        let kv = &self.services.kv;
+        if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
+            let write = kv.write_in_range(call, request, range).boxed();
+            return kv.write_explained(call, distant, write).recorded(noted, ran);
+        }
+        kv.write_in_range(call, request, range).recorded(noted, ran)
     }
 
     /// Deletes by prefix; see [`crate::api::Kv::delete_prefix`].
@@ -79,7 +91,7 @@ impl Gateway {
             Steps::Operations(operations.collect())
         };
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.batch_write(call, request).recorded(noted, each_ran)
+        self.services.kv.batch_write_explained(call, request).recorded(noted, each_ran)
     }
 
     /// Reads keys in order; see [`crate::api::Kv::scan`].
@@ -138,8 +150,7 @@ impl Gateway {
 
     /// Whether the ranges of `keyspace` may split; false if this node does not know it.
     pub fn may_split(&self, keyspace: &str) -> bool {
-        let map = self.shared.topology.map.peek();
-        map.keyspace(keyspace).is_ok_and(|keyspace| keyspace.splits.may_split())
+        self.shared.topology.may_split(keyspace)
     }
 
     /// Returns the ranges that hold `key` in the suspended keyspaces other than `keyspace`, which
