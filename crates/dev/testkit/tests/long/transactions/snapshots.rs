@@ -1,0 +1,250 @@
+//! Snapshot scans and atomic reads, with changes before and between their two rounds.
+
+use holdfast_client::{Client, Error, Operation, Splits};
+use holdfast_testkit::sim::Barrier;
+use holdfast_wire::v1::kv_client::KvClient;
+use holdfast_wire::v1::{self, txn_operation};
+
+use super::point;
+use super::requests::{A, ALL, B, C, increment, increment_if, number};
+use super::scene::{BANK, MOMENT, Pending, SECOND, Scene, play, play_apart, play_at};
+
+/// The point before the requests of a round. The first round of a scan does not pass it.
+const READS: &str = "transaction reads";
+const ASKS_FOR_CUT: &str = "scan asks for a cut";
+/// The last cluster version without snapshots.
+const VERSION_BEFORE: u32 = 5;
+
+/// The ways to read A, B and C at one moment.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Form {
+    Scan,
+    Keys,
+    Interval,
+}
+
+const FORMS: [Form; 3] = [Form::Scan, Form::Keys, Form::Interval];
+
+/// Starts a read at machine 0, without an SDK's retries. A missing key is 0.
+fn read(scene: &mut Scene<'_>, form: Form) -> Pending<[i64; 3]> {
+    let get = |key: String, end: &'static str| {
+        let get = v1::TxnGet { key: key.into(), range_end: end.into(), ..<_>::default() };
+        v1::TxnOperation { operation: Some(txn_operation::Operation::Get(get)) }
+    };
+    scene.connect(0, async move |channel| {
+        let (mut kv, keyspace, mut found) = (KvClient::new(channel), BANK.into(), Vec::new());
+        if form == Form::Scan {
+            let scan = v1::ScanRequest { keyspace, snapshot: true, page_keys: 1, ..<_>::default() };
+            let mut pages = kv.scan(scan).await.unwrap().into_inner();
+            while let Some(page) = pages.message().await.unwrap() {
+                assert!(page.snapshot);
+                found.extend(page.entries);
+            }
+        } else {
+            let success = match form {
+                Form::Keys => ALL.map(|key| get(key.name(), "")).into(),
+                _ => vec![get("{".into(), "|")],
+            };
+            let txn = kv.txn(v1::TxnRequest { keyspace, success, ..<_>::default() }).await;
+            found.extend(txn.unwrap().into_inner().results.into_iter().flat_map(|one| one.entries));
+        }
+        ALL.map(|key| {
+            let entry = found.iter().find(|entry| entry.key == key.name());
+            entry.map_or(0, |entry| String::from_utf8_lossy(&entry.value).parse().unwrap())
+        })
+    })
+}
+
+/// Lets the held round run, and holds the next one.
+fn next_round(scene: &Scene<'_>, held: &mut Barrier) {
+    *held = scene.hold(READS);
+}
+
+/// Starts a read and holds it between its rounds.
+fn between_rounds(scene: &mut Scene<'_>, form: Form) -> (Pending<[i64; 3]>, Barrier) {
+    let mut held = scene.hold(READS);
+    let reading = read(scene, form);
+    scene.reach(&held);
+    if form != Form::Scan {
+        next_round(scene, &mut held);
+        scene.reach(&held);
+    }
+    (reading, held)
+}
+
+/// Holds a read whose first round has C from before a transaction, and A from after it.
+fn torn(scene: &mut Scene<'_>, form: Form) -> (Pending<[i64; 3]>, Barrier) {
+    scene.ask(async |client| {
+        client.txn().then(Operation::put(A, "1")).then(Operation::put(C, "1")).await.unwrap()
+    });
+    let votes = scene.hold(point::HAS_VOTES);
+    let sent = scene.send(0, increment(&[C, A]));
+    scene.reach(&votes);
+    let reading = read(scene, form);
+    scene.wait(MOMENT / 2);
+    let held = scene.hold(READS);
+    drop(votes);
+    scene.finish(sent).unwrap();
+    scene.reach(&held);
+    (reading, held)
+}
+
+#[test]
+fn read_shows_no_half_of_a_transaction() {
+    play_apart(C, |scene| {
+        for form in FORMS {
+            let (reading, held) = torn(scene, form);
+            drop(held);
+            assert_eq!(scene.finish(reading), [2, 1, 2], "a state that never was: {form:?}");
+        }
+    });
+}
+
+#[test]
+fn read_notices_a_value_that_has_changed_back() {
+    play(|scene| {
+        for form in [Form::Scan, Form::Keys] {
+            let (reading, held) = torn(scene, form);
+            let votes = scene.hold(point::HAS_VOTES);
+            let back = scene.begin(async |client| {
+                let txn = client.txn().then(Operation::put(A, "3"));
+                txn.then(Operation::put(C, "1")).await.unwrap()
+            });
+            scene.reach(&votes);
+            // A is confirmed before this transaction, and C after it.
+            drop(held);
+            scene.wait(MOMENT / 2);
+            drop(votes);
+            scene.finish(back);
+            assert_eq!(scene.finish(reading), [3, 1, 1], "a state that never was: {form:?}");
+        }
+    });
+}
+
+#[test]
+fn read_waits_for_the_parts_of_a_decided_transaction() {
+    play(|scene| {
+        let finish = scene.hold(point::PROPOSES_FINISH);
+        let _sent = scene.send(0, increment(&ALL));
+        scene.reach(&finish);
+        let reads = FORMS.map(|form| read(scene, form));
+        scene.wait(MOMENT);
+        drop(finish);
+        assert_eq!(reads.map(|reading| scene.finish(reading)), [[2; 3]; 3]);
+    });
+}
+
+#[test]
+fn read_begins_again_after_a_split_between_its_rounds() {
+    play(|scene| {
+        let mut expected = [1; 3];
+        for (index, (form, key)) in FORMS.into_iter().zip(ALL).enumerate() {
+            let (reading, held) = between_rounds(scene, form);
+            scene.split(key);
+            scene.ask(async move |client| client.delete(key).await.unwrap());
+            drop(held);
+            expected[index] = 0;
+            assert_eq!(scene.finish(reading), expected, "{form:?}");
+        }
+    });
+}
+
+#[test]
+fn read_of_keys_that_keep_changing_takes_a_cut_or_a_transaction() {
+    play_apart(B, |scene| {
+        let mut value = 1;
+        for (form, rounds) in FORMS.into_iter().zip([2, 6, 6]) {
+            let mut held = scene.hold(READS);
+            let reading = read(scene, form);
+            for _ in 0..rounds {
+                scene.reach(&held);
+                scene.execute(0, increment(&ALL)).unwrap();
+                value += 1;
+                next_round(scene, &mut held);
+            }
+            // A further round would be held.
+            assert_eq!(scene.finish(reading), [value; 3], "{form:?}");
+        }
+    });
+}
+
+#[test]
+fn cut_of_a_scan_hides_no_key_that_a_later_transaction_requires() {
+    play(|scene| {
+        let (reading, mut held) = between_rounds(scene, Form::Scan);
+        scene.execute(0, increment(&[C])).unwrap();
+        next_round(scene, &mut held);
+        scene.reach(&held);
+        scene.ask(async |client| client.put(B, "1").ttl(SECOND).await.unwrap());
+        let sharing = scene.hold(ASKS_FOR_CUT);
+        drop(held);
+        scene.reach(&sharing);
+        let votes = scene.hold(point::HAS_VOTES);
+        let _sent = scene.send(0, increment_if(&[A, B], &[A]));
+        scene.reach(&votes);
+        scene.wait(SECOND);
+        drop(sharing);
+        scene.wait(MOMENT);
+        drop(votes);
+        assert_eq!(scene.finish(reading), [2, 0, 2], "a state that never was");
+    });
+}
+
+#[test]
+fn watch_continues_a_scan_whose_range_split_before_its_cut() {
+    play(|scene| {
+        let mut held = scene.hold(READS);
+        let listing = scene.begin(async |client: Client| {
+            let (entries, watch) = client.scan("").snapshot().collect_and_watch().await.unwrap();
+            client.put(B, "7").await.unwrap();
+            let mut next = watch.start().await.unwrap().next().await.unwrap();
+            let sum: i64 = entries.into_iter().map(Some).map(number).sum();
+            (sum, number(next.events.pop().map(|event| event.entry)))
+        });
+        for key in [A, B] {
+            scene.reach(&held);
+            scene.split(key);
+            scene.execute(0, increment(&ALL)).unwrap();
+            next_round(scene, &mut held);
+        }
+        assert_eq!(scene.finish(listing), (9, 7));
+    });
+}
+
+#[test]
+fn atomic_read_of_an_interval_covers_all_ranges_of_a_keyspace_that_never_splits() {
+    play(|scene| {
+        scene.ask(async |client| {
+            let admin = client.cluster().splits(Splits::Never);
+            admin.create_keyspace("fixed", 8, 1, None).await.unwrap();
+            let client = client.keyspace("fixed");
+            (0..40).fold(client.batch(), |batch, n| batch.put(format!("k{n}"), "")).await.unwrap();
+        });
+        let reading = scene.connect(0, async |channel| {
+            let success = [39, 40, 0].map(|limit| {
+                let read = v1::TxnGetRange { start: "k".into(), end: "l".into(), limit };
+                v1::TxnOperation { operation: Some(txn_operation::Operation::GetRange(read)) }
+            });
+            let (keyspace, success) = ("fixed".into(), success.into());
+            let txn = v1::TxnRequest { keyspace, success, ..<_>::default() };
+            KvClient::new(channel).txn(txn).await.unwrap().into_inner()
+        });
+        let read = scene.finish(reading);
+        let found: Vec<_> = read.results.iter().map(|one| (one.entries.len(), one.more)).collect();
+        assert_eq!(found, [(39, true), (40, false), (40, false)]);
+        assert_eq!((read.revision, read.points.len()), (0, 8));
+    });
+}
+
+#[test]
+fn snapshot_of_several_ranges_is_refused_before_the_upgrade() {
+    play_at(VERSION_BEFORE, |scene| {
+        scene.wait(SECOND);
+        scene.ask(async |client| {
+            let error = client.scan("").snapshot().collect().await.unwrap_err();
+            assert!(matches!(error, Error::FailedPrecondition(_)), "{error}");
+            assert!(error.to_string().contains("requires cluster version 6"), "{error}");
+            assert_eq!(client.scan(A).snapshot().collect().await.unwrap().len(), 1);
+        });
+    });
+}
