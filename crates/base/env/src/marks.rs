@@ -120,6 +120,26 @@ table! {
         "The map got both halves of a range.";
     SPLIT_VOID = "split void":
         "A planned split was deleted because the members of its range had changed.";
+    TXN_VOTED = "transaction voted":
+        "A coordinator had the votes of all parts, and had not proposed its decision yet.";
+    TXN_DECIDED = "transaction decided":
+        "A coordinator learned that its decision was applied.";
+    TXN_GAVE_WAY = "transaction gave way":
+        "An attempt was aborted because of a conflict, and the transaction started again.";
+    TXN_RESOLVED = "transaction resolved":
+        "The leader of a part learned the decision by asking the home.";
+    TXN_REPLAYED = "transaction replayed":
+        "The results of a part were rebuilt from its history.";
+    WRITE_WAITED_FOR_CLAIM = "write waited for a claim":
+        "A write was queued because a transaction had claimed its key.";
+    READ_WAITED_FOR_CLAIM = "read waited for a claim":
+        "A read waited until a transaction had released its key.";
+    CUT_DRAINED = "cut drained decisions":
+        "A cut waited until decided transactions had finished.";
+    SNAPSHOT_READ_CONFIRMED = "snapshot read confirmed":
+        "All ranges confirmed in the second round that the keys of a read had not changed.";
+    SNAPSHOT_READ_CUT = "snapshot read took a cut":
+        "A snapshot scan read at a cut because its keys kept changing.";
     JOB_VOID = "job found its engine void":
         "A flush or a compaction came to nothing because its engine was destroyed or replaced.";
 }

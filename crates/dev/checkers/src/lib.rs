@@ -14,4 +14,5 @@ pub mod kv;
 pub mod liveness;
 pub mod names;
 pub mod replay;
+pub mod transactions;
 pub mod workload;

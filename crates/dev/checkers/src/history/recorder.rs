@@ -130,6 +130,11 @@ impl Recorder {
         }
     }
 
+    /// Notes that other clients write to the same ranges, and so use some of their revisions.
+    pub fn note_other_writers(&self) {
+        self.state.lock().history.is_exclusive = false;
+    }
+
     /// Returns the number of records.
     pub fn len(&self) -> usize {
         self.state.lock().history.records.len()
