@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::{defect, sometimes};
-use holdfast_kv::{Claims, ReadPoint};
+use holdfast_kv::{Claims, ReadPoint, TxnPart};
 use holdfast_runtime::{BoxFuture, Deadline, stall_point};
 
 use super::waiter::{Interruption, Waiter};
@@ -23,6 +23,7 @@ pub enum ClaimWait {
     /// All of them, so that its keys show one moment.
     All,
     /// Those that it finds first, so that it misses no transaction that happened before it began.
+    /// Also later ones on an overdue key, which it would miss although the transaction has it.
     FoundFirst,
 }
 
@@ -53,23 +54,32 @@ impl Replica {
         claims: Arc<Claims>,
         mode: ClaimWait,
     ) -> Result<ReadPoint, ReadError> {
-        let is_weak = mode == ClaimWait::FoundFirst || defect!(LATER_CLAIM_IGNORED);
-        let mut rounds = 0;
+        let (mut rounds, mut holders) = (0, Vec::new());
         loop {
             // It fails while a snapshot replaces the state.
             let (point, parts) =
                 self.reader().point_with_parts().map_err(|_| Interruption::CutOff)?;
-            let holders: Vec<u64> = parts.map_or_else(Vec::new, |parts| {
-                parts.conflicting(&claims).map(|part| part.attempt.id).collect()
+            // A snapshot can end a wait although the part is still stored afterwards.
+            let is_awaited = |part: &&TxnPart| {
+                rounds == 0
+                    || mode == ClaimWait::All
+                    || holders.contains(&part.attempt.id)
+                    || part.claims.is_overdue(point.clock_ms)
+            };
+            holders = parts.map_or_else(Vec::new, |parts| {
+                parts.conflicting(&claims).filter(is_awaited).map(|part| part.attempt.id).collect()
             });
-            if holders.is_empty() || is_weak && rounds > 0 || defect!(READ_IGNORES_CLAIM) {
+            if holders.is_empty()
+                || rounds > 0 && defect!(LATER_CLAIM_IGNORED)
+                || defect!(READ_IGNORES_CLAIM)
+            {
                 return Ok(point);
             }
             let is_queued = rounds >= UNQUEUED_WAITS_MAX;
             if is_queued && !self.is_leader() {
                 return Err(ReadError::NotLeader { leader: self.leader().leader });
             }
-            for holder in holders {
+            for &holder in &holders {
                 waiter.join(holder, 0, is_queued.then(|| (claims.clone(), None)))?;
                 while !waiter.wait().await? {}
             }

@@ -240,6 +240,23 @@ async fn read_respects_later_claims_and_queues_at_the_leader_after_two_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_of_several_ranges_waits_for_a_later_claim_on_an_overdue_key() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let mortal = Put { key: "b".into(), ttl_ms: 1_000, ..Put::default() };
+    cluster.propose(&Command::single(mortal)).await;
+    let read = scan(leader, ClaimWait::FoundFirst).await;
+    cluster.propose(&prepare(6, "b")).await;
+    cluster.pass(SECOND + MOMENT).await;
+    cluster.propose(&finish(5, None)).await;
+    sleep(MOMENT).await;
+    assert!(!read.is_finished(), "it misses a key that attempt 6 has read and will keep");
+    let finished = cluster.propose(&finish(6, Some(true))).await.point;
+    assert_eq!(read.await.unwrap().unwrap().revision, finished.revision);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn finish_passes_a_full_disk_and_a_full_budget() {
     let cluster = claimed().await;
     let leader = cluster.leader().await;
