@@ -4,6 +4,7 @@
 mod backups;
 mod campaigns;
 mod deadlines;
+mod differential;
 mod divergence;
 mod founders;
 mod halfway;
@@ -24,6 +25,7 @@ mod sim;
 mod skew;
 mod split_faults;
 mod splits;
+mod transactions;
 mod transfers;
 mod turnover;
 mod unfit;

@@ -707,7 +707,7 @@ fn a_range_that_exceeds_its_size_splits_by_itself() {
 }
 
 #[test]
-fn a_range_with_transactions_on_untagged_keys_splits_only_on_request() {
+fn a_range_with_transactions_on_untagged_keys_splits_by_itself() {
     play(light(), |stage| {
         create_side(stage, 8, |admin| admin.splits(Splits::Auto).range_bytes(1 << 20))?;
         let transact = async |client: Client| {
@@ -716,7 +716,7 @@ fn a_range_with_transactions_on_untagged_keys_splits_only_on_request() {
             txn.then(put(1 << 60..1 << 61)).await.is_ok()
         };
         assert!(stage.ask(transact)?);
-        let first = stage.ask(async |client| {
+        stage.ask(async |client| {
             let numbers = (0..).filter(|number| position(key(*number).as_bytes()) < 1 << 61);
             let mut random = Random::new(1);
             for number in numbers.take(96) {
@@ -724,13 +724,10 @@ fn a_range_with_transactions_on_untagged_keys_splits_only_on_request() {
                 random.fill(&mut value);
                 client.keyspace(SIDE).put(key(number), value).await.unwrap();
             }
-            client.cluster().map().await.unwrap().ranges_of(SIDE).unwrap()[0].id
         })?;
-        await_reason(stage, first, "transactions")?;
+        stage.await_ranges(SIDE, 9)?;
         assert!(stage.ask(transact)?);
-        assert_eq!(marks::passed(marks::SPLIT_PLANNED), 0);
-        stage.request_split(SIDE, 0)?;
-        stage.await_ranges(SIDE, 9)
+        Ok(())
     });
 }
 
