@@ -179,6 +179,18 @@ const MISSED_SPLIT: Scenario = testkit(
     "splits",
     "a_node_that_has_missed_a_split_serves_no_token_or_read_point_of_the_halves_from_the_whole",
 );
+const CLAIMED_TTL: Scenario =
+    testkit("transactions::claims", "key_with_a_ttl_outlasts_the_transaction_that_requires_it");
+const SLOW_COORDINATOR: Scenario =
+    testkit("transactions::decisions", "parts_wait_for_a_slow_coordinator_whatever_the_clocks_say");
+const WRITTEN_KEY: Scenario =
+    testkit("transactions::sessions", "session_at_a_written_key_serves_a_transaction_once");
+const SUSPENDED_PARTS: Scenario =
+    testkit("transactions::keyspaces", "replacement_waits_until_the_suspended_parts_have_finished");
+const LOST_PREPARE: Scenario = testkit(
+    "transactions::recovery",
+    "share_whose_prepare_is_lost_is_neither_acknowledged_nor_awaited",
+);
 
 /// Every defect, with the scenarios that must catch it.
 pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
@@ -682,5 +694,159 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             testkit("quotas", "usage_stays_exact_through_splits_restarts_and_deletions"),
             testkit("splits", "a_split_does_not_use_up_a_quota"),
         ],
+    ),
+    (
+        d::COMPARE_UNCLAIMED,
+        &[testkit(
+            "transactions::claims",
+            "only_one_of_two_transactions_that_check_each_others_key_succeeds",
+        )],
+    ),
+    (
+        d::WRITE_IGNORES_CLAIM,
+        &[testkit(
+            "transactions::claims",
+            "write_waits_for_a_claim_and_changes_nothing_if_its_deadline_passes",
+        )],
+    ),
+    (
+        d::READ_IGNORES_CLAIM,
+        &[testkit(
+            "transactions::claims",
+            "only_a_follower_read_shows_the_old_value_of_a_part_after_the_new_one_of_the_home",
+        )],
+    ),
+    (
+        d::LATER_CLAIM_IGNORED,
+        &[testkit(
+            "transactions::claims",
+            "scan_that_shows_a_put_also_shows_the_transaction_before_it",
+        )],
+    ),
+    (d::CLAIMED_KEY_EXPIRES, &[CLAIMED_TTL]),
+    (d::TTL_CLAIM_SHARED, &[CLAIMED_TTL]),
+    (
+        d::CLAIMED_LEASE_ENDS,
+        &[testkit(
+            "transactions::claims",
+            "key_with_a_lease_outlasts_the_transaction_that_requires_it",
+        )],
+    ),
+    (
+        d::ABORT_AFTER_UNKNOWN,
+        &[testkit(
+            "transactions::decisions",
+            "decision_that_the_next_leader_commits_reaches_all_parts",
+        )],
+    ),
+    (d::ABORT_WHILE_RUNNING, &[SLOW_COORDINATOR]),
+    (
+        d::DECIDE_IN_LATER_TERM,
+        &[testkit(
+            "transactions::decisions",
+            "coordinator_that_is_elected_again_does_not_decide_its_earlier_attempt",
+        )],
+    ),
+    (
+        d::DECIDE_FORWARDED,
+        &[testkit("transactions::splits", "attempt_of_a_parent_is_not_decided_at_its_child")],
+    ),
+    (d::ATTEMPT_ENDS_BY_CLOCK, &[SLOW_COORDINATOR]),
+    (
+        d::FORGOTTEN_EARLY,
+        &[testkit("transactions::decisions", "decision_is_kept_for_a_part_that_misses_its_finish")],
+    ),
+    (
+        d::NO_RESOLVER,
+        &[testkit(
+            "transactions::decisions",
+            "claims_end_within_three_seconds_if_the_coordinator_is_killed_at_any_step",
+        )],
+    ),
+    (
+        d::PREPARE_RESENT,
+        &[testkit(
+            "transactions::decisions",
+            "delayed_prepare_does_not_write_again_after_the_transaction",
+        )],
+    ),
+    (
+        d::DECIDE_IGNORES_SESSION,
+        &[testkit(
+            "transactions::sessions",
+            "retry_returns_the_results_and_revisions_of_the_first_attempt",
+        )],
+    ),
+    (
+        d::REFUSAL_NOT_DECIDED,
+        &[testkit(
+            "transactions::sessions",
+            "retry_of_a_commit_succeeds_although_a_part_would_refuse_it_now",
+        )],
+    ),
+    (d::HOME_FOLLOWS_SESSION, &[WRITTEN_KEY]),
+    (d::SESSION_NOT_PROVIDED, &[WRITTEN_KEY]),
+    (
+        d::END_NOT_PASSED_ON,
+        &[testkit(
+            "transactions::sessions",
+            "session_that_has_ended_at_the_home_ends_at_the_written_key",
+        )],
+    ),
+    (
+        d::ANSWER_BEFORE_FINISH,
+        &[testkit(
+            "transactions::decisions",
+            "neither_a_request_nor_its_retry_is_acknowledged_before_all_parts_have_finished",
+        )],
+    ),
+    (
+        d::YOUNGER_WAITS,
+        &[testkit(
+            "transactions::claims",
+            "ring_of_transactions_that_hold_each_others_home_key_does_not_deadlock",
+        )],
+    ),
+    (
+        d::SPLIT_WHILE_PREPARED,
+        &[testkit("transactions::splits", "split_waits_for_a_prepared_part")],
+    ),
+    (
+        d::RESOLVED_BY_PARENT,
+        &[testkit("transactions::splits", "attempt_of_a_child_is_not_resolved_by_its_parent")],
+    ),
+    (d::NO_DRAIN, &[testkit("transactions::cuts", "cuts_succeed_while_transactions_never_pause")]),
+    (
+        d::MARKS_NOT_COMPARED,
+        &[testkit(
+            "transactions::cuts",
+            "cut_is_repeated_if_a_transaction_is_decided_after_the_hold_has_run_out",
+        )],
+    ),
+    (d::SUSPENDED_REFUSES, &[SUSPENDED_PARTS]),
+    (
+        d::NARROWED_KEEPS_PART,
+        &[testkit(
+            "transactions::recovery",
+            "survivor_from_before_a_finish_and_a_split_aborts_its_part",
+        )],
+    ),
+    (d::MISSING_PART_AWAITED, &[LOST_PREPARE]),
+    (d::MISSING_PART_SUCCEEDS, &[LOST_PREPARE]),
+    (
+        d::REPLAYED_AFTER_TERM,
+        &[testkit(
+            "transactions::recovery",
+            "coordinator_that_outlives_its_decision_does_not_acknowledge_the_aborted_parts",
+        )],
+    ),
+    (d::SWAP_WITH_PARTS, &[SUSPENDED_PARTS]),
+    (
+        d::READ_CHECKS_ONE_RANGE,
+        &[testkit("transactions::snapshots", "read_shows_no_half_of_a_transaction")],
+    ),
+    (
+        d::READ_COMPARES_VALUES,
+        &[testkit("transactions::snapshots", "read_notices_a_value_that_has_changed_back")],
     ),
 ];
