@@ -43,7 +43,7 @@ option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        disasters lint-docs release-check
+        transactions disasters lint-docs release-check
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -181,6 +181,9 @@ splits: ### kill or pause any party at each step of a split (RUNS= SEED=)
 operator: ### restart, replace and drain nodes whenever all are ready (RUNS= SEED=)
 	@$(call campaign,RUNS SEED)
 
+transactions: ### simulate transactions across ranges under random faults (RUNS= SEED=)
+	@$(call campaign,RUNS SEED)
+
 determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=)
 	@$(call campaign,SEEDS SEED)
 
@@ -218,7 +221,7 @@ score: ## write the reliability scorecard to tests/score (PARTS="torture leases 
 	@$(call campaign,SEED) $(PARTS)
 
 coverage: ### list the functions that random simulations never reach (RUNS=200 SEED=first)
-	@tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)
+	@tests/coverage $(or $(RUNS),200) $(or $(SEED),2000)
 
 ##@ Benchmarks
 

@@ -53,8 +53,8 @@ pub(super) struct Defects {
     /// output shows that seed, the CPU time and the violation.
     #[arg(long)]
     seeds: Option<u64>,
-    /// First of those seeds
-    #[arg(long, default_value_t = 1_000)]
+    /// First of those seeds; those below 100 and from 1000 to 1099 lack splits and transactions
+    #[arg(long, default_value_t = holdfast_testkit::sim::Options::SEARCH_FROM)]
     seed: u64,
     /// CPU time of those seeds for each defect, in seconds
     #[arg(long, default_value_t = 180)]

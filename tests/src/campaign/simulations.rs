@@ -46,6 +46,7 @@ pub(super) enum Simulation {
     Steps,
     Splits,
     Operator,
+    Transactions,
     Determinism,
     Harsh,
 }
@@ -121,6 +122,11 @@ pub(super) fn directed(of: Simulation, seeds: Seeds) -> Result<Report> {
     };
     let mut report = Report::of(&of.to_string(), totals(&outcomes));
     report.record(cases.map(|cases| Figure::count(CASES, cases)));
+    if of == Simulation::Transactions {
+        let coverage = unreached(outcomes.iter().map(|outcome| &*outcome.coverage).collect());
+        // Some rare states need the clients that these runs leave out.
+        report.record([Figure { limit: None, ..coverage }]);
+    }
     Ok(report)
 }
 
@@ -229,6 +235,7 @@ impl Run {
             Simulation::Steps => Options::with_kill_in_move(seed),
             Simulation::Splits => Options::with_fault_in_split(seed, FaultInSplit::of(seed)),
             Simulation::Operator => Options::operated(seed),
+            Simulation::Transactions => Options::transacting(seed),
             Simulation::Determinism => Options { is_deep: true, ..Options::swarm(seed) },
             Simulation::Harsh => Options::harsh(seed),
         };
@@ -247,6 +254,7 @@ impl Run {
             ("random faults", report.faults.len() as u64),
             ("successful requests", report.outcomes.succeeded),
             ("requests of unknown outcome", report.outcomes.unknown),
+            ("commits across ranges", report.commits as u64),
             (SECONDS, report.elapsed.as_secs()),
         ];
         let coverage = Coverage::line(&report);

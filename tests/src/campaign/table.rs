@@ -64,6 +64,11 @@ pub(super) enum Campaign {
     /// hosts, also during slow snapshots and splits. Each stop must leave every range a majority
     /// that has its data, and no acknowledged write may be lost.
     Operator(Seeds),
+    /// Simulate transactions across ranges under random faults, splits, moves and backups
+    ///
+    /// Every history must be strictly serializable, and a bank must have the same total in every
+    /// snapshot scan and every restored backup. Some runs lose a majority and recover.
+    Transactions(Seeds),
     /// Check that a seed gives the same trace and network traffic in two processes
     Determinism {
         /// Number of seeds
@@ -228,6 +233,7 @@ impl Campaign {
             Self::Steps(seeds) => simulations::directed(Simulation::Steps, seeds),
             Self::Splits(seeds) => simulations::directed(Simulation::Splits, seeds),
             Self::Operator(seeds) => simulations::directed(Simulation::Operator, seeds),
+            Self::Transactions(seeds) => simulations::directed(Simulation::Transactions, seeds),
             Self::Determinism { seeds, seed } => {
                 simulations::determinism(Seeds { runs: seeds, seed })
             }

@@ -10,6 +10,7 @@
 pub mod kv;
 pub mod restores;
 pub mod sim;
+pub mod transactions;
 
 pub use holdfast_checkers::{check, history, workload};
 pub use holdfast_env::sim::Random;

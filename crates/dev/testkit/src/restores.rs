@@ -15,6 +15,7 @@ use holdfast_backup::format::{Key, Scope};
 use holdfast_backup::restore::{self, Options, Point as RestorePoint, Selection};
 use holdfast_backup::store::MemoryStore;
 use holdfast_backup::{Archive, Snapshot};
+use holdfast_checkers::transactions::Row;
 use holdfast_client::{Backups, Client, Environment, Error};
 use holdfast_model::{NodeId, position};
 use holdfast_runtime::sleep;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 
 use crate::check::CUT_PROCESS;
 use crate::history::{Answer, Item, Level, Outcome, Output, Placed, Point, Recorder, Request};
+use crate::transactions::{PREFIX, Transactions};
 
 /// The sizes of pages and objects. They are small, so that a backup has several of each.
 const PAGE_BYTES: u32 = 1 << 10;
@@ -42,6 +44,7 @@ pub struct Restores {
     client: Client,
     job: Job,
     source: Arc<Timed>,
+    transactions: Option<Transactions>,
 }
 
 impl Restores {
@@ -56,7 +59,13 @@ impl Restores {
         let (clock, entropy) = (environment.clock.clone(), environment.entropy.clone());
         let job = Job::new(source.clone(), archive, scope, clock, entropy);
         let job = Job { page_bytes: PAGE_BYTES, object_bytes: OBJECT_BYTES, ..job };
-        Self { client: client.clone(), job, source }
+        Self { client: client.clone(), job, source, transactions: None }
+    }
+
+    /// Adds the keys of `transactions` in each cut to their own history.
+    #[must_use]
+    pub fn with_transactions(self, transactions: Option<Transactions>) -> Self {
+        Self { transactions, ..self }
     }
 
     /// Runs a schedule with a cut every `period` until `stop` completes, and then one more backup.
@@ -149,7 +158,18 @@ impl Restores {
             Placed { range, key: String::from_utf8_lossy(key).into_owned(), item: item.clone() }
         };
         let points = cut.spans.iter().map(point).collect();
-        let output = Output::Scanned { points, entries: items.iter().map(placed).collect() };
+        let mut entries: Vec<Placed> = items.iter().map(placed).collect();
+        if let Some(transactions) = &self.transactions {
+            let own = entries.extract_if(.., |placed| placed.key.starts_with(PREFIX));
+            let row = |Placed { key, item, .. }| Row {
+                key,
+                value: item.value,
+                version: item.version,
+                revision: item.revision,
+            };
+            transactions.note_snapshot(times, &Vec::from_iter(own.map(row)));
+        }
+        let output = Output::Scanned { points, entries };
         let outcome = Outcome::Done(Answer { point: Point::default(), age_ms: None, output });
         let request = Request::Scan { prefix: String::new(), level: Level::Linearizable };
         self.source.recorder.ended_at(CUT_PROCESS, times, request, outcome);
@@ -216,7 +236,7 @@ fn text(error: impl Display) -> String {
 }
 
 /// Repeats `attempt` until it succeeds.
-async fn patiently<T, E: Display>(
+pub(crate) async fn patiently<T, E: Display>(
     what: &str,
     attempt: impl AsyncFn() -> Result<T, E>,
 ) -> Result<T, String> {

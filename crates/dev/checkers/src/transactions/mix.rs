@@ -47,6 +47,8 @@ enum Mix {
     Broad,
     /// Puts of one value, which only versions tell apart.
     Rewrites,
+    /// Transactions that compare one key and write another, and so form cycles.
+    Cycles,
     /// Transactions that depend on a key which expires.
     Expiry(Lifetime),
 }
@@ -54,10 +56,11 @@ enum Mix {
 impl Table {
     /// Draws the keys and the mix of the table with this prefix.
     pub fn draw(prefix: String, random: &mut Random) -> Self {
-        let mix = match random.below(8) {
+        let mix = match random.below(10) {
             0 => Mix::Expiry(Lifetime::Ttl),
             1 => Mix::Expiry(Lifetime::Lease),
             2 | 3 => Mix::Rewrites,
+            4 | 5 => Mix::Cycles,
             _ => Mix::Broad,
         };
         let salt = random.below(1_000);
@@ -101,6 +104,7 @@ impl Table {
     pub fn write(&self, random: &mut Random) -> (Method, Transaction) {
         match self.mix {
             Mix::Expiry(lifetime) => (Method::Txn, self.on_expiring(lifetime, random)),
+            Mix::Cycles => (Method::Txn, self.crossing(random)),
             _ if random.chance(30) => {
                 (Method::Single, Transaction::of([self.change(self.key(random), random)]))
             }
@@ -138,6 +142,15 @@ impl Table {
             then,
             otherwise,
         }
+    }
+
+    /// Draws a transaction that copies one of two keys to the other, or its negation back.
+    fn crossing(&self, random: &mut Random) -> Transaction {
+        let side = random.below(2) as usize;
+        let (home, other) = (&self.keys[side], self.keys[1 - side].clone());
+        let put = |bit: usize| vec![Step::Put(home.clone(), bit.to_string(), Lifetime::Unlimited)];
+        let compares = vec![always(home.clone()), (other, Condition::Value("0".into()))];
+        Transaction { compares, then: put(side), otherwise: put(1 - side) }
     }
 
     /// Draws steps that write no key twice.

@@ -10,6 +10,7 @@ use super::cluster::{Cluster, Violation};
 use super::load::KEYSPACE;
 use crate::history::Recorder;
 use crate::restores::Restores;
+use crate::transactions::Transactions;
 
 /// The deadline of requests.
 const DEADLINE: Duration = Duration::from_secs(4);
@@ -26,7 +27,12 @@ pub(super) struct Backups {
 
 impl Backups {
     /// Starts the schedule.
-    pub(super) fn begin(cluster: &mut Cluster, storm: Duration, recorder: &Recorder) -> Self {
+    pub(super) fn begin(
+        cluster: &mut Cluster,
+        storm: Duration,
+        recorder: &Recorder,
+        transactions: Option<Transactions>,
+    ) -> Self {
         let [stop, restore] = [(); 2].map(|()| Arc::new(Notify::new()));
         let end = Arc::default();
         let backups = Self { stop: stop.clone(), restore: restore.clone(), end: Arc::clone(&end) };
@@ -35,6 +41,7 @@ impl Backups {
         let period = (storm / CUTS_PER_STORM).max(Duration::from_secs(1));
         cluster.run_client("b", DEADLINE, move |client| async move {
             let restores = Restores::new(&client.keyspace(KEYSPACE), &environment, &recorder);
+            let restores = restores.with_transactions(transactions);
             let outcome = async {
                 restores.back_up(period, stop.notified()).await?;
                 restore.notified().await;

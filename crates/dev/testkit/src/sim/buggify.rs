@@ -9,14 +9,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::buggify::{Simulator, Variant};
+use holdfast_env::buggify::{Hold, Simulator, Variant};
 use holdfast_env::marks::{self, Mark};
 use holdfast_env::sim::Random;
 
+use super::barriers::Barriers;
 use super::machine::Machine;
 use super::options::Options;
 use super::splits::SplitStep;
 use super::trace::Trace;
+use super::transactions::{Stalls, is_of_transactions};
 
 /// Percentage of the points that a run enables.
 const ENABLED_PERCENT: u8 = 50;
@@ -59,6 +61,7 @@ pub(super) struct Buggify {
     machines: Vec<Arc<Machine>>,
     trace: Trace,
     state: RefCell<State>,
+    pub(super) barriers: Barriers,
 }
 
 struct State {
@@ -75,6 +78,8 @@ struct State {
     seeds: BTreeMap<usize, u64>,
     /// The time at which the last stall in a split ends.
     split_stalled_until: Duration,
+    /// Present if clients send transactions across ranges.
+    stalls: Option<Stalls>,
 }
 
 impl Buggify {
@@ -94,6 +99,7 @@ impl Buggify {
             is_sprung: false,
             seeds: BTreeMap::new(),
             split_stalled_until: Duration::ZERO,
+            stalls: options.has_transactions.then(|| Stalls::new(seed)),
         };
         Self {
             is_on: options.is_buggified,
@@ -104,12 +110,13 @@ impl Buggify {
             machines: machines.to_vec(),
             trace: trace.clone(),
             state: RefCell::new(state),
+            barriers: Barriers::default(),
         }
     }
 
     /// Lets points fire on `machines`, if the run is buggified, until [`Buggify::take_hits`].
     pub(super) fn expose(&self, machines: impl Iterator<Item = usize>) {
-        if self.is_on || self.aims_at_splits {
+        if self.is_on || self.aims_at_splits || self.state.borrow().stalls.is_some() {
             self.state.borrow_mut().exposed.extend(machines);
         }
     }
@@ -163,6 +170,13 @@ impl Buggify {
         }
     }
 
+    /// Returns the running machine and a delay if a step of a transaction stalls now.
+    fn stalls_transaction(&self, point: &'static str) -> Option<(usize, Duration)> {
+        let State { exposed, stalls, .. } = &mut *self.state.borrow_mut();
+        let machine = self.trace.running_machine().filter(|machine| exposed.contains(machine))?;
+        Some((machine, stalls.as_mut()?.draw(point)?))
+    }
+
     /// Returns the running machine and a random delay if `point` fires now.
     fn fires(&self, point: &'static str, times_max: u32) -> Option<(usize, Duration)> {
         let State { random, left, exposed, .. } = &mut *self.state.borrow_mut();
@@ -210,7 +224,10 @@ impl Simulator for Buggify {
     }
 
     fn delay(&self, point: &'static str) -> Option<Duration> {
-        let (machine, delay) = self.fires(point, STALLS_MAX)?;
+        let (machine, delay) = match is_of_transactions(point) {
+            true => self.stalls_transaction(point)?,
+            false => self.fires(point, STALLS_MAX)?,
+        };
         if is_of_splits(point) {
             let end = self.machines[machine].now() + delay;
             let mut state = self.state.borrow_mut();
@@ -219,6 +236,10 @@ impl Simulator for Buggify {
         let name = &self.machines[machine].name;
         self.trace.say(name, format_args!("stalls for {delay:?} at \"{point}\""));
         Some(delay)
+    }
+
+    fn hold(&self, point: &'static str) -> Option<Hold> {
+        self.barriers.hold(point, || self.trace.running_machine())
     }
 
     fn fails(&self, point: &'static str) -> bool {

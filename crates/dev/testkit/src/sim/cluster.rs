@@ -29,6 +29,7 @@ use super::options::Options;
 use super::process::Seeded;
 use super::splits::{Observer, is_empty_child};
 use super::trace::Trace;
+use super::transactions::TransactionObserver;
 use crate::history::StateHash;
 
 /// Capacity of a connection in segments, in each direction.
@@ -105,6 +106,7 @@ pub struct Cluster {
     auditing: Option<Observing>,
     /// Present if ranges may split.
     splits: Option<Observer>,
+    pub(super) transactions: TransactionObserver,
 }
 
 impl fmt::Debug for Cluster {
@@ -158,6 +160,7 @@ impl Cluster {
             buggify,
             auditing: options.audits_disks.then(|| super::audit::observe(&machines, &trace)),
             splits: options.splits.map(|_| Observer::default()),
+            transactions: TransactionObserver::default(),
             sim,
             machines,
             clients: Vec::new(),
@@ -284,7 +287,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Violation`]: a node ended by itself without an [excuse](Self::excuse), a task of the
-    /// simulation failed, the audit of a disk failed, or an invariant of splits is broken.
+    /// simulation failed, the audit of a disk failed, or an invariant of splits or of
+    /// transactions is broken.
     pub fn step(&mut self) -> Result<(), Violation> {
         let elapsed = self.sim.elapsed();
         self.process.set_elapsed(elapsed);
@@ -306,6 +310,7 @@ impl Cluster {
                 super::audit::verdict(machine)?;
             }
         }
+        self.check_transactions()?;
         let Some(mut splits) = self.splits.take() else { return Ok(()) };
         let verdict = splits.look(self);
         self.splits = Some(splits);

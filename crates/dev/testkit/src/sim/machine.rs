@@ -476,6 +476,7 @@ impl Machine {
         config.journal.retention_range_bytes = self.options.retention_bytes;
         config.peers.snapshot_bytes_per_second = self.options.snapshot_bytes_per_second;
         config.cluster.check_interval_ms = self.options.check_interval.as_millis() as u64;
+        config.cluster.balance_leaders = self.options.balances_leaders;
         if let Some(dead_after) = self.options.dead_after {
             config.cluster.dead_after_ms = dead_after.as_millis() as u64;
         }

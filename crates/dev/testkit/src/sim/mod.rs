@@ -13,6 +13,7 @@
 
 mod audit;
 mod backups;
+mod barriers;
 pub mod bootstrap;
 mod brakes;
 mod buggify;
@@ -56,10 +57,12 @@ mod steps;
 mod swarm;
 mod system;
 mod trace;
+mod transactions;
 mod turnover;
 mod verdict;
 mod zones;
 
+pub use barriers::Barrier;
 pub use cluster::{Cluster, LinkState, Violation};
 pub use coverage::Coverage;
 pub use faults::FaultKind;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_env::sim::Random;
 
 use super::faults::FaultKind;
+use super::lost_majority::MajorityLoss;
 use super::splits::Splitting;
 use super::steps::{self, KillInMove};
 use crate::workload::Kind;
@@ -120,6 +121,10 @@ pub struct Options {
     pub has_etcd: bool,
     /// Whether backups are created during the run, and every cut is restored at its end.
     pub has_backups: bool,
+    /// Whether clients send transactions across ranges.
+    pub has_transactions: bool,
+    /// The loss of a majority that these meet. The run then has its own nodes, and no storm.
+    pub loss: Option<MajorityLoss>,
     /// Rate at which a disk reads and writes.
     pub disk_bytes_per_second: u64,
     /// Whether disks copy on write, so that nodes keep a ballast.
@@ -143,6 +148,8 @@ pub struct Options {
     pub check_interval: Duration,
     /// Silence after which the replicas of a node are replaced; `None` = the default.
     pub dead_after: Option<Duration>,
+    /// Whether the nodes balance leaders. A script that places them itself switches that off.
+    pub balances_leaders: bool,
     /// Whether syncs take time, and power-cut images of the disks are checked: for the votes and
     /// entries that replicas have promised, and for a recovery without damage.
     pub audits_disks: bool,
@@ -383,6 +390,8 @@ impl Options {
             has_offices: false,
             has_etcd: false,
             has_backups: false,
+            has_transactions: false,
+            loss: None,
             copies_on_write: false,
             memtable_bytes: 16 << (10 + random.below(6)),
             segment_bytes: 256 << (10 + random.below(4)),
@@ -393,6 +402,7 @@ impl Options {
             is_squeezed: false,
             check_interval: Duration::ZERO,
             dead_after: None,
+            balances_leaders: true,
             audits_disks: false,
             is_buggified: false,
             has_tiny_watch_buffers: false,

@@ -23,8 +23,9 @@ use super::options::Options;
 use super::process::Seeded;
 use super::splits::{self, Splitter, Splitting, Stage};
 use super::trace::Trace;
+use super::transactions::Transacting;
 use super::turnover::Turnover;
-use super::{operator, verdict};
+use super::{lost_majority, operator, verdict};
 use crate::check;
 use crate::history::{Fault, History, Record};
 
@@ -60,6 +61,8 @@ pub struct Report {
     pub verdicts: check::Report,
     /// Client calls by outcome.
     pub outcomes: Outcomes,
+    /// The number of transactions across ranges that have committed.
+    pub commits: usize,
     /// Faults that took effect.
     pub faults: Vec<FaultKind>,
     /// Rare states, and how often the run reached them.
@@ -78,6 +81,7 @@ pub fn run(seed: u64) -> Report {
 /// # Panics
 /// If the system cannot create a thread.
 pub fn run_with(seed: u64, options: Options) -> Report {
+    let options = options.loss.map_or(options, |loss| loss.transacting(seed));
     on_thread(move || Storm::begin(seed, options).report())
 }
 
@@ -123,6 +127,7 @@ struct Storm {
     invariants: Invariants,
     ledgers: Option<Ledgers>,
     backups: Option<Backups>,
+    transactions: Option<Transacting>,
     script: Option<Script>,
     splitter: Option<Splitter>,
     history: History,
@@ -152,6 +157,7 @@ impl Storm {
             invariants: Invariants::default(),
             ledgers: None,
             backups: None,
+            transactions: None,
             history: History::default(),
             verdicts: check::Report::default(),
         }
@@ -163,14 +169,20 @@ impl Storm {
         let panics = super::panics::Panics::on_this_thread();
         let marks = holdfast_env::marks::listen();
         let _squeezing = self.options.is_squeezed.then(|| holdfast_env::squeeze::begin(self.seed));
-        let (violation, elapsed) = trace.listen(self.options.is_deep, || {
+        let (violation, elapsed, commits) = trace.listen(self.options.is_deep, || {
             let mut cluster = Cluster::new(self.seed, &self.options, trace.clone(), process);
-            let outcome = self.play(&mut cluster);
+            self.trace.say("", format_args!("seed {}: {:?}", self.seed, self.options));
+            let outcome = match self.options.loss {
+                Some(loss) => lost_majority::play(&mut cluster, self.seed, loss, &self.options),
+                None => self.play(&mut cluster),
+            };
             if outcome.is_err() && self.options.splits.is_some() {
                 splits::describe(&cluster);
             }
-            let elapsed = cluster.elapsed();
-            (outcome.and(cluster.end()).err(), elapsed)
+            let (elapsed, commits) = (cluster.elapsed(), cluster.commits());
+            // The workload holds a clock, and none may outlive the cluster.
+            self.transactions = None;
+            (outcome.and(cluster.end()).err(), elapsed, commits)
         });
         let panic = panics.first().map(|panic| Violation(format!("panic: {panic}")));
         let violation = panic.or(violation).or_else(|| self.lack_of_evidence());
@@ -181,6 +193,7 @@ impl Storm {
             seed: self.seed,
             violation,
             outcomes: Outcomes::of(&self.history),
+            commits,
             history: self.history,
             verdicts: self.verdicts,
             faults: self.nemesis.struck(),
@@ -200,7 +213,6 @@ impl Storm {
     }
 
     fn play(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        self.trace.say("", format_args!("seed {}: {:?}", self.seed, self.options));
         let has_turnover = self.options.spares > 0 && self.script.is_none();
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
@@ -213,12 +225,16 @@ impl Storm {
         // Half of the operators find a keyspace that was created without splits.
         let may_split =
             |splitting: Splitting| !splitting.is_random() || self.seed.is_multiple_of(2);
-        let splits =
-            if self.options.splits.is_some_and(may_split) { Splits::Manual } else { Splits::Never };
+        let may_split = self.options.has_transactions || self.options.splits.is_some_and(may_split);
+        let splits = if may_split { Splits::Manual } else { Splits::Never };
         found(cluster, self.options.ranges, splits)?;
         super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
         self.ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.begin(cluster))?;
+        if self.options.has_transactions {
+            let clients = Transacting::calmly(cluster, self.seed, &self.options, load.recorder())?;
+            self.transactions.insert(clients).begin(cluster);
+        }
         load.begin(cluster, self.options.clients);
         let has_churn = self.options.has_churn;
         let names = self.ledgers.as_ref().map(|ledgers| ledgers.names.clone());
@@ -230,7 +246,9 @@ impl Storm {
         let has_etcd = self.options.has_etcd;
         let etcd = has_etcd.then(|| Etcd::begin(cluster, self.seed, &self.options, &self.trace));
         let Options { has_backups, storm, .. } = self.options;
-        self.backups = has_backups.then(|| Backups::begin(cluster, storm, load.recorder()));
+        let workload = self.transactions.as_ref().map(|clients| clients.workload.clone());
+        self.backups =
+            has_backups.then(|| Backups::begin(cluster, storm, load.recorder(), workload));
         self.splitter = Splitter::begin(cluster, self.seed, &self.options, load.recorder());
         let clients = (&load, churn.as_ref(), offices.as_ref(), etcd.as_ref());
         let outcome = self.work_and_heal(cluster, clients, turnover.as_mut());
@@ -270,6 +288,7 @@ impl Storm {
         self.heal(cluster)?;
         cluster.run_for(self.options.calm_margin())?;
         self.backups.iter().for_each(Backups::stop);
+        self.transactions.iter().try_for_each(|clients| clients.finish(cluster))?;
         if let Some(turnover) = &mut turnover {
             turnover.finish(cluster, &mut self.invariants)?;
         }
@@ -283,9 +302,13 @@ impl Storm {
         self.backups
             .as_ref()
             .map_or(Ok(()), |backups| backups.finish(cluster, 20 * HEALING_MAX))?;
+        if self.backups.is_some() {
+            self.transactions.iter().try_for_each(|clients| clients.judge(cluster))?;
+        }
         self.await_checks(cluster, 3 * HEALING_MAX, |_| true)?;
         let out = self.out(cluster);
         super::remains::settle(cluster, &out)?;
+        cluster.await_transactions_but_for(HEALING_MAX, |machine| out[machine])?;
         // Replicas that were behind have applied their splits only now.
         self.finish_splits(cluster)?;
         self.compare(cluster, load)?;

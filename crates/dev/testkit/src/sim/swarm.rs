@@ -22,6 +22,9 @@
 //! * 3 %: only kills occur, and every range must have a leader again after each.
 //! * 2 %: each fault lasts for minutes, while the majority must remain available.
 //!
+//! A third of the seeds replace most clients by [transactions across ranges](Options::transacting).
+//! They have more splits, fewer moves and no faults of the bootstrap, and some lose a majority.
+//!
 //! Stalls affect the tasks that move, create or destroy replicas, and last for seconds between a
 //! read and the write that depends on it. When nodes join and leave, no move may needlessly remove
 //! a range from a zone. A range that loses a voter during a membership change must continue within
@@ -89,9 +92,26 @@ const LIGHT_PAUSE: Duration = Duration::from_millis(300);
 /// Time for which clients work before and after the storm of a brief run.
 const MARGIN: Duration = Duration::from_millis(1_500);
 
+/// One in this many seeds has transactions across ranges.
+const TRANSACTIONS_EVERY: u64 = 3;
+
+/// Whether tests replay `seed` of the swarm, which therefore has neither splits nor transactions.
+pub(super) fn is_replayed(seed: u64) -> bool {
+    matches!(seed, 0..100 | 1_000..1_100)
+}
+
 impl Options {
+    /// The first seed for a search in the swarm. Many earlier ones have no splits and no
+    /// transactions, because tests replay them.
+    pub const SEARCH_FROM: u64 = 2_000;
+
     /// Returns the configuration of `seed` for undirected runs, such as those of a campaign.
     pub fn swarm(seed: u64) -> Self {
+        let is_due = seed.is_multiple_of(TRANSACTIONS_EVERY) && !is_replayed(seed);
+        if is_due { Self::transacting(seed) } else { Self::without_transactions(seed) }
+    }
+
+    pub(super) fn without_transactions(seed: u64) -> Self {
         if super::operator::is_in_swarm(seed) {
             return Self { audits_disks: true, ..Self::operated(seed) };
         }
@@ -253,7 +273,7 @@ mod tests {
     use super::*;
 
     fn percent(holds: impl Fn(&Options) -> bool) -> usize {
-        (0..2_000).map(Options::swarm).filter(holds).count() / 20
+        (0..2_000).map(Options::without_transactions).filter(holds).count() / 20
     }
 
     #[test]

@@ -26,6 +26,18 @@ fn run_random(seed: u64) {
     assert_good(&run_with(seed, Options { storm, ..Options::brisk(seed) }));
 }
 
+test_seeds! {
+    transactions_across_ranges_are_serializable, run_transactions:
+    seed_1 seed_2 seed_3 seed_4
+}
+
+/// `make transactions` runs more seeds.
+fn run_transactions(seed: u64) {
+    let report = run_with(seed, Options::transacting(seed));
+    assert_good(&report);
+    assert!(report.commits > 0, "no transaction had several ranges");
+}
+
 #[test]
 fn every_range_has_a_leader_again_within_ten_seconds_of_any_kill() {
     let options = Options { storm: Duration::from_secs(20), ..Options::harsh(1_002) };

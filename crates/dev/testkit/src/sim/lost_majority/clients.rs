@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, ReadLevel, ReadPoint};
+use holdfast_client::{Client, Error, Operation, ReadLevel, ReadPoint};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
@@ -30,6 +30,9 @@ const PAUSE: Duration = Duration::from_millis(60);
 pub(super) struct History {
     /// The acknowledged writes, each of a new key, in the order of their responses.
     pub(super) writes: Vec<(String, Revision)>,
+    /// The keys of transactions across ranges, each with its revision, or `None` if the
+    /// transaction has failed. Those of unknown outcome are left out.
+    pub(super) shares: Vec<(String, Option<Revision>)>,
     /// The fencing tokens of one lock, in the order in which it was held.
     pub(super) tokens: Vec<u64>,
     /// The last write of each range before the recovery, which may be lost.
@@ -46,7 +49,7 @@ pub(super) struct History {
 pub(super) struct Clients(Arc<Mutex<History>>);
 
 impl Clients {
-    pub(super) fn start(cluster: &mut Cluster) -> Self {
+    pub(super) fn start(cluster: &mut Cluster, has_transactions: bool) -> Self {
         let history = Arc::<Mutex<History>>::default();
         for writer in 0..WRITERS {
             let history = history.clone();
@@ -55,6 +58,14 @@ impl Clients {
         let (locker, watcher) = (history.clone(), history.clone());
         cluster.run_client("locker", REQUEST_MAX, |client| lock(client, locker));
         cluster.run_client("watcher", REQUEST_MAX, |client| watch(client, watcher));
+        for writer in (0..WRITERS).filter(|_| has_transactions) {
+            let history = history.clone();
+            // The first one waits through the whole recovery.
+            let deadline = if writer == 0 { PATIENCE } else { REQUEST_MAX };
+            cluster.run_client(&format!("txn-{writer}"), deadline, move |client| {
+                transact(client, writer, history)
+            });
+        }
         Self(history)
     }
 
@@ -155,6 +166,24 @@ async fn write(client: Client, history: Arc<Mutex<History>>) {
             }
             history.writes.push((key, written.revision));
         }
+    }
+}
+
+/// Puts three new keys in each transaction.
+async fn transact(client: Client, writer: usize, history: Arc<Mutex<History>>) {
+    let client = client.keyspace(KEYSPACE);
+    let mut round = 0;
+    while pause(&history).await {
+        round += 1;
+        let keys = [0, 1, 2].map(|number| format!("share-{writer}-{round}-{number}"));
+        let puts = keys.iter().map(|key| Operation::put(key.clone(), "value"));
+        let revisions =
+            match puts.fold(client.txn(), |txn, put| txn.then(put)).send_detailed().await {
+                Ok(details) => details.revisions.into_iter().map(Some).collect(),
+                Err(error) if error.is_unknown() => continue,
+                Err(_) => vec![None; keys.len()],
+            };
+        history.lock().shares.extend(keys.into_iter().zip(revisions));
     }
 }
 

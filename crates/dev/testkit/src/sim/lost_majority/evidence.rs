@@ -64,6 +64,16 @@ impl Evidence {
         *found.expect("the spans cover the ring").0
     }
 
+    /// Whether the recovery must keep the write of `key` at `revision`.
+    fn is_kept(&self, plan: &RecoveryPlan, range: RangeId, key: &str, revision: Revision) -> bool {
+        let is_split = self.splitting.is_some_and(|span| span.contains(position(key.as_bytes())));
+        let planned = plan.ranges.iter().find(|planned| planned.range == range);
+        let is_promised = planned.is_none_or(|planned| {
+            planned.is_lossless || Some(revision) <= planned.survivor.map(|it| it.revision)
+        });
+        revision >= RECOVERED_FROM || (is_promised && !is_split)
+    }
+
     /// Checks the recovered cluster, and the history of its clients.
     pub(super) fn check(
         &self,
@@ -82,17 +92,20 @@ impl Evidence {
                 return Err(Violation(format!("{range} has handed out {revision:?} twice")));
             }
             let planned = plan.ranges.iter().find(|planned| planned.range == range);
-            let is_kept = planned.is_none_or(|planned| {
-                let applied = planned.survivor.map(|survivor| survivor.revision);
-                planned.is_lossless || Some(*revision) <= applied || *revision >= RECOVERED_FROM
-            });
-            let is_split = self.splitting.is_some_and(|s| s.contains(position(key.as_bytes())));
-            let is_kept = if is_split { *revision >= RECOVERED_FROM } else { is_kept };
+            let is_kept = self.is_kept(plan, range, key, *revision);
             let found = revision_of(cluster, range, key)?;
             if found != Some(*revision) && (is_kept || found.is_some()) {
                 return Err(Violation(format!("{key} of {revision:?} is {found:?}: {planned:?}")));
             }
             lost += usize::from(found.is_none());
+        }
+        for (key, revision) in &history.shares {
+            let range = owner(cluster, key)?;
+            let found = revision_of(cluster, range, key)?;
+            // A share whose finish was lost may be written again, at another revision.
+            if found != *revision && revision.is_none_or(|at| self.is_kept(plan, range, key, at)) {
+                return Err(Violation(format!("{key} of {revision:?} is {found:?} in {range}")));
+            }
         }
         for (range, (_, keys)) in &self.newest {
             let is_forced = plan.ranges.iter().any(|planned| planned.range == *range);

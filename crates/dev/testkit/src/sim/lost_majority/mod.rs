@@ -4,6 +4,8 @@
 //! * the recovery finishes, also if a node loses power at one of its steps;
 //! * everything is kept that the plan called kept, and the whole log of each survivor;
 //! * no revision and no fencing token repeats, and no watch hangs;
+//! * transactions across ranges, if the run has them, lose only the shares in ranges that lost
+//!   entries, leave no key claimed, and are strictly serializable again afterwards;
 //! * the lost nodes are refused when they return;
 //! * all ranges serve again and regain their replicas, which agree.
 
@@ -35,7 +37,9 @@ use super::scheduled::scheduled;
 use super::splits::{self, SplitStep};
 use super::system::System;
 use super::trace::Trace;
+use super::transactions::Transacting;
 use super::turnover::{id_of, machine_of};
+use crate::history::Recorder;
 
 pub use recovering::RecoveryStep;
 
@@ -88,52 +92,88 @@ pub struct MajorityLoss {
 /// # Errors
 /// [`Violation`]: one of the checks of this module has failed.
 pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, Trace) {
-    let options = Options {
-        nodes: loss.nodes,
-        spares: 3_usize.saturating_sub(loss.nodes - loss.lost),
-        dead_after: Some(DEAD_AFTER),
-        audits_disks: seed.is_multiple_of(4),
-        is_brief: true,
-        tick: COARSE_TICK,
-        faults: Vec::new(),
-        ..Options::drawn(seed)
-    };
-    scheduled(seed, options, move |cluster| {
-        let mut random = Random::new(seed ^ 0x10_57ed);
+    scheduled(seed, loss.options(seed), move |cluster| {
         let _marks = loss.in_split.map(|_| marks::listen());
-        let splits = if loss.in_split.is_some() { Splits::Manual } else { Splits::Never };
-        found(cluster, RANGES, splits)?;
-        settle(cluster, true)?;
-        let clients = Clients::start(cluster);
-        cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
-        let (lost, splitting) = choose_victims(cluster, loss, &mut random)?;
-        let ids: Vec<u64> = lost.iter().filter_map(|machine| id_of(cluster, *machine)).collect();
-        let remaining: Vec<usize> = (0..loss.nodes).filter(|one| !lost.contains(one)).collect();
-        let is_off = lose(cluster, &lost, &remaining, &mut random)?;
-        cluster.run_for(DEAD_AFTER)?;
-        let evidence = Evidence::collect(cluster, &remaining, splitting)?;
-        let without_survivor =
-            if loss.lost < 3 { Unrecoverable::Refuse } else { Unrecoverable::Empty };
-        let order = recovering::Order { ids, remaining, without_survivor };
-        let plan = recovering::recover(cluster, &order, loss.interrupted_at, &mut random)?;
-        clients.await_service(cluster, &evidence)?;
-        evidence.check(cluster, &plan, &clients.history())?;
-        refuse(cluster, &lost, &order.remaining, is_off)?;
-        clients.slow_down();
-        for spare in loss.nodes..cluster.nodes() {
-            let seed = cluster.machine(order.remaining[0]).peer_address();
-            cluster.machine(spare).set_seeds(vec![seed]);
-            cluster.take_in(spare);
-        }
-        let mut invariants = settle(cluster, loss.awaits_repair)?;
-        if loss.in_split.is_some() {
-            let out: Vec<bool> = (0..cluster.nodes()).map(|m| !cluster.belongs(m)).collect();
-            splits::settle(cluster, (&out, loss.awaits_repair), Cluster::step)?;
-        }
-        clients.finish(cluster)?;
-        conclude(cluster, &mut invariants)?;
-        evidence.check(cluster, &plan, &clients.history())
+        play(cluster, seed, loss, &loss.options(seed))
     })
+}
+
+impl MajorityLoss {
+    /// Draws a loss of two voters, or of all three.
+    pub(super) fn draw(random: &mut Random) -> Self {
+        let (nodes, lost) = [(3, 2), (5, 2), (5, 2), (5, 3)][random.below(4) as usize];
+        let in_split = SplitStep::ALL.get(random.below(16) as usize).copied().filter(|_| lost == 2);
+        let interrupted_at = RecoveryStep::ALL.get(random.below(15) as usize).copied();
+        Self { nodes, lost, in_move: None, in_split, interrupted_at, awaits_repair: false }
+    }
+
+    /// Returns the configuration of a run in which transactions meet this loss.
+    pub fn transacting(self, seed: u64) -> Options {
+        Options { has_transactions: true, loss: Some(self), ..self.options(seed) }
+    }
+
+    fn options(self, seed: u64) -> Options {
+        Options {
+            nodes: self.nodes,
+            spares: 3_usize.saturating_sub(self.nodes - self.lost),
+            dead_after: Some(DEAD_AFTER),
+            audits_disks: seed.is_multiple_of(4),
+            is_brief: true,
+            tick: COARSE_TICK,
+            faults: Vec::new(),
+            ..Options::drawn(seed)
+        }
+    }
+}
+
+/// Bootstraps a cluster, and runs it through `loss`.
+pub(super) fn play(
+    cluster: &mut Cluster,
+    seed: u64,
+    loss: MajorityLoss,
+    options: &Options,
+) -> Result<(), Violation> {
+    let mut random = Random::new(seed ^ 0x10_57ed);
+    let may_split = loss.in_split.is_some() || options.has_transactions;
+    let splits = if may_split { Splits::Manual } else { Splits::Never };
+    found(cluster, RANGES, splits)?;
+    settle(cluster, true)?;
+    let clients = Clients::start(cluster, options.has_transactions);
+    cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
+    let (lost, splitting) = choose_victims(cluster, loss, &mut random)?;
+    let ids: Vec<u64> = lost.iter().filter_map(|machine| id_of(cluster, *machine)).collect();
+    let remaining: Vec<usize> = (0..loss.nodes).filter(|one| !lost.contains(one)).collect();
+    cluster.allow_lost_entries();
+    let is_off = lose(cluster, &lost, &remaining, &mut random)?;
+    cluster.run_for(DEAD_AFTER)?;
+    let evidence = Evidence::collect(cluster, &remaining, splitting)?;
+    let without_survivor = if loss.lost < 3 { Unrecoverable::Refuse } else { Unrecoverable::Empty };
+    let order = recovering::Order { ids, remaining, without_survivor };
+    let plan = recovering::recover(cluster, &order, loss.interrupted_at, &mut random)?;
+    clients.await_service(cluster, &evidence)?;
+    evidence.check(cluster, &plan, &clients.history())?;
+    refuse(cluster, &lost, &order.remaining, is_off)?;
+    clients.slow_down();
+    for spare in loss.nodes..cluster.nodes() {
+        let seed = cluster.machine(order.remaining[0]).peer_address();
+        cluster.machine(spare).set_seeds(vec![seed]);
+        cluster.take_in(spare);
+    }
+    let mut invariants = settle(cluster, loss.awaits_repair)?;
+    if loss.in_split.is_some() {
+        let out: Vec<bool> = (0..cluster.nodes()).map(|m| !cluster.belongs(m)).collect();
+        splits::settle(cluster, (&out, loss.awaits_repair), Cluster::step)?;
+    }
+    clients.finish(cluster)?;
+    if options.has_transactions {
+        cluster.await_transactions(PATIENCE)?;
+        cluster.forbid_lost_entries();
+        let recorder = Recorder::new(seed, Arc::new(cluster.true_clock()), 0);
+        Transacting::calmly(cluster, seed, options, &recorder)?;
+        cluster.await_transactions(PATIENCE)?;
+    }
+    conclude(cluster, &mut invariants)?;
+    evidence.check(cluster, &plan, &clients.history())
 }
 
 /// Returns the machines that belong to the cluster.

@@ -105,7 +105,7 @@ impl Options {
     pub(super) fn with_random_splits(self, seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x5b_1175);
         let share = random.below(100);
-        if matches!(seed, 0..100 | 1_000..1_100) || share >= SPLITS_PERCENT + VOID_PERCENT {
+        if super::swarm::is_replayed(seed) || share >= SPLITS_PERCENT + VOID_PERCENT {
             return self;
         }
         if share >= SPLITS_PERCENT {
@@ -177,7 +177,8 @@ mod tests {
     #[test]
     fn swarm_splits_in_every_way_beside_everything_else() {
         // Runs with an operator choose their splits separately.
-        let storms = (100..2_000).map(Options::swarm).filter(|options| !options.has_operator);
+        let storms =
+            (100..2_000).map(Options::without_transactions).filter(|options| !options.has_operator);
         let split: Vec<Options> = storms.filter(|options| options.splits.is_some()).collect();
         assert!((300..450).contains(&split.len()), "{}", split.len());
         let cases: [fn(&Options) -> bool; 9] = [

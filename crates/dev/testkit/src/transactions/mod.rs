@@ -1,0 +1,286 @@
+//! Clients that run transactions across ranges, in a simulated cluster or a real one.
+//!
+//! They share a keyspace with the [other workloads](crate::workload), and so meet the same splits,
+//! moves and backups. All of them work on one [table](Table) at a time. They move on to the next
+//! before its history has too many unknown outcomes for the checker. Others use a [bank].
+//!
+//! Owns: the processes, their history, and the checks that a client can make by itself.
+//! Must never know: which faults are injected; it is only told when there are none.
+//! Invariants:
+//! * Every write is recorded, since no process is cancelled.
+//! * A request that begins while the cluster is calm must succeed.
+
+mod bank;
+mod retries;
+mod sdk;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_checkers::transactions::mix::{Method, Table};
+use holdfast_checkers::transactions::{
+    Operation, Outcome, Row, StepResult, Transaction, serializable,
+};
+use holdfast_client::{Client, Error, ReadLevel};
+use holdfast_env::sim::Random;
+use holdfast_runtime::sleep;
+use parking_lot::Mutex;
+
+use crate::history::Recorder;
+use crate::restores::patiently;
+
+/// The prefix of every key. No other client may use it.
+pub(crate) const PREFIX: &str = "x/";
+/// The numbers of operations, and of unknown outcomes, after which the next table is used.
+const OPERATIONS_MAX: usize = 150;
+const UNKNOWN_MAX: usize = 2;
+/// The deadline of requests in a calm cluster.
+const CALM_DEADLINE: Duration = Duration::from_secs(10);
+/// The percentage of other requests with a short deadline, and its limit in milliseconds.
+const HURRIED_PERCENT: u8 = 8;
+const HURRIED_MAX_MS: u64 = 300;
+/// The percentage of transactions after which a follower is read.
+const FOLLOWED_PERCENT: u8 = 25;
+/// The pause after a request that has failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The parameters of the workload.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    /// The seed of every random choice.
+    pub seed: u64,
+    /// The longest pause of a process between two requests.
+    pub pause_max: Duration,
+    /// Whether reads may rely on clocks.
+    pub trusts_clocks: bool,
+}
+
+/// The workload. Clones share its state.
+#[derive(Clone)]
+pub struct Transactions {
+    plan: Plan,
+    /// The history of the other workloads, which has the clock.
+    recorder: Recorder,
+    /// Locked because real clients run on several threads.
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    tables: Vec<(Table, Vec<Operation>)>,
+    /// The number of views of the bank that were checked.
+    totals: usize,
+    /// The first violation that a client noticed by itself.
+    violation: Option<String>,
+    is_calm: bool,
+    is_over: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Role {
+    Writer,
+    Reader,
+    Teller,
+    Watcher,
+}
+
+impl Transactions {
+    /// Returns a workload for the keyspace whose history `recorder` has. It must allow splits, or
+    /// an interval would cover only one range.
+    pub fn new(plan: Plan, recorder: &Recorder) -> Self {
+        recorder.note_other_writers();
+        Self { plan, recorder: recorder.clone(), state: Arc::default() }
+    }
+
+    /// Runs all processes until [`Self::stop`], spread over `clients`.
+    pub async fn run(&self, clients: &[Client]) {
+        use Role::{Reader, Teller, Watcher, Writer};
+        let roles = [Writer, Writer, Writer, Reader, Reader, Teller, Watcher];
+        let mut seeds = Random::new(self.plan.seed ^ self.state.lock().tables.len() as u64);
+        let processes = roles.into_iter().zip(clients.iter().cycle());
+        join_all(processes.map(|(role, client)| self.work(role, client, seeds.u64()))).await;
+    }
+
+    /// Prepares another run. If the cluster `is_calm`, every request of it must succeed.
+    pub fn resume(&self, is_calm: bool) {
+        let mut state = self.state.lock();
+        (state.is_over, state.is_calm) = (false, is_calm);
+    }
+
+    /// Lets every process finish after its current request.
+    pub fn stop(&self) {
+        self.state.lock().is_over = true;
+    }
+
+    /// Reads all keys, so that the checker notices lost writes.
+    pub async fn conclude(&self, client: &Client) {
+        let call = self.recorder.now();
+        let scan = async || client.scan(PREFIX).snapshot().collect().await;
+        match patiently("the last snapshot", scan).await {
+            Ok(entries) => self.note_snapshot((call, self.recorder.now()), &sdk::rows(&entries)),
+            Err(why) => self.report(why),
+        }
+    }
+
+    /// Judges the history while no process runs. Returns the numbers of facts by checker.
+    ///
+    /// # Errors
+    /// The first violation, or the lack of evidence.
+    pub fn judge(&self) -> Result<[(&'static str, usize); 2], String> {
+        let state = self.state.lock();
+        if let Some(violation) = &state.violation {
+            return Err(format!("transactions: {violation}"));
+        }
+        let verdicts = state.tables.iter().map(|(_, history)| serializable::judge(history));
+        match verdicts.sum::<Result<usize, _>>() {
+            Err(finding) => Err(format!("serializable: {finding}")),
+            Ok(0) => Err("no evidence: no transaction has a response".into()),
+            Ok(facts) => Ok([("serializable", facts), ("totals", state.totals)]),
+        }
+    }
+
+    /// Returns the history of the first table that the checker rejects, one operation per line.
+    pub fn rejected(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let mut histories = state.tables.iter().map(|(_, history)| history);
+        let rejected = histories.find(|history| serializable::judge(history).is_err());
+        rejected.into_iter().flatten().map(|operation| format!("{operation:?}")).collect()
+    }
+
+    /// Adds a view of all keys to the history: a snapshot scan, or a backup.
+    pub(crate) fn note_snapshot(&self, (call, back): (u64, u64), rows: &[Row]) {
+        self.check_total(rows);
+        for (table, history) in &mut self.state.lock().tables {
+            let (start, end) = table.bounds();
+            let rows = rows.iter().filter(|row| (&start..&end).contains(&&row.key));
+            let outcome =
+                Outcome::Done(true, vec![StepResult::Rows(rows.cloned().collect(), false)]);
+            history.push(Operation { call, back, transaction: table.snapshot(), outcome });
+        }
+    }
+
+    /// Notes a violation.
+    pub(crate) fn report(&self, violation: String) {
+        self.state.lock().violation.get_or_insert(violation);
+    }
+
+    async fn work(&self, role: Role, client: &Client, seed: u64) {
+        let random = &mut Random::new(seed);
+        while self.pause(random).await {
+            let client = &self.with_deadline(client, random);
+            let result = match role {
+                Role::Writer => self.write(client, random).await,
+                Role::Reader => self.read(client, random).await,
+                Role::Teller => self.use_bank(client, random).await,
+                Role::Watcher => self.watch_bank(client).await,
+            };
+            let Err(error) = result else { continue };
+            let is_wrong = match error {
+                Error::NotANumber(_) | Error::LeaseNotFound(_) => continue,
+                Error::Invalid(_) | Error::Malformed(_) | Error::Unimplemented(_) => true,
+                _ => self.state.lock().is_calm,
+            };
+            if is_wrong {
+                self.report(format!("a request fails without a fault to explain it: {error}"));
+            }
+            sleep(FAILURE_PAUSE).await;
+        }
+    }
+
+    /// Pauses between two requests. Returns false once the processes are to stop.
+    async fn pause(&self, random: &mut Random) -> bool {
+        sleep(self.plan.pause_max * random.below(100) as u32 / 100).await;
+        !self.state.lock().is_over
+    }
+
+    fn with_deadline(&self, client: &Client, random: &mut Random) -> Client {
+        let deadline = if self.state.lock().is_calm {
+            CALM_DEADLINE
+        } else if random.chance(HURRIED_PERCENT) {
+            Duration::from_millis(1 + random.below(HURRIED_MAX_MS))
+        } else {
+            return client.clone();
+        };
+        client.with_deadline(deadline).expect("this deadline is valid")
+    }
+
+    async fn write(&self, client: &Client, random: &mut Random) -> Result<(), Error> {
+        let (table, (method, transaction)) = self.draw(|table| table.write(random));
+        let outcome = self.send(client, table, method, &transaction).await?;
+        if let Outcome::Done(holds, results) = outcome
+            && let Some(StepResult::Written(revision) | StepResult::Sum(_, revision)) =
+                results.last()
+            && let Some(key) = transaction.branch(holds).last().and_then(|step| step.key())
+            && self.plan.trusts_clocks
+            && random.chance(FOLLOWED_PERCENT)
+        {
+            self.read_follower(client, key, *revision).await;
+        }
+        Ok(())
+    }
+
+    /// Reads twice in a row, so that both reads may fall between two steps of one transaction.
+    async fn read(&self, client: &Client, random: &mut Random) -> Result<(), Error> {
+        for _ in 0..2 {
+            let (table, (method, transaction)) = self.draw(|table| table.read(random));
+            let is_excluded = method == Method::LeaseRead && !self.plan.trusts_clocks;
+            let method = if is_excluded { Method::Single } else { method };
+            self.send(client, table, method, &transaction).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a follower has a write that was just acknowledged, or admits to be that stale.
+    async fn read_follower(&self, client: &Client, key: &str, revision: u64) {
+        sleep(self.plan.pause_max).await;
+        let Ok(read) = client.get(key.to_owned()).level(ReadLevel::Follower).send().await else {
+            return;
+        };
+        // A bound in whole milliseconds may have been rounded down by almost one.
+        let fresh = self.plan.pause_max.saturating_sub(Duration::from_millis(1));
+        let is_fresh = read.staleness.is_some_and(|it| !it.clock_based && it.bound < fresh);
+        if is_fresh && read.origin.point.revision.0 < revision {
+            self.report(format!("a follower read lacks revision {revision} of {key}: {read:?}"));
+        }
+    }
+
+    /// Draws a request on the current table, and returns it with the number of that table.
+    fn draw<T>(&self, request: impl FnOnce(&Table) -> T) -> (usize, T) {
+        let tables = &mut self.state.lock().tables;
+        let is_full = |(_, history): &(Table, Vec<Operation>)| {
+            let unknown = history.iter().filter(|one| matches!(one.outcome, Outcome::Unknown(_)));
+            history.len() >= OPERATIONS_MAX || unknown.count() >= UNKNOWN_MAX
+        };
+        if tables.last().is_none_or(is_full) {
+            let random = &mut Random::new(self.plan.seed.rotate_left(32) ^ tables.len() as u64);
+            tables.push((Table::draw(format!("{PREFIX}{}/", tables.len()), random), Vec::new()));
+        }
+        let number = tables.len() - 1;
+        (number, request(&tables[number].0))
+    }
+
+    /// Sends a request, and records it.
+    async fn send(
+        &self,
+        client: &Client,
+        table: usize,
+        method: Method,
+        transaction: &Transaction,
+    ) -> Result<Outcome, Error> {
+        let call = self.recorder.now();
+        let result = sdk::send(client, method, transaction).await;
+        let outcome = result.clone().unwrap_or_else(|error| match error {
+            Error::NotANumber(_) => Outcome::NotANumber,
+            Error::Unknown(why) => Outcome::Unknown(why),
+            error => Outcome::Failed(error.to_string()),
+        });
+        self.record(table, call, transaction.clone(), outcome);
+        result
+    }
+
+    fn record(&self, table: usize, call: u64, transaction: Transaction, outcome: Outcome) {
+        let operation = Operation { call, back: self.recorder.now(), transaction, outcome };
+        self.state.lock().tables[table].1.push(operation);
+    }
+}
