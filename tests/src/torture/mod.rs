@@ -26,6 +26,7 @@ mod released_cli;
 mod run;
 mod sdk;
 mod sum;
+mod transactions;
 mod upgrade;
 mod users;
 

@@ -5,19 +5,20 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use futures_util::future::join;
+use futures_util::future::join3;
 use holdfast_client::{Client, Environment, History, Splits};
 use holdfast_testkit::Random;
 use holdfast_testkit::check::{Quota, Verdict};
 use holdfast_testkit::restores::Restores;
+use holdfast_testkit::transactions::Transactions;
 use holdfast_testkit::workload::Plan;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::hashes;
 use super::sum::RunCounts;
+use super::{hashes, transactions};
 use crate::cluster::Cluster;
-use crate::load::{DEMANDED, Load, failures, fault, keep_history};
+use crate::load::{DEMANDED, Load, Seen, failures, fault, keep_history};
 use crate::nemesis::{Field, Kind, Nemesis};
 use crate::noise::Noise;
 use crate::splits::SPLITS_LIMIT;
@@ -59,6 +60,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(25);
 const PAUSES_PER_TURNOVER: u32 = 4;
 /// Time between the cuts of the backup schedule, in longest pauses of a client.
 const PAUSES_PER_CUT: u32 = 80;
+/// Longest pause between two transactions across ranges, likewise.
+const PAUSES_PER_TRANSACTION: u32 = 4;
 /// The first cluster version with backups.
 pub(super) const BACKUPS_VERSION: u32 = 5;
 
@@ -139,12 +142,18 @@ pub async fn run(
     // With a replica on every node, a majority of nodes is also a majority of replicas. A single
     // node is about to become three.
     let replicas = u32::try_from(cluster.size().max(3))?;
-    let creator = creator(&admin, strikes.iter().any(Strike::has_splits));
+    let has_transactions = transactions::are_due(cluster, seed).await?;
+    let creator = creator(&admin, has_transactions || strikes.iter().any(Strike::has_splits));
     creator.create_keyspace(&keyspace, RANGES, replicas, history).await?;
     let client = admin.keyspace(&keyspace).with_deadline(DEADLINE)?;
     let load = Load::start(&client, plan(seed, strikes));
     let (recorder, workload) = (load.recorder().clone(), load.workload().clone());
-    let (counts, lost) = match stricken(cluster, &client, load, strikes, stand).await {
+    let pause_max = plan(seed, strikes).pause_max * PAUSES_PER_TRANSACTION;
+    let across = match has_transactions {
+        true => Some(transactions::open(&client, seed, pause_max, &recorder).await),
+        false => None,
+    };
+    let (counts, lost) = match stricken(cluster, &client, load, across, strikes, stand).await {
         Ok(seen) => seen,
         Err(error) => {
             // The load must not continue while the next cluster is tortured.
@@ -177,6 +186,7 @@ async fn stricken(
     cluster: &mut Cluster,
     client: &Client,
     load: Load,
+    across: Option<Transactions>,
     strikes: &[Strike],
     stand: Duration,
 ) -> Result<(RunCounts, Option<usize>)> {
@@ -184,6 +194,7 @@ async fn stricken(
     let mut field = Field::new(cluster, client.clone(), Random::new(seed));
     let has_backups = field.cluster.status(1).await?.cluster_version >= BACKUPS_VERSION;
     let restores = Restores::new(client, &Environment::default(), load.recorder());
+    let restores = restores.with_transactions(across.clone());
     let stop = Notify::new();
     let period = plan(seed, strikes).pause_max * PAUSES_PER_CUT;
     let backups = async {
@@ -192,13 +203,22 @@ async fn stricken(
     let faults = async {
         let proofs = strike_all(&mut field, &load, strikes, stand).await;
         stop.notify_one();
+        across.iter().for_each(Transactions::stop);
         proofs
     };
-    let (proofs, backed_up) = join(faults, backups).await;
+    let transacting = async {
+        if let Some(across) = &across {
+            across.run(std::slice::from_ref(client)).await;
+        }
+    };
+    let (proofs, backed_up, ()) = join3(faults, backups, transacting).await;
     let proofs = proofs?;
     backed_up.map_err(|why| anyhow!("backups: {why}"))?;
     let lost = field.is_weak_lost.then_some(field.weak);
     let seen = load.stop().await?;
+    if let Some(across) = &across {
+        across.conclude(client).await;
+    }
     if has_backups {
         let cuts = restores.check_every_cut().await.map_err(|why| anyhow!("restores: {why}"))?;
         ensure!(cuts >= 2, "no evidence: {cuts} cuts were restored");
@@ -213,12 +233,9 @@ async fn stricken(
     let quota = quota(proofs.len());
     // On a blocking thread, because the checkers' searches take long.
     let judged = tokio::task::spawn_blocking(move || -> Result<_> {
-        let report = seen.judge(quota, &DEMANDED)?;
-        Ok((seen.history()?, report))
+        Ok((seen.history()?, judge(&seen, across.as_ref(), quota)?))
     });
-    let (history, report) = judged.await??;
-    let facts = |(name, verdict): &(&'static str, Verdict)| Some((*name, *verdict.as_ref().ok()?));
-    let judged: BTreeMap<&'static str, usize> = report.verdicts.iter().filter_map(facts).collect();
+    let (history, judged) = judged.await??;
     let pairs = judged.get("hashes").copied().unwrap_or(0);
     ensure!(pairs >= RANGES as usize, "no evidence: {pairs} pairs of replicas compared");
     let counts = RunCounts {
@@ -231,6 +248,19 @@ async fn stricken(
         judged,
     };
     Ok((counts, lost))
+}
+
+/// Runs every checker, and returns the number of facts that each has judged.
+fn judge(
+    seen: &Seen,
+    across: Option<&Transactions>,
+    quota: Quota,
+) -> Result<BTreeMap<&'static str, usize>> {
+    let demanded = DEMANDED.into_iter().filter(|name| across.is_none() || *name != "revisions");
+    let report = seen.judge(quota, &Vec::from_iter(demanded))?;
+    let facts = |(name, verdict): &(&'static str, Verdict)| Some((*name, *verdict.as_ref().ok()?));
+    let across = across.map(transactions::judge).transpose()?;
+    Ok(report.verdicts.iter().filter_map(facts).chain(across.into_iter().flatten()).collect())
 }
 
 /// Performs the strikes one after the other, and returns the proofs of their nemeses.

@@ -1,0 +1,45 @@
+//! Transactions across ranges beside the load of a run.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use holdfast_client::Client;
+use holdfast_testkit::history::Recorder;
+use holdfast_testkit::transactions::{Plan, Transactions};
+
+use crate::cluster::Cluster;
+
+/// The first cluster version with transactions across ranges.
+const VERSION: u32 = 6;
+/// One in this many runs has none, because they keep the checker `revisions` from counting.
+const WITHOUT_EVERY: u64 = 4;
+/// The minimum numbers of responses, and of views of the bank.
+const FACTS_MIN: [usize; 2] = [10, 3];
+
+/// Whether the run with this seed has transactions.
+pub(super) async fn are_due(cluster: &Cluster, seed: u64) -> Result<bool> {
+    let is_mixed = (1..=cluster.size()).any(|i| cluster.node(i).is_other_version());
+    let is_supported = !is_mixed && cluster.status(1).await?.cluster_version >= VERSION;
+    Ok(is_supported && !seed.is_multiple_of(WITHOUT_EVERY))
+}
+
+/// Prepares the workload in the keyspace of `client`.
+pub(super) async fn open(
+    client: &Client,
+    seed: u64,
+    pause_max: Duration,
+    recorder: &Recorder,
+) -> Transactions {
+    let transactions = Transactions::new(Plan { seed, pause_max, trusts_clocks: true }, recorder);
+    transactions.open(client).await;
+    transactions
+}
+
+/// Returns the numbers of facts by checker.
+pub(super) fn judge(transactions: &Transactions) -> Result<[(&'static str, usize); 2]> {
+    let explain = |why| anyhow!("{why}\n{}", transactions.rejected().join("\n"));
+    let judged = transactions.judge().map_err(explain)?;
+    let is_enough = judged.iter().zip(FACTS_MIN).all(|((_, facts), min)| *facts >= min);
+    ensure!(is_enough, "no evidence: {judged:?}");
+    Ok(judged)
+}
