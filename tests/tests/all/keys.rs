@@ -139,8 +139,8 @@ fn a_transaction_is_one_revision_and_all_or_nothing() {
         ensure!(a.value == "0", "half of a transaction happened: {a:?}");
         let keys = key_in_each_range(&client, "keys/apart/")?;
         let apart = client.txn().then(Operation::put(keys[0].clone(), "x"));
-        let apart = apart.then(Operation::put(keys[1].clone(), "x")).await;
-        ensure!(apart.as_ref().is_err_and(Error::is_callers), "over two ranges: {apart:?}");
+        let apart = apart.then(Operation::put(keys[1].clone(), "x")).await?;
+        ensure!(apart.succeeded, "over two ranges: {apart:?}");
         Ok(())
     });
 }

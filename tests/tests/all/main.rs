@@ -3,6 +3,7 @@
 //! `make test` runs this program. Slow tests belong in `long`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod across_ranges;
 mod backups;
 mod bad_input;
 mod bench;

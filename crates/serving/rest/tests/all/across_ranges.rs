@@ -16,7 +16,7 @@ async fn start() -> Running {
     let create = v1::CreateKeyspaceRequest { name, ranges: 4, splits, ..Default::default() };
     running.gateway().create_keyspace(&running.call(), create).await.unwrap();
     for _ in 0..5 {
-        running.put("other?keyspace=wide", "v").await;
+        running.put("other/{k/00}?keyspace=wide", "v").await;
     }
     running
 }
