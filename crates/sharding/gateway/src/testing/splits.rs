@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Put, RangeRead, Txn, TxnOperation, TxnStep};
+use holdfast_kv::command::{DeleteRange, Put, RangeRead, Txn, TxnOperation, TxnStep};
 use holdfast_model::{
     ClientId, ClusterMap, LeaseId, NodeId, RangeDescriptor, RangeEpoch, RangeId, Revision, Span,
     Splits, position,
@@ -477,6 +477,18 @@ fn transaction(keys: impl IntoIterator<Item = Bytes>) -> Write {
     let step = |key| TxnStep { operation: Some(TxnOperation::Put(put(key))) };
     let txn = Txn { success: keys.into_iter().map(step).collect(), ..Txn::default() };
     Write { keyspace: String::new(), operation: txn.into(), session: Some(SESSION) }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interval_of_all_ranges_is_refused_below_cluster_version_6() {
+    let gateway = gateway_beside(Arc::new(super::Alone), 8);
+    let read = TxnOperation::Range(RangeRead { covers_all: true, ..RangeRead::default() });
+    for step in [read, TxnOperation::DeleteRange(DeleteRange::default())] {
+        let operation = Txn { success: vec![step.into()], ..Txn::default() }.into();
+        let write = Write { keyspace: String::new(), operation, session: None };
+        let error = gateway.write(&call(), write).await.unwrap_err();
+        assert!(error.to_string().contains("requires cluster version 6"), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
