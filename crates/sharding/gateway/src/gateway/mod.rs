@@ -53,7 +53,7 @@ use crate::roles::Roles;
 use crate::router::Router;
 use crate::timing::RequestTimer;
 use crate::topology::Topology;
-use crate::transactions::{BlockedParts, RunningAttempts, TxnService};
+use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
 use crate::validation::Validator;
 use crate::watch::{WatchService, serve_forwarded};
 
@@ -78,6 +78,7 @@ pub(crate) struct Shared {
     pub hot_keys: Arc<HotKeyCounter>,
     arrivals: Arrivals,
     attempts: Arc<RunningAttempts>,
+    conflicts: Arc<ConflictQueue>,
     blocked: BlockedParts,
     /// The places of the counts of keys that are in progress.
     counts: Arc<Semaphore>,
@@ -356,6 +357,7 @@ impl Shared {
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: Arrivals::new(parts.arriving_bytes_max),
             attempts: Arc::default(),
+            conflicts: Arc::default(),
             blocked: BlockedParts::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
@@ -385,6 +387,7 @@ impl Shared {
             topology: self.topology.clone(),
             validator: self.validator.clone(),
             running: self.attempts.clone(),
+            queue: self.conflicts.clone(),
             blocked: self.blocked.clone(),
             tasks: self.parts.tasks.clone(),
             observer: self.parts.observer.clone(),

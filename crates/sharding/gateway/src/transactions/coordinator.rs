@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use holdfast_env::defect;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
+use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation};
 use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, sleep};
 use prost::Message;
 use tokio::sync::oneshot;
 
@@ -24,6 +24,12 @@ use crate::topology::{Locator, epoch_of, not_hosted};
 const VOTE_WAIT: Duration = Duration::from_secs(1);
 /// Added to that time for each MiB of the request.
 const VOTE_WAIT_PER_MIB: Duration = Duration::from_millis(500);
+/// Added if the request deletes an interval, since a part tries that on up to 100,000 keys.
+const VOTE_WAIT_DELETION: Duration = Duration::from_secs(4);
+/// Longest pause after a conflict, in addition to the backoff.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The backoff of a queued request restarts after this many pauses, since others wait for it.
+const QUEUED_PAUSES: u32 = 3;
 
 /// A transaction at its coordinator.
 pub(super) struct Request {
@@ -92,10 +98,14 @@ impl TxnService {
             reads_all_ranges,
             replica,
             home,
-            age_ms: millis(self.clock.wall()),
+            age_ms: self.queue.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
         });
-        let decided = self.decide_eventually(&request, due).await?;
-        self.respond(&request, decided).await.map_err(|error| ApiError::OutcomeUnknown {
+        let decided = self.decide_eventually(&request, due).await;
+        if matches!(decided, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
+            // A leader that is cut off would otherwise claim the parts' keys again at once.
+            let _ = self.probe(request.at(home), request.call.deadline).await;
+        }
+        self.respond(&request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
             reason: format!("the transaction was decided, but its results are missing: {error}"),
             deadline: error.is_late() || request.call.deadline.has_passed(),
         })
@@ -114,13 +124,23 @@ impl TxnService {
         due: Deadline,
     ) -> Result<Decided, ApiError> {
         let deadline = request.call.deadline;
-        let mib = u32::try_from(request.txn.encoded_len() >> 20).unwrap_or(u32::MAX);
-        let mut vote_wait = VOTE_WAIT + VOTE_WAIT_PER_MIB * mib;
+        let mut vote_wait = first_vote_wait(&request.txn);
         let mut backoff = Backoff::new(deadline);
         let mut may_provide = true;
-        loop {
-            let cause = match self.attempt(request, self.plan(request, vote_wait)?, due).await {
-                Ok(decided) => return Ok(decided),
+        let mut conflicts = 0_u32;
+        let mut place = self.queue.place(request, millis(self.clock.wall()));
+        while place.await_turn().await {
+            let plan = self.plan(request, vote_wait)?;
+            let began = self.clock.monotonic();
+            let result = match conflicts > 0 && is_behind_older(&request.replica, &plan) {
+                true => Err(Failure::GaveWay),
+                false => self.attempt(request, plan, due).await,
+            };
+            let cause = match result {
+                Ok(decided) => {
+                    place.finish();
+                    return Ok(decided);
+                }
                 Err(Failure::Final(ApiError::SessionExpired)) if may_provide => {
                     may_provide = false;
                     Box::pin(self.provide_session(request)).await?;
@@ -128,12 +148,23 @@ impl TxnService {
                 }
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::GaveWay) => {
-                    ApiError::Deadline("other requests are using the transaction's keys".into())
+                    place.join();
+                    conflicts += 1;
+                    if !place.keeps_order() {
+                        // Attempts slow down under load, which a fixed rate of retries increases.
+                        let took = self.clock.monotonic().saturating_sub(began);
+                        let pause = took.saturating_mul(conflicts).min(CONFLICT_PAUSE_MAX);
+                        sleep(pause.min(deadline.remaining() / 2)).await;
+                    } else if conflicts.is_multiple_of(QUEUED_PAUSES) {
+                        backoff = Backoff::new(deadline);
+                    }
+                    contended()
                 }
                 Err(Failure::Split) => {
                     ApiError::Deadline("a range of the transaction is splitting".into())
                 }
                 Err(Failure::NoVote(position, error)) => {
+                    place.leave();
                     vote_wait = vote_wait.saturating_mul(2);
                     // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
                     if !deadline.has_passed() {
@@ -146,6 +177,7 @@ impl TxnService {
                 return Err(cause);
             }
         }
+        Err(contended())
     }
 
     /// Plans the next attempt, if this replica can still decide it.
@@ -195,4 +227,22 @@ impl TxnService {
         }
         result
     }
+}
+
+fn first_vote_wait(txn: &Txn) -> Duration {
+    let mib = u32::try_from(txn.encoded_len() >> 20).unwrap_or(u32::MAX);
+    let deletes = txn.operations().any(|step| matches!(step, TxnOperation::DeleteRange(_)));
+    VOTE_WAIT + VOTE_WAIT_PER_MIB * mib + VOTE_WAIT_DELETION * u32::from(deletes)
+}
+
+fn contended() -> ApiError {
+    ApiError::Deadline("other requests are using the transaction's keys".into())
+}
+
+/// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,
+/// after the parts of `plan` have blocked other requests.
+fn is_behind_older(home: &Replica, plan: &Plan) -> bool {
+    let claims = kv::Claims::of(&kv::Operation::Txn(plan.home.share.txn.clone()));
+    let parts = home.reader().parts();
+    parts.conflicting(&claims).any(|part| part.attempt < plan.attempt)
 }

@@ -3,7 +3,7 @@
 //! The range of a transaction's first key is its *home*, whose leader coordinates. Every other
 //! range stores a *part*. A request is divided into `shares`, and the `coordinator` runs one
 //! `attempt` after the other until one is decided. It then merges the `results`. Whatever a
-//! coordinator leaves behind is completed by the `resolver`.
+//! coordinator leaves behind is completed by the `resolver`. Requests for hot keys `queue`.
 //!
 //! Invariants:
 //! * An attempt counts as running from before its first `Prepare` until it can no longer decide.
@@ -15,6 +15,7 @@
 
 mod attempt;
 mod coordinator;
+mod queue;
 mod resolver;
 mod results;
 mod running;
@@ -41,6 +42,7 @@ use crate::router::{Coordinated, Router};
 use crate::topology::{Locator, Topology};
 use crate::validation::Validator;
 
+pub(crate) use queue::ConflictQueue;
 pub use resolver::{BlockedPart, BlockedParts};
 pub(crate) use running::RunningAttempts;
 pub(crate) use shares::{Extent, check_flat};
@@ -54,6 +56,7 @@ pub(crate) struct TxnService {
     pub topology: Arc<Topology>,
     pub validator: Arc<Validator>,
     pub running: Arc<RunningAttempts>,
+    pub queue: Arc<ConflictQueue>,
     pub blocked: BlockedParts,
     pub tasks: Tasks,
     pub observer: Arc<dyn Observer>,

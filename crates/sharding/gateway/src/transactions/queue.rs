@@ -1,0 +1,159 @@
+//! The order of the conflicting requests that this node coordinates.
+//!
+//! With wait-die alone, all requests for a hot key retry at once, and most log entries belong to
+//! aborted attempts. So a request that has met a conflict queues here, and younger requests for its
+//! keys wait for it. They hold no claims meanwhile, and safety does not depend on this order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_kv as kv;
+use holdfast_model::{ClientId, KeyspaceId};
+use holdfast_runtime::Deadline;
+use tokio::sync::Semaphore;
+
+use super::coordinator::Request;
+use crate::api::SessionTag;
+
+/// Maximum number of queued requests, and of ages that are kept for retries.
+const REQUESTS_MAX: usize = 1_024;
+/// A request stops waiting if no queued request is decided for this long. Those before it may need
+/// a range without a quorum.
+const STALL_MAX: Duration = Duration::from_millis(500);
+/// It also stops at this age, because the decided requests may have other keys.
+const AGE_MAX: Duration = Duration::from_secs(4);
+
+/// The queued requests of a node. The lock is needed because all reactors coordinate.
+#[derive(Default)]
+pub(crate) struct ConflictQueue(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    last_ticket: u64,
+    /// The number of queued requests that were decided.
+    decided: u64,
+    /// By age and ticket.
+    queued: BTreeMap<(u64, u64), Arc<Queued>>,
+    /// The session, number and age of the latest requests that have left undecided.
+    ages: VecDeque<(ClientId, u64, u64)>,
+}
+
+struct Queued {
+    keyspace: KeyspaceId,
+    claims: kv::Claims,
+    /// Closed when the request leaves.
+    presence: Semaphore,
+}
+
+/// The place of one request. Dropping it leaves the queue.
+pub(super) struct Place<'a> {
+    queue: &'a ConflictQueue,
+    request: &'a Request,
+    listed: Option<(u64, Arc<Queued>)>,
+    /// The end of all waiting; `None` once it has been reached.
+    patience: Option<Deadline>,
+    is_decided: bool,
+}
+
+impl ConflictQueue {
+    /// Returns the age of an earlier copy of a request. SDKs send it again after a second, and it
+    /// could starve if that made it the youngest.
+    pub(super) fn age_of(&self, session: Option<SessionTag>) -> Option<u64> {
+        let SessionTag { client, seq, .. } = session?;
+        let state = self.0.lock();
+        state.ages.iter().find(|kept| (kept.0, kept.1) == (client, seq)).map(|kept| kept.2)
+    }
+
+    /// Returns a place for `request`, which is not queued yet.
+    pub(super) fn place<'a>(&'a self, request: &'a Request, now_ms: u64) -> Place<'a> {
+        let age = Duration::from_millis(now_ms.saturating_sub(request.age_ms));
+        let patience = AGE_MAX.checked_sub(age).map(Deadline::after);
+        Place { queue: self, request, listed: None, patience, is_decided: false }
+    }
+}
+
+impl Place<'_> {
+    /// Queues the request, unless it is queued already or the queue is full.
+    pub(super) fn join(&mut self) {
+        let own = self.entry();
+        let mut state = self.queue.0.lock();
+        if self.listed.is_none() && state.queued.len() < REQUESTS_MAX {
+            state.last_ticket += 1;
+            let ticket = state.last_ticket;
+            state.queued.insert((self.request.age_ms, ticket), own.clone());
+            self.listed = Some((ticket, own));
+        }
+    }
+
+    /// Waits for the older queued requests that conflict. Returns false at the request's deadline.
+    pub(super) async fn await_turn(&mut self) -> bool {
+        let deadline = self.request.call.deadline;
+        while let Some(patience) = self.patience
+            && let Some(ahead) = self.ahead()
+        {
+            self.join();
+            let decided = self.queue.0.lock().decided;
+            let end = deadline.min(patience).min(Deadline::after(STALL_MAX));
+            let has_left = end.limit(ahead.presence.acquire()).await.is_ok();
+            if deadline.has_passed() {
+                return false;
+            }
+            if patience.has_passed() || !has_left && self.queue.0.lock().decided == decided {
+                self.patience = None;
+            }
+        }
+        true
+    }
+
+    /// Whether the request still waits for its turn, which limits the number of those that retry.
+    pub(super) fn keeps_order(&self) -> bool {
+        self.listed.is_some() && self.patience.is_some_and(|end| !end.has_passed())
+    }
+
+    /// Lets the younger requests continue.
+    pub(super) fn leave(&mut self) {
+        let Some((ticket, own)) = self.listed.take() else { return };
+        let mut state = self.queue.0.lock();
+        state.queued.remove(&(self.request.age_ms, ticket));
+        if self.is_decided {
+            state.decided += 1;
+        } else if let Some(session) = self.request.session {
+            state.ages.truncate(REQUESTS_MAX - 1);
+            state.ages.push_front((session.client, session.seq, self.request.age_ms));
+        }
+        own.presence.close();
+    }
+
+    /// Leaves the queue after the decision.
+    pub(super) fn finish(mut self) {
+        self.is_decided = true;
+        self.leave();
+    }
+
+    /// Returns the youngest of the older requests that conflict.
+    fn ahead(&self) -> Option<Arc<Queued>> {
+        let rank = (self.request.age_ms, self.listed.as_ref().map_or(u64::MAX, |own| own.0));
+        let older: Vec<_> =
+            self.queue.0.lock().queued.range(..rank).map(|(_, one)| one.clone()).collect();
+        let own = (!older.is_empty()).then(|| self.entry())?;
+        older
+            .into_iter()
+            .rfind(|one| one.keyspace == own.keyspace && one.claims.conflicts(&own.claims))
+    }
+
+    fn entry(&self) -> Arc<Queued> {
+        if let Some((_, own)) = &self.listed {
+            return own.clone();
+        }
+        let claims = kv::Claims::of(&kv::Operation::Txn(self.request.txn.clone()));
+        Arc::new(Queued { keyspace: self.request.keyspace, claims, presence: Semaphore::new(0) })
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
