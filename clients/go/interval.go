@@ -21,7 +21,7 @@ func OpGetRange(start, end string, limit int) Op {
 func OpGetPrefix(prefix string, limit int) Op { return OpGetRange(prefix, prefixEnd(prefix), limit) }
 
 // OpDeleteRange deletes the keys from start up to but excluding end in a transaction. An empty end
-// means no upper bound. With more than 100,000 keys, the transaction fails with [ErrTooLarge].
+// means no upper bound. With more than 100,000 keys, the transaction fails with [ErrInvalid].
 func OpDeleteRange(start, end string) Op {
 	return Op{kind: opDeleteRange, key: cmp.Or(start, lowestKey), end: end}
 }
@@ -36,7 +36,7 @@ func OpDeletePrefix(prefix string) Op {
 }
 
 // DeletePrefixAtomic deletes all keys that start with prefix in one transaction, and returns their
-// number. With more than 100,000 keys, it fails with [ErrTooLarge] and deletes nothing.
+// number. With more than 100,000 keys, it fails with [ErrInvalid] and deletes nothing.
 func (c *Client) DeletePrefixAtomic(ctx context.Context, prefix string) (uint64, error) {
 	details, err := c.TxnDetailed(ctx, Txn{Then: []Op{OpDeletePrefix(prefix)}})
 	if err != nil {

@@ -251,7 +251,7 @@ class Client:
 
         By default, this is not atomic, and is not retried once it may have run. After
         `OutcomeUnknown`, some of the keys may remain. With `atomic`, it is one transaction, which
-        raises `TooLarge` and deletes nothing if there are more than 100,000 keys.
+        raises `Invalid` and deletes nothing if there are more than 100,000 keys.
         """
         if atomic:
             return self.txn(success=[DeletePrefix(prefix)], timeout=timeout).results[0].count

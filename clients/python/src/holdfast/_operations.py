@@ -72,7 +72,7 @@ class GetPrefix:
 class DeleteRange:
     """Deletes the keys from `start` up to but excluding `end`, in a transaction.
 
-    An empty `end` means no upper bound. With more than 100,000 keys, it raises `TooLarge`.
+    An empty `end` means no upper bound. With more than 100,000 keys, it raises `Invalid`.
     """
 
     start: Data
