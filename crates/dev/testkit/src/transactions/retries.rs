@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// The number of times that a session is opened for one transaction.
 const OPENS_MAX: usize = 4;
 /// The percentage of transactions before which the session ends at the home.
-const ENDED_PERCENT: u8 = 15;
+const ENDED_PERCENT: u8 = 30;
 
 /// A session, and the node that its requests go to.
 struct Session<'a> {

@@ -28,7 +28,10 @@ fn run_random(seed: u64) {
 
 test_seeds! {
     transactions_across_ranges_are_serializable, run_transactions:
-    seed_1 seed_2 seed_3 seed_4
+    // With splits, and with splits and backups.
+    seed_2025 seed_2028
+    // With a lost majority.
+    seed_2594
 }
 
 /// `make transactions` runs more seeds.

@@ -94,7 +94,11 @@ impl Evidence {
             let planned = plan.ranges.iter().find(|planned| planned.range == range);
             let is_kept = self.is_kept(plan, range, key, *revision);
             let found = revision_of(cluster, range, key)?;
-            if found != Some(*revision) && (is_kept || found.is_some()) {
+            // The survivor may have logged a write as an isolated leader, before the lost nodes
+            // acknowledged its retry at another revision. Logs are not read during a split.
+            let may_differ = self.splitting.is_some()
+                || self.newest.get(&range).is_some_and(|(_, keys)| keys.contains(key));
+            if found != Some(*revision) && (is_kept || (found.is_some() && !may_differ)) {
                 return Err(Violation(format!("{key} of {revision:?} is {found:?}: {planned:?}")));
             }
             lost += usize::from(found.is_none());

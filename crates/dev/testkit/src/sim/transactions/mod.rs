@@ -79,7 +79,7 @@ impl Options {
         }
         let ranges_min = match options.splits {
             Some(Splitting::Under(_)) => 1,
-            Some(_) => 1 + u32::from(random.chance(75)),
+            Some(_) => 2,
             None => 2 << random.below(2),
         };
         Self {

@@ -9,9 +9,10 @@ use std::time::Duration;
 use holdfast_env::sim::Random;
 
 /// The percentages of passes at which a point stalls. Each run draws one for each point.
-const PERCENTS: [u8; 4] = [0, 0, 10, 30];
-/// The percentage at the points of reads and cuts, whose stalls keep no key claimed.
-const READ_PERCENT: u8 = 30;
+const PERCENTS: [u8; 4] = [0, 0, 5, 30];
+/// The words of the points at which most anomalies arise, and their percentage in every run.
+const CRITICAL: [&str; 3] = ["all votes", "read", "cut"];
+const CRITICAL_PERCENT: u8 = 30;
 /// The limits of a stall in milliseconds. The last one exceeds an election and the wait for a vote.
 const LIMITS_MS: [u64; 8] = [50, 50, 150, 150, 150, 500, 500, 2_500];
 /// The words by which the points of transactions are recognized.
@@ -34,8 +35,8 @@ impl Stalls {
         let Self { random, percents } = self;
         let drawn = || PERCENTS[random.below(PERCENTS.len() as u64) as usize];
         let percent = *percents.entry(point).or_insert_with(drawn);
-        let is_of_reads = point.contains("read") || point.contains("cut");
-        let percent = if is_of_reads { READ_PERCENT } else { percent };
+        let is_critical = CRITICAL.iter().any(|word| point.contains(word));
+        let percent = if is_critical { CRITICAL_PERCENT } else { percent };
         let limit_ms = LIMITS_MS[random.below(LIMITS_MS.len() as u64) as usize];
         random.chance(percent).then(|| Duration::from_millis(1 + random.below(limit_ms)))
     }
