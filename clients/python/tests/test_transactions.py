@@ -225,3 +225,11 @@ def test_revision_for_an_untagged_prefix_is_logged_once(
         fake.streams.append([kv.WatchResponse(created=True)])
         client.watch(prefix=prefix, from_revision=1).close()
         assert caplog.text.count("deprecated") == warnings
+
+
+def test_transact_rejects_an_async_function(client: Client) -> None:
+    async def write(tx: Transaction) -> None:
+        tx.put("a", "1")
+
+    with pytest.raises(holdfast.Invalid, match="must not be async"):
+        client.transact(write).close()

@@ -1,6 +1,7 @@
 """Optimistic transactions: a function that runs again if a key that it has read changes."""
 
 import dataclasses
+import inspect
 import random
 import re
 from collections.abc import Callable, Iterable, Sequence
@@ -12,7 +13,7 @@ from ._context import Context
 from ._lease import Lease
 from ._operations import Compare, Delete, Get, Increment, Put, Step
 from ._types import Data, Result
-from .errors import Closed, Deadline, NotANumber
+from .errors import Closed, Deadline, Invalid, NotANumber
 
 T = TypeVar("T")
 
@@ -127,6 +128,9 @@ def run(context: Context, function: Callable[[Transaction], T], timeout: float |
         transaction = Transaction(context, deadline)
         try:
             result = function(transaction)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise Invalid("the function must not be async; nothing was written")
             transaction._commit()
             return result
         except Exception:
