@@ -33,7 +33,7 @@ use crate::restores::patiently;
 /// The prefix of every key. No other client may use it.
 pub(crate) const PREFIX: &str = "x/";
 /// The numbers of operations, and of unknown outcomes, after which the next table is used.
-const OPERATIONS_MAX: usize = 150;
+const OPERATIONS_MAX: usize = 60;
 const UNKNOWN_MAX: usize = 2;
 /// The deadline of requests in a calm cluster.
 const CALM_DEADLINE: Duration = Duration::from_secs(10);
