@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_kv::command::Mark;
-use holdfast_kv::{Command, Outcome};
+use holdfast_kv::{Command, Outcome, Reader};
 use holdfast_model::{Revision, Span, Term};
 use holdfast_runtime::Deadline;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -40,6 +40,10 @@ pub struct PendingMark {
     term: Term,
     claim: Arc<Claim>,
     outcome: oneshot::Receiver<Result<Committed, ProposeError>>,
+    /// Closes when all earlier commands are applied, or the mark has failed.
+    settled: oneshot::Receiver<()>,
+    /// Range time after those commands, if [`PendingMark::settle`] has waited for them.
+    settled_ms: Option<u64>,
 }
 
 /// The place of a cut in one range.
@@ -47,7 +51,7 @@ pub struct PendingMark {
 pub struct Marked {
     /// The revision of the range at the mark.
     pub revision: Revision,
-    /// Range time at the mark, milliseconds.
+    /// Range time at the mark, or just before it after [`PendingMark::settle`], milliseconds.
     pub clock_ms: u64,
     /// The span of the range at the mark.
     pub span: Span,
@@ -78,6 +82,7 @@ pub enum MarkError {
 pub(super) struct ClosedGate {
     is_open: watch::Receiver<bool>,
     held_until: Deadline,
+    unsettled: oneshot::Sender<()>,
 }
 
 impl Gate {
@@ -107,7 +112,9 @@ impl Replica {
         }
         let claim = Arc::new(Claim::default());
         let (sender, outcome) = oneshot::channel();
-        let closed = ClosedGate { is_open: gate.is_open.subscribe(), held_until: gate.held_until };
+        let (unsettled, settled) = oneshot::channel();
+        let is_open = gate.is_open.subscribe();
+        let closed = ClosedGate { is_open, held_until: gate.held_until, unsettled };
         let proposal = Proposal {
             command: Command::single(mark).to_bytes(),
             keys_removed: 0,
@@ -120,11 +127,20 @@ impl Replica {
         };
         let queued = self.inner.proposer.queue.send(Box::new(proposal)).await;
         queued.map_err(|_| MarkError::LeaderChanged)?;
-        Ok(PendingMark { term: leader.term, claim, outcome })
+        Ok(PendingMark { term: leader.term, claim, outcome, settled, settled_ms: None })
     }
 }
 
 impl PendingMark {
+    /// Waits until the commands before the mark are applied to `reader`. From then until the gate
+    /// opens, reads see exactly the state that the mark reports: keys expire only through entries.
+    pub async fn settle(&mut self, reader: &Reader) {
+        if self.settled_ms.is_none() {
+            let _ = (&mut self.settled).await;
+            self.settled_ms = Some(reader.point().clock_ms);
+        }
+    }
+
     /// Waits until the mark is committed and applied.
     ///
     /// # Errors
@@ -142,6 +158,7 @@ impl PendingMark {
                 "an unfinished transaction uses a key that has expired".into(),
             )),
             Some(Outcome::Marked { revision, clock_ms, span, parts, decisions, .. }) => {
+                let clock_ms = self.settled_ms.unwrap_or(clock_ms);
                 Ok(Marked { revision, clock_ms, span, parts, decisions })
             }
             Some(Outcome::Refused(refusal)) => Err(MarkError::Failed(refusal.to_string())),
@@ -157,25 +174,32 @@ impl Drop for PendingMark {
 }
 
 impl ClosedGate {
-    /// Waits until the gate opens.
+    /// Waits until the gate opens. `earlier` finishes when no entry is in flight.
     ///
     /// # Errors
     /// The mark must not be appended: the gate was dropped, or the hold has ended and another
     /// command waits. That command has been taken from `behind`, and is returned. A range without
     /// writers therefore stays in its cut, however late the gate opens.
     pub(super) async fn pass(
-        mut self: Box<Self>,
+        self: Box<Self>,
+        earlier: impl Future<Output = ()>,
         behind: &mut mpsc::Receiver<Box<Proposal>>,
     ) -> Result<(), Option<Box<Proposal>>> {
-        let held_until = self.held_until;
+        let Self { mut is_open, held_until, unsettled } = *self;
+        let settling = async {
+            earlier.await;
+            drop(unsettled);
+            std::future::pending().await
+        };
         let overdue = async {
             held_until.wait().await;
             behind.recv().await
         };
         tokio::select! {
             biased;
-            opened = self.is_open.wait_for(|is_open| *is_open) => opened.map(drop).or(Err(None)),
+            opened = is_open.wait_for(|is_open| *is_open) => opened.map(drop).or(Err(None)),
             next = overdue => Err(next),
+            never = settling => never,
         }
     }
 }

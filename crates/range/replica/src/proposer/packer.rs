@@ -58,6 +58,12 @@ impl Flight {
         self.entries.load(Ordering::Acquire) >= entries
     }
 
+    async fn until_empty(&self) {
+        while self.has(1) {
+            self.landed.notified().await;
+        }
+    }
+
     fn take_off(self: &Arc<Self>) -> Airborne {
         self.entries.fetch_add(1, Ordering::AcqRel);
         Airborne(self.clone())
@@ -181,7 +187,8 @@ impl Packer {
                 },
             };
             if let Some(gate) = first.gate.take()
-                && let Err(next) = Box::pin(gate.pass(&mut self.proposals)).await
+                && let Err(next) =
+                    Box::pin(gate.pass(self.flight.until_empty(), &mut self.proposals)).await
             {
                 self.carried = next;
                 answer_all([first.answer], &ProposeError::Deadline);

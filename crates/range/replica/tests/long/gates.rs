@@ -47,6 +47,32 @@ async fn closed_gate_holds_back_writes_but_not_reads_and_the_mark_comes_first() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_settled_mark_reports_the_state_that_reads_saw_before_the_open() {
+    for settles in [false, true] {
+        let cluster = Cluster::start_tuned(3, elect_late).await;
+        cluster.put("before", "value").await;
+        let leader = cluster.leader().await;
+        let reader = leader.replica.reader();
+        cluster.isolate(leader.id(), true);
+        let _in_flight = write(leader, "earlier");
+        sleep(Duration::from_millis(5)).await;
+        let gate = Gate::new(LONG);
+        let mut mark = close(leader, &gate).await;
+        cluster.isolate(leader.id(), false);
+        if settles {
+            mark.settle(reader).await;
+        }
+        let seen = reader.point();
+        cluster.pass(MOMENT).await;
+        gate.open();
+        let marked = mark.committed(deadline()).await.unwrap();
+        assert_eq!(marked.revision == seen.revision, settles);
+        assert_eq!(marked.clock_ms == seen.clock_ms, settles);
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn mark_keeps_its_place_while_the_packer_waits_for_its_pipeline() {
     let cluster = Cluster::start_tuned(3, elect_late).await;
     let leader = cluster.leader().await;

@@ -46,6 +46,16 @@ pub(super) struct Coordinator {
     turn: Mutex<Carried>,
 }
 
+/// The use of a cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The cut contains the causes of each of its writes, and has the current range times.
+    Backup,
+    /// The cut is the state that reads saw at one instant. Writers pause for longer, since all
+    /// ranges apply their earlier commands before a gate opens.
+    Scan,
+}
+
 /// The state that carries over from one attempt to the next.
 #[derive(Debug, Default)]
 struct Carried {
@@ -57,6 +67,7 @@ struct Carried {
 /// The progress of one request.
 struct Job<'a> {
     request: &'a v1::CutRequest,
+    purpose: Purpose,
     deadline: Deadline,
     failures: u32,
     /// The number of attempts that found a split in progress, and whether the last one did.
@@ -113,11 +124,13 @@ impl Coordinator {
     pub(super) async fn cut(
         &self,
         request: &v1::CutRequest,
+        purpose: Purpose,
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let _place = self.places.try_acquire().map_err(|_| overloaded())?;
         let mut job = Job {
             request,
+            purpose,
             deadline,
             failures: 0,
             split_waits: 0,
@@ -164,7 +177,10 @@ impl Coordinator {
         let current = current.map_err(|_| system_unavailable())?.point.revision;
         let records = self.records_at(system, current, job).await?;
         let planned = Scope::of(&records, names)?;
-        let keep_ms = self.keep_ms(job.request, &records);
+        let keep_ms = match job.purpose {
+            Purpose::Backup => self.keep_ms(job.request, &records),
+            Purpose::Scan => 0,
+        };
         let marks = self.mark(&planned, keep_ms, job, &mut carried.hold).await?;
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
@@ -216,7 +232,11 @@ impl Coordinator {
         let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
         let leaders = self.steps.prepare(scope, prepare, job.step()).await;
         let assignment = leaders.assignment();
-        let held = hold.for_attempt(leaders.round_trip);
+        let mut held = hold.for_attempt(leaders.round_trip);
+        if job.purpose == Purpose::Scan {
+            // Like a drain, it has to wait for commits.
+            held = held.max(hold.for_drain());
+        }
         let complete = scope.check_leaders(|id| leaders.state(id)).and_then(|()| {
             scope.check_splits(|id| leaders.state(id)).inspect_err(|_| job.waits_for_split = true)
         });
@@ -249,6 +269,12 @@ impl Coordinator {
         }
         scope.check_step(&opened.failures)?;
         scope.check_transactions(&opened.ranges).inspect_err(|_| hold.note_undrained())?;
+        // Only a leader that took the first step is known to have applied all earlier terms.
+        let is_new =
+            |now: &CutRange| leaders.state(now.range_id).is_none_or(|it| it.term != now.term);
+        if job.purpose == Purpose::Scan && opened.ranges.iter().any(is_new) {
+            return Err(ApiError::NotReady("a leader changed during the cut".into()));
+        }
         let wall_ms = millis(wall);
         Ok(Marks { id: cut_id, wall_ms, ranges: opened.ranges })
     }

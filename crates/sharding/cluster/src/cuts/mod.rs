@@ -29,7 +29,7 @@ use holdfast_wire::peer::v1::cut_step_request::Step;
 use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 use holdfast_wire::v1;
 
-use self::coordinator::Coordinator;
+use self::coordinator::{Coordinator, Purpose};
 use self::pace::before;
 use self::participant::Participant;
 use self::sharing::SharedCuts;
@@ -134,11 +134,13 @@ impl Cuts {
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         match request {
-            Step::Coordinate(request) => self.coordinator.cut(request, deadline).await,
+            Step::Coordinate(request) => {
+                self.coordinator.cut(request, Purpose::Backup, deadline).await
+            }
             Step::Share(keyspace) if self.system_leader() == Some(self.own.id()) => {
                 let request =
                     v1::CutRequest { keyspaces: vec![keyspace.clone()], ..<_>::default() };
-                let take = Box::pin(self.coordinator.cut(&request, deadline));
+                let take = Box::pin(self.coordinator.cut(&request, Purpose::Scan, deadline));
                 self.shared.next(keyspace, deadline, take).await
             }
             _ => Ok(None),

@@ -154,6 +154,15 @@ impl Participant {
                 }
             }
         }
+        // A cut that keeps nothing is for snapshot scans.
+        for (range, mark) in closed.marks.iter_mut().filter(|_| close.keep_ms == 0) {
+            if let Some(hosted) = hosted.get(range)
+                && deadline.limit(mark.settle(hosted.replica.reader())).await.is_err()
+            {
+                response.failures.push(failure(*range, &MarkError::TimedOut));
+                return response;
+            }
+        }
         let listed = |(range, _): &(RangeId, _)| CutRange { range_id: range.0, ..<_>::default() };
         response.ranges = closed.marks.iter().map(listed).collect();
         if let Some((_, slot)) = self.cuts.lock().iter_mut().find(|(id, _)| *id == close.cut_id) {
@@ -195,6 +204,7 @@ impl Participant {
                         data_bytes: hosted.data_bytes(),
                     };
                     response.ranges.push(CutRange {
+                        term: hosted.replica.leader().term.0,
                         span: Some(span),
                         parts: marked.parts,
                         decisions: marked.decisions,
