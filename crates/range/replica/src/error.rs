@@ -112,6 +112,9 @@ pub enum ProposeError {
     /// Not executed: this attempt of a transaction has to be aborted in favour of another request.
     #[error("the transaction gave way to another request")]
     GaveWay,
+    /// Not executed: the command has waited for a claim, and then failed the check of its caller.
+    #[error("the request must be authorized again after waiting for a transaction")]
+    Outdated,
     /// The command may have been carried out, or may still be. Retry only in a session.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),

@@ -49,7 +49,7 @@ mod status;
 mod unapplied;
 
 pub use admission::{Admission, Permit};
-pub use contention::{ClaimWait, DecisionHold, Waited};
+pub use contention::{ClaimWait, DecisionHold, Recheck, Waited};
 pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{Force, highest_term};

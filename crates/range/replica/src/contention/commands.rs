@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_env::{defect, sometimes};
 use holdfast_kv::command::{Attempt, Finish};
 use holdfast_kv::{Claims, Command, Operation, Outcome, Refusal};
-use holdfast_runtime::{Deadline, stall_point};
+use holdfast_runtime::{BoxFuture, Deadline, stall_point};
 
 use super::waiter::{Interruption, RECHECK, Waiter};
 use super::{Activity, Queued, State, Ticket};
@@ -20,6 +20,9 @@ use crate::replica::Inner;
 const ABORTED_MAX: usize = 256;
 
 type Result<T> = std::result::Result<T, ProposeError>;
+
+/// Checks whether a command that has waited for a claim is still permitted.
+pub type Recheck<'a> = dyn Fn(&Command) -> BoxFuture<'a, bool> + Sync + 'a;
 
 /// The effects of claims on a command.
 #[derive(Debug, Default)]
@@ -52,6 +55,7 @@ impl Inner {
         command: &Command,
         deadline: Deadline,
         waited: &mut Waited,
+        recheck: &Recheck<'_>,
     ) -> Result<Committed> {
         use Operation::{Decide, Finish, Prepare};
         if !self.health.is_good() {
@@ -67,7 +71,7 @@ impl Inner {
             }
             refused = Some(Box::new(committed));
         }
-        Box::pin(self.contend(command, refused, deadline, waited)).await
+        Box::pin(self.contend(command, refused, deadline, waited, recheck)).await
     }
 
     async fn contend(
@@ -76,6 +80,7 @@ impl Inner {
         refused: Option<Box<Committed>>,
         deadline: Deadline,
         waited: &mut Waited,
+        recheck: &Recheck<'_>,
     ) -> Result<Committed> {
         let mut waiter = Waiter::new(self, deadline);
         let result = match operations(command).next() {
@@ -87,18 +92,27 @@ impl Inner {
             Some(operation @ Operation::Prepare(prepare)) => {
                 stall_point("leader proposes a prepare").await;
                 let step = (operation, prepare.attempt);
-                let voted = self.propose_step(command, step, &mut waiter, deadline).await;
+                let voted = self.propose_step(command, step, &mut waiter, deadline, recheck).await;
                 waiter.in_turn(stall_point("leader returns a vote")).await;
                 voted
             }
             Some(operation @ Operation::Decide(decide)) => {
-                self.propose_step(command, (operation, decide.attempt), &mut waiter, deadline).await
+                self.propose_step(
+                    command,
+                    (operation, decide.attempt),
+                    &mut waiter,
+                    deadline,
+                    recheck,
+                )
+                .await
             }
             _ => {
                 let mut write = Unfinished { rest: Cow::Borrowed(command), committed: None };
                 let holder = refused.and_then(|committed| write.add(*committed));
-                let error =
-                    self.propose_write(&mut write, holder, &mut waiter, deadline).await.err();
+                let error = self
+                    .propose_write(&mut write, holder, &mut waiter, deadline, recheck)
+                    .await
+                    .err();
                 waited.error = error.clone().map(Box::new);
                 write.committed.ok_or(error.unwrap_or(ProposeError::Claimed))
             }
@@ -114,6 +128,7 @@ impl Inner {
         mut holder: Option<u64>,
         waiter: &mut Waiter<'_>,
         deadline: Deadline,
+        recheck: &Recheck<'_>,
     ) -> Result<()> {
         // Only apply knows whether this is a retry, whose result needs no claim to end.
         let mut may_be_retry = holder.is_none() && write.rest.session.is_some();
@@ -132,6 +147,9 @@ impl Inner {
                 }
             }
             may_be_retry = false;
+            if !recheck(&write.rest).await {
+                return Err(ProposeError::Outdated);
+            }
             let committed = waiter.in_turn(self.proposer.submit(&write.rest, deadline)).await?;
             holder = write.add(committed);
             if holder.is_none() {
@@ -147,6 +165,7 @@ impl Inner {
         (operation, attempt): (&Operation, Attempt),
         waiter: &mut Waiter<'_>,
         deadline: Deadline,
+        recheck: &Recheck<'_>,
     ) -> Result<Committed> {
         let contention = &self.progress.contention;
         let claims = Arc::new(Claims::of(operation));
@@ -175,6 +194,9 @@ impl Inner {
             let is_aborted = || contention.state.lock().aborted.contains(&attempt.id);
             if !self.await_turn(waiter, is_aborted).await? {
                 return Err(ProposeError::GaveWay);
+            }
+            if !recheck(command).await {
+                return Err(ProposeError::Outdated);
             }
         }
     }

@@ -23,7 +23,7 @@ use holdfast_kv::{Claims, Reader};
 use holdfast_runtime::Deadline;
 use tokio::sync::{Notify, Semaphore};
 
-pub use self::commands::Waited;
+pub use self::commands::{Recheck, Waited};
 pub use self::holds::DecisionHold;
 pub use self::reads::ClaimWait;
 

@@ -21,7 +21,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::admission::Admission;
-use crate::contention::Waited;
+use crate::contention::{Recheck, Waited};
 use crate::elections;
 #[cfg(doc)]
 use crate::error::Error;
@@ -130,14 +130,15 @@ impl Replica {
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
         Box::pin(async move {
             let mut waited = Waited::default();
-            let committed = self.inner.propose(command, deadline, &mut waited).await?;
+            let always: &Recheck<'static> = &|_| Box::pin(async { true });
+            let committed = self.inner.propose(command, deadline, &mut waited, always).await?;
             let partial = ProposeError::Unknown("only some items of the command were executed");
             waited.error.map_or(Ok(committed), |_| Err(partial))
         })
     }
 
     /// Like [`Replica::propose`], but succeeds if any item was executed. `waited` then has the
-    /// error of the others.
+    /// error of the others. Items that have waited for a claim must pass `recheck`.
     ///
     /// # Errors
     /// Those of [`Replica::propose`].
@@ -146,8 +147,9 @@ impl Replica {
         command: &'a Command,
         deadline: Deadline,
         waited: &'a mut Waited,
+        recheck: &'a Recheck<'_>,
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
-        Box::pin(self.inner.propose(command, deadline, waited))
+        Box::pin(self.inner.propose(command, deadline, waited, recheck))
     }
 
     /// Begins a watch on this replica's applied state.

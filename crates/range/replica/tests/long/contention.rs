@@ -9,7 +9,7 @@ use holdfast_kv::command::{
 };
 use holdfast_kv::{Claims, Command, Outcome, ReadPoint, Refusal};
 use holdfast_model::{ClientId, History, KeyspaceId, LeaseId, RangeEpoch, Span, position};
-use holdfast_replica::{ClaimWait, Committed, ProposeError, ReadError, Waited};
+use holdfast_replica::{ClaimWait, Committed, ProposeError, ReadError, Recheck, Waited};
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
 
 use crate::cluster::{Cluster, Node, RANGE, deadline, elect_late, put, put_operation};
@@ -123,7 +123,9 @@ async fn batch_keeps_its_order_per_key_and_times_out_per_item() {
     let items = [("a", "1"), ("b", "1"), ("c", "1"), ("b", "2")];
     let batch = Command::batch(items.map(|(key, value)| put_operation(key, value)));
     let mut waited = Waited::default();
-    let proposed = leader.replica.propose_items(&batch, Deadline::after(SECOND), &mut waited);
+    let always: &Recheck<'_> = &|_| Box::pin(async { true });
+    let proposed =
+        leader.replica.propose_items(&batch, Deadline::after(SECOND), &mut waited, always);
     let abort = async {
         sleep(MOMENT).await;
         cluster.propose(&finish(6, None)).await
@@ -136,6 +138,28 @@ async fn batch_keeps_its_order_per_key_and_times_out_per_item() {
     sleep(MOMENT).await;
     assert_eq!((leader.peek("a"), leader.peek("b")), (None, Some("2".into())));
     cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_is_checked_against_the_state_after_its_wait() {
+    for command in [put("a", "later"), prepare(1, "a")] {
+        let cluster = claimed().await;
+        let leader = cluster.leader().await;
+        let reader = leader.replica.reader();
+        let before = reader.point().revision;
+        let is_unchanged: &Recheck<'_> =
+            &|_| Box::pin(std::future::ready(reader.point().revision == before));
+        let mut waited = Waited::default();
+        let proposed =
+            leader.replica.propose_items(&command, deadline(), &mut waited, is_unchanged);
+        let commit = async {
+            sleep(MOMENT).await;
+            cluster.propose(&finish(5, Some(true))).await
+        };
+        assert_eq!(tokio::join!(proposed, commit).0, Err(ProposeError::Outdated));
+        assert_eq!((leader.peek("a"), reader.has_parts()), (Some("shared".into()), false));
+        cluster.end().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

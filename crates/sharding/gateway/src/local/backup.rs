@@ -99,7 +99,7 @@ impl Executor {
                 return Err(ApiError::FailedPrecondition(text.into()));
             }
         }
-        self.propose_or_renew(replica, command, deadline).await
+        self.propose_or_renew(replica, who, command, deadline).await
     }
 
     /// Waits until `replica` has applied everything that was acknowledged before.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_model::{LeaseId, RangeEpoch, RangeId};
-use holdfast_replica::{ProposeError, Replica, Waited, ends_transactions};
+use holdfast_replica::{ProposeError, Recheck, Replica, Waited, ends_transactions};
 use holdfast_runtime::Deadline;
 
 use super::backup::is_fill;
@@ -50,7 +50,7 @@ impl Executor {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
             let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
             judged += 1;
-            let mut proposed = self.propose_or_renew(replica, command, deadline).await?;
+            let mut proposed = self.propose_or_renew(replica, who, command, deadline).await?;
             if judged >= JUDGED_MAX || !proposed.is_outdated() {
                 self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
                 if let Some(budget) = &budget {
@@ -64,18 +64,31 @@ impl Executor {
     pub(super) async fn propose_or_renew(
         &self,
         replica: &Replica,
+        who: &Identity,
         command: &kv::Command,
         deadline: Deadline,
     ) -> Result<Proposed, ApiError> {
         if let Some(leases) = renewals_of(command) {
             return self.renew(replica, leases, deadline).await;
         }
+        // The transaction for which a command waits may attach keys to its lease.
+        let recheck: &Recheck<'_> = &move |rest| {
+            let mut rest = rest.clone();
+            Box::pin(async move {
+                is_fill(&rest)
+                    || self
+                        .authorizer
+                        .allow_command(replica, who, &mut rest, deadline)
+                        .await
+                        .is_ok()
+            })
+        };
         let mut waited = Waited::default();
-        let mut proposed = replica.propose_items(command, deadline, &mut waited).await;
+        let mut proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         let range = replica.options().range;
         if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
             // A deletion makes room at once, not only when sizes are compared again.
-            proposed = replica.propose_items(command, deadline, &mut waited).await;
+            proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         }
         self.note_wait(waited.time);
         let result = |outcome| match (&waited.error, outcome) {
@@ -149,6 +162,8 @@ impl Executor {
             },
             ProposeError::Claimed => claimed(range),
             ProposeError::GaveWay => ApiError::GaveWay,
+            // The retry is authorized from the start, and reports the reason.
+            ProposeError::Outdated => ApiError::NotReady(error.to_string()),
             ProposeError::Suspended => ApiError::Suspended,
             ProposeError::Stopped => stopped(range),
         }
