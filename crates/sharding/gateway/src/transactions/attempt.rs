@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use futures_util::stream::{FuturesUnordered, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
 use holdfast_kv::command::{Attempt, Decide, Finish, Prepare, Vote};
 use holdfast_model::{KeyspaceId, RangeEpoch, RangeId};
 use holdfast_runtime::{Deadline, sleep, stall_point};
+use prost::Message;
 use tokio::sync::oneshot::Sender;
 
 use super::coordinator::Request;
@@ -26,6 +27,9 @@ const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 /// Pause before such a `Finish` is sent again.
 const FINISH_PAUSE: Duration = Duration::from_millis(50);
+/// Approximate limit on the bytes of an attempt's `Prepare`s in flight. Only wide intervals reach
+/// it, because every range gets a copy of their bounds.
+const PREPARING_BYTES_MAX: usize = 32 << 20;
 
 /// An attempt with its shares.
 pub(super) struct Plan {
@@ -78,9 +82,12 @@ impl TxnService {
         listed: Listed,
         report: Sender<Result<Decided, Failure>>,
     ) {
-        // Not in order, so that the first failure ends the wait.
-        let votes: FuturesUnordered<_> =
+        let bytes: usize = plan.parts.iter().map(|part| part.share.encoded_len()).sum();
+        let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
+        let votes: Vec<_> =
             plan.parts.iter().map(|part| self.prepare(&request, &plan, part)).collect();
+        // Not in order, so that the first failure ends the wait.
+        let votes = stream::iter(votes).buffer_unordered(at_once.max(1));
         let (result, refused_by) = match votes.try_collect().await {
             Ok(votes) => (self.decide(&request, &plan, votes).await, None),
             Err((failure, refused_by)) => (Err(failure), refused_by),
