@@ -2,6 +2,7 @@
 
 use holdfast_wire::v1;
 
+use crate::attempts::Attempts;
 use crate::call::{Answer, Ended, Kind, Limit, Plan, Prefer, Target};
 use crate::client::Client;
 use crate::error::Error;
@@ -13,6 +14,11 @@ pub(crate) const SESSIONS_MAX: usize = 3;
 /// A request that can carry the session tag by which a range recognises it.
 pub(crate) trait Tagged: prost::Message {
     fn set_session(&mut self, tag: v1::SessionTag);
+
+    /// Whether it can take seconds, and would begin from the start if it were sent again.
+    fn is_slow(&self) -> bool {
+        false
+    }
 }
 
 macro_rules! tagged {
@@ -25,7 +31,7 @@ macro_rules! tagged {
     };
 }
 
-tagged!(PutRequest, DeleteRequest, IncrementRequest, TxnRequest);
+tagged!(PutRequest, DeleteRequest, IncrementRequest);
 tagged!(LeaseGrantRequest, LeaseRevokeRequest);
 
 impl Client {
@@ -53,10 +59,14 @@ impl Client {
             let numbered = self.inner.number_at(&self.keyspace, target, 1, limit).await?;
             let Some((_, mut ticket)) = numbered else { break };
             request.set_session(ticket.tag());
-            match self.inner.call(method, &request, plan).await {
-                Ok(answer) => {
+            let mut attempts = Attempts::new(&plan);
+            if request.is_slow() {
+                attempts = attempts.beginning_with(limit.total / 2);
+            }
+            match self.inner.attempt(method, &request, target, &mut attempts).await {
+                Ok(answered) => {
                     ticket.answer();
-                    return Ok(answer);
+                    return Ok(answered.answer);
                 }
                 Err(Ended { error, session_expired: true }) => {
                     self.inner.sessions.expire(ticket.generation());

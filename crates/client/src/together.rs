@@ -31,7 +31,7 @@ impl Client {
         keys: &[Bytes],
     ) -> Result<Option<Vec<Option<Entry>>>, Error> {
         let txn = compares.into_iter().fold(self.txn(), Txn::when);
-        let answer = keys.iter().cloned().map(Operation::get).fold(txn, Txn::then).read().await?;
+        let answer = keys.iter().cloned().map(Operation::get).fold(txn, Txn::then).await?;
         if answer.succeeded && answer.results.len() != keys.len() {
             let text = format!("{} results for {} keys", answer.results.len(), keys.len());
             return Err(Error::Malformed(text));

@@ -8,6 +8,7 @@ use crate::call::{Kind, Plan, Prefer, Target};
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
+use crate::mutate::Tagged;
 use crate::operation::{Compare, Operation, key_of};
 use crate::options::{awaitable, with_deadline};
 use crate::types::{Entry, Origin, ReadPoint};
@@ -123,7 +124,6 @@ impl Txn {
     /// # Errors
     /// See [`Txn::send`].
     pub async fn send_detailed(self) -> Result<TxnDetails, Error> {
-        let is_write = |step: &v1::TxnOperation| !matches!(step.operation, Some(Step::Get(_)));
         let [success, failure]: [Vec<bool>; 2] = [&self.request.success, &self.request.failure]
             .map(|steps| steps.iter().map(is_write).collect());
         let mut response = self.execute().await?;
@@ -140,15 +140,13 @@ impl Txn {
         Ok(TxnDetails { answer: answer_of(response), revisions, points })
     }
 
-    /// Runs the transaction exactly once.
+    /// Runs the transaction exactly once. One without writes can be repeated, and uses no session,
+    /// which a user who may only read cannot open.
     pub(crate) async fn execute(mut self) -> Result<v1::TxnResponse, Error> {
         let home = self.address()?;
-        self.client.mutate(&method::TXN, self.request, home, self.client.limit()).await
-    }
-
-    /// Runs a transaction without writes, which needs no session and can be repeated.
-    pub(crate) async fn read(mut self) -> Result<TxnAnswer, Error> {
-        let home = self.address()?;
+        if self.request.success.iter().chain(&self.request.failure).any(is_write) {
+            return self.client.mutate(&method::TXN, self.request, home, self.client.limit()).await;
+        }
         let plan = Plan {
             target: Target::Position(&self.client.keyspace, home),
             prefer: Prefer::Leader,
@@ -157,7 +155,7 @@ impl Txn {
             waits: false,
         };
         let response = self.client.inner.call(&method::TXN, &self.request, plan).await;
-        response.map(answer_of).map_err(|ended| match ended.error {
+        response.map_err(|ended| match ended.error {
             Error::Unknown(reason) => Error::Unavailable(reason),
             error => error,
         })
@@ -174,6 +172,22 @@ impl Txn {
 }
 
 awaitable!(Txn => TxnAnswer, send);
+
+impl Tagged for v1::TxnRequest {
+    fn set_session(&mut self, tag: v1::SessionTag) {
+        self.session = Some(tag);
+    }
+
+    /// An interval can have many keys, in all ranges.
+    fn is_slow(&self) -> bool {
+        let mut steps = self.success.iter().chain(&self.failure);
+        steps.any(|step| matches!(step.operation, Some(Step::DeleteRange(_) | Step::GetRange(_))))
+    }
+}
+
+fn is_write(step: &v1::TxnOperation) -> bool {
+    !matches!(step.operation, Some(Step::Get(_) | Step::GetRange(_)))
+}
 
 fn answer_of(response: v1::TxnResponse) -> TxnAnswer {
     let result = |result: v1::TxnResult| TxnResult {

@@ -1,7 +1,10 @@
 //! Tests of transactions against earlier servers, conflicts and lost responses.
 
+use std::time::Duration;
+
 use holdfast_client::{Client, Error, Operation, Revision};
 use holdfast_wire::v1;
+use tokio::time::Instant;
 
 use crate::mock::{Call, Cluster, Reply, header};
 
@@ -70,4 +73,25 @@ async fn closure_that_ignores_a_conflict_runs_again_before_anything_is_written()
         _ => None,
     });
     assert_eq!(sent, [(1, (1, false)), (1, (1, false)), (1, (2, true))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_without_writes_opens_no_session() {
+    let (cluster, client) = start(|_| ran(true, &[0])).await;
+    let opened = || cluster.asked(|call| matches!(call, Call::Open(_)).then_some(())).len();
+    let txn = client.txn().then(Operation::get_prefix("a", 0)).or_else(Operation::get("a"));
+    txn.clone().await.unwrap();
+    assert_eq!(opened(), 0);
+    txn.or_else(Operation::delete("b")).await.unwrap();
+    assert_eq!(opened(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn atomic_deletion_is_sent_again_only_after_half_its_deadline() {
+    let (_cluster, client) =
+        start(|before| if before == 0 { Reply::Silence } else { ran(true, &[7]) }).await;
+    let client = client.with_deadline(Duration::from_secs(8)).unwrap();
+    let began = Instant::now();
+    assert_eq!(client.delete_prefix("a").atomic().await, Ok(7));
+    assert!((3..=4).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }

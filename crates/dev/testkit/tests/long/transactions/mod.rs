@@ -14,6 +14,7 @@ mod recovery;
 mod requests;
 mod scene;
 mod sessions;
+mod slow_votes;
 mod snapshots;
 mod splits;
 mod watch_tokens;
