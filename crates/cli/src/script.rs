@@ -113,6 +113,7 @@ fn step(words: &[&str]) -> Result<Operation, String> {
                 "the prefix is empty and matches every key; use `del --all --atomic`".into()
             );
         }
+        ["del-range", "", _] => return Err("START must not be empty".into()),
         ["get-range" | "del-range", _, "", ..] => return Err("END must not be empty".into()),
         ["get-prefix", prefix] => Operation::get_prefix(own(prefix), 0),
         ["get-prefix", prefix, limit] => Operation::get_prefix(own(prefix), number(limit)?),
@@ -207,6 +208,7 @@ mod tests {
             ("put a \"b", "line 1: the closing quote"),
             ("del-prefix \"\"", "line 1: the prefix is empty"),
             ("del-range a \"\"", "line 1: END must not"),
+            ("del-range \"\" a", "line 1: START must not"),
             ("incr a x", "line 1: \"x\" is not a number"),
         ] {
             let error = parse(text).unwrap_err();

@@ -81,6 +81,7 @@ fn read_token(path: &Path) -> Result<Vec<u8>> {
         }
     };
     read.map_err(|error| refused(format!("cannot read {name}: {error}")))?;
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
     // With an empty token, the watch would start now and skip changes.
     let token = BASE64_URL_SAFE_NO_PAD.decode(text.trim_ascii()).ok().filter(|t| !t.is_empty());
     token.ok_or_else(|| refused(format!("{name} has no token; write it with `scan --watch-token`")))

@@ -183,6 +183,10 @@ fn command_line_watches_from_the_token_of_a_scan() {
         run("mset k/a=old k/b=old k/c=old k/{t}=old k/{t}=old", 0)?;
         run("scan k/ --watch-token token", 0)?;
         run("mset k/a=new k/b=new k/c=new k/d=new", 0)?;
+        // As an editor on Windows saves it.
+        let token = std::fs::read_to_string(cluster.folder().join("token"))?;
+        std::fs::write(cluster.folder().join("saved"), format!("\u{feff}{}\r\n", token.trim()))?;
+        run("watch k/ --after saved --limit 1", 0)?;
         let watched = run("watch k/ --after token --limit 4", 0)?;
         ensure!(watched.text().matches("\tnew").count() == 4, "{watched:?}");
         for wrong in ["other/ --after token", "k/ --after missing", "k/ --after /dev/null"] {
