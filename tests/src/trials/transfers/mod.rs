@@ -19,8 +19,8 @@ use bank::{Bank, KEYSPACE};
 const CLIENTS: usize = 64;
 /// Number of clients that share a process of a released SDK.
 const CLIENTS_PER_DRIVER: usize = 16;
-/// Deadline of a transfer in a trial: the default of all SDKs.
-const DEADLINE: Duration = Duration::from_secs(10);
+/// Deadline of a transfer in a trial: the shortest default of the SDKs.
+const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Lets `clients` transfer through `sdks` while one range grows to `ranges` and backups run, and
 /// then while a coordinator is killed. No time is checked.

@@ -19,7 +19,7 @@ use super::shares::PlacedShare;
 use super::{TxnService, is_unavailable, system_call};
 use crate::api::{Answer, ApiError, Call, Header, TxnEvent};
 use crate::router::Coordinated;
-use crate::topology::Locator;
+use crate::topology::{Locator, Part};
 
 /// Time for aborting parts, and the least time for finishing them. The resolver does the rest.
 const CLEANUP_WAIT: Duration = Duration::from_secs(1);
@@ -39,6 +39,9 @@ pub(super) struct Plan {
     pub home: PlacedShare,
     pub parts: Vec<PlacedShare>,
     pub vote_wait: Duration,
+    /// The range at which the previous attempt gave way. It votes before the other parts, which
+    /// would otherwise be stored and aborted for as long as that conflict lasts.
+    pub contested: Option<RangeId>,
 }
 
 /// A transaction that has happened, in this attempt or an earlier one, and has been finished.
@@ -53,8 +56,8 @@ pub(super) struct Decided {
 
 /// The reason why an attempt was not decided.
 pub(super) enum Failure {
-    /// It conflicts with a request that has priority.
-    GaveWay,
+    /// It conflicts with a request that has priority, in this part or at the home.
+    GaveWay(Option<RangeId>),
     /// The shares have to be divided again.
     Split,
     /// The range of this position did not vote in time.
@@ -66,7 +69,7 @@ pub(super) enum Failure {
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
         match error {
-            ApiError::GaveWay => Self::GaveWay,
+            ApiError::GaveWay => Self::GaveWay(None),
             ApiError::Split { .. } => Self::Split,
             error => Self::Final(error),
         }
@@ -82,15 +85,13 @@ impl TxnService {
         listed: Listed,
         report: Sender<Result<Decided, Failure>>,
     ) {
-        let bytes: usize = plan.parts.iter().map(|part| part.share.encoded_len()).sum();
-        let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
-        let votes: Vec<_> =
-            plan.parts.iter().map(|part| self.prepare(&request, &plan, part)).collect();
-        // Not in order, so that the first failure ends the wait.
-        let votes = stream::iter(votes).buffer_unordered(at_once.max(1));
-        let (result, refused_by) = match votes.try_collect().await {
-            Ok(votes) => (self.decide(&request, &plan, votes).await, None),
-            Err((failure, refused_by)) => (Err(failure), refused_by),
+        let mut asked = Vec::new();
+        let result = match self.collect_votes(&request, &plan, &mut asked).await {
+            Ok(votes) => self.decide(&request, &plan, votes).await,
+            Err((failure, refused_by)) => {
+                asked.retain(|part| Some(part.range) != refused_by);
+                Err(failure)
+            }
         };
         listed.stop_running();
         let result = match result {
@@ -99,7 +100,7 @@ impl TxnService {
             }
             result => result,
         };
-        if matches!(result, Err(Failure::GaveWay)) {
+        if matches!(result, Err(Failure::GaveWay(_))) {
             sometimes!(TXN_GAVE_WAY);
             self.observer.transaction(TxnEvent::Conflict);
         } else {
@@ -109,7 +110,7 @@ impl TxnService {
         // A duplicate need not wait: its votes prove that the first attempt's writes are finished.
         let _ = report.send(result);
         if !is_unknown || defect!(ABORT_AFTER_UNKNOWN) {
-            self.abort(&request, &plan, refused_by).await;
+            self.abort(&request, plan.attempt.id, &asked).await;
         }
     }
 
@@ -129,6 +130,33 @@ impl TxnService {
                 Err(_) => sleep(FINISH_PAUSE).await,
             }
         }
+    }
+
+    /// Returns the votes of all parts or the first failure, and lists the parts that were `asked`.
+    async fn collect_votes(
+        &self,
+        request: &Request,
+        plan: &Plan,
+        asked: &mut Vec<Part>,
+    ) -> Result<Vec<Vote>, (Failure, Option<RangeId>)> {
+        let bytes: usize = plan.parts.iter().map(|part| part.share.encoded_len()).sum();
+        let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
+        let mut votes = Vec::new();
+        for is_contested in [true, false] {
+            let mut prepares = Vec::new();
+            for placed in &plan.parts {
+                if is_contested == (Some(placed.part.range) == plan.contested) {
+                    asked.push(placed.part);
+                    prepares.push(self.prepare(request, plan, placed));
+                }
+            }
+            // Not in order, so that the first failure ends the wait.
+            let mut prepares = stream::iter(prepares).buffer_unordered(at_once.max(1));
+            while let Some(vote) = prepares.try_next().await? {
+                votes.push(vote);
+            }
+        }
+        Ok(votes)
     }
 
     /// Returns the vote of a part. A failure names its range if that certainly stored nothing.
@@ -156,6 +184,7 @@ impl TxnService {
             Failure::Final(error) if is_unavailable(&error) => {
                 Err((Failure::NoVote(part.span.start, error), refused_by))
             }
+            Failure::GaveWay(_) => Err((Failure::GaveWay(refused_by), refused_by)),
             failure => Err((failure, refused_by)),
         }
     }
@@ -223,12 +252,12 @@ impl TxnService {
     }
 
     /// Aborts the parts that may be stored.
-    async fn abort(&self, request: &Request, plan: &Plan, refused_by: Option<RangeId>) {
+    async fn abort(&self, request: &Request, attempt: u64, parts: &[Part]) {
         let call = system_call(CLEANUP_WAIT);
         let mut aborts = Vec::new();
-        for placed in plan.parts.iter().filter(|placed| Some(placed.part.range) != refused_by) {
-            let position = placed.part.span.start;
-            let abort = Finish { attempt: plan.attempt.id, position, branch: None };
+        for part in parts {
+            let position = part.span.start;
+            let abort = Finish { attempt, position, branch: None };
             aborts.push(self.execute(&call, request.at(position), abort.into()));
         }
         join_all(aborts).await;

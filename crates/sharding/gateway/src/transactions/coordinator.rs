@@ -26,10 +26,11 @@ const VOTE_WAIT: Duration = Duration::from_secs(1);
 const VOTE_WAIT_PER_MIB: Duration = Duration::from_millis(500);
 /// Added if the request deletes an interval, since a part tries that on up to 100,000 keys.
 const VOTE_WAIT_DELETION: Duration = Duration::from_secs(4);
-/// Longest pause after a conflict, in addition to the backoff.
+/// Growth of the pause with each conflict of a request. It is small, because only the first
+/// request in the queue retries, and the others wait for it.
+const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
+/// Longest pause after a conflict.
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// The backoff of a queued request restarts after this many pauses, since others wait for it.
-const QUEUED_PAUSES: u32 = 3;
 
 /// A transaction at its coordinator.
 pub(super) struct Request {
@@ -127,13 +128,13 @@ impl TxnService {
         let mut vote_wait = first_vote_wait(&request.txn);
         let mut backoff = Backoff::new(deadline);
         let mut may_provide = true;
-        let mut conflicts = 0_u32;
-        let mut place = self.queue.place(request, millis(self.clock.wall()));
+        let (mut conflicts, mut contested) = (0_u32, None);
+        let mut place = self.queue.place(request);
         while place.await_turn().await {
-            let plan = self.plan(request, vote_wait)?;
+            let plan = Plan { contested, ..self.plan(request, vote_wait)? };
             let began = self.clock.monotonic();
-            let result = match conflicts > 0 && is_behind_older(&request.replica, &plan) {
-                true => Err(Failure::GaveWay),
+            let result = match place.is_queued() && is_behind_older(&request.replica, &plan) {
+                true => Err(Failure::GaveWay(contested)),
                 false => self.attempt(request, plan, due).await,
             };
             let cause = match result {
@@ -147,18 +148,18 @@ impl TxnService {
                     continue;
                 }
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::GaveWay) => {
+                Err(Failure::GaveWay(range)) => {
                     place.join();
-                    conflicts += 1;
-                    if !place.keeps_order() {
-                        // Attempts slow down under load, which a fixed rate of retries increases.
-                        let took = self.clock.monotonic().saturating_sub(began);
-                        let pause = took.saturating_mul(conflicts).min(CONFLICT_PAUSE_MAX);
-                        sleep(pause.min(deadline.remaining() / 2)).await;
-                    } else if conflicts.is_multiple_of(QUEUED_PAUSES) {
-                        backoff = Backoff::new(deadline);
+                    (conflicts, contested) = (conflicts + 1, range);
+                    // Attempts slow down under load, which a fixed rate of retries would increase.
+                    let took = self.clock.monotonic().saturating_sub(began);
+                    let longest = (took + CONFLICT_PAUSE_STEP * conflicts).min(CONFLICT_PAUSE_MAX);
+                    let pause = longest * (512 + (self.entropy.u64() % 512) as u32) / 1_024;
+                    if pause >= deadline.remaining() {
+                        break;
                     }
-                    contended()
+                    sleep(pause).await;
+                    continue;
                 }
                 Err(Failure::Split) => {
                     ApiError::Deadline("a range of the transaction is splitting".into())
@@ -177,7 +178,7 @@ impl TxnService {
                 return Err(cause);
             }
         }
-        Err(contended())
+        Err(ApiError::Deadline("other requests are using the transaction's keys".into()))
     }
 
     /// Plans the next attempt, if this replica can still decide it.
@@ -199,7 +200,7 @@ impl TxnService {
         compare_epochs(range, epoch, planned).map_err(|e| self.router.note_refusal(range, e))?;
         // The ID 0 stands for no attempt.
         let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
-        Ok(Plan { attempt, epoch: planned, home, parts, vote_wait })
+        Ok(Plan { attempt, epoch: planned, home, parts, vote_wait, contested: None })
     }
 
     /// Runs one attempt in a task of its own, which continues if the client disconnects.
@@ -221,7 +222,7 @@ impl TxnService {
             }
             .into());
         };
-        if matches!(result, Err(Failure::GaveWay | Failure::Split)) {
+        if matches!(result, Err(Failure::GaveWay(_) | Failure::Split)) {
             // The next attempt would conflict with the parts of this one.
             let _ = request.call.deadline.limit(task).await;
         }
@@ -233,10 +234,6 @@ fn first_vote_wait(txn: &Txn) -> Duration {
     let mib = u32::try_from(txn.encoded_len() >> 20).unwrap_or(u32::MAX);
     let deletes = txn.operations().any(|step| matches!(step, TxnOperation::DeleteRange(_)));
     VOTE_WAIT + VOTE_WAIT_PER_MIB * mib + VOTE_WAIT_DELETION * u32::from(deletes)
-}
-
-fn contended() -> ApiError {
-    ApiError::Deadline("other requests are using the transaction's keys".into())
 }
 
 /// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
@@ -19,11 +20,9 @@ use crate::api::SessionTag;
 
 /// Maximum number of queued requests, and of ages that are kept for retries.
 const REQUESTS_MAX: usize = 1_024;
-/// A request stops waiting if no queued request is decided for this long. Those before it may need
-/// a range without a quorum.
+/// A request makes one attempt out of turn if none of its keys is decided for this long. Those
+/// before it may need a range without a quorum.
 const STALL_MAX: Duration = Duration::from_millis(500);
-/// It also stops at this age, because the decided requests may have other keys.
-const AGE_MAX: Duration = Duration::from_secs(4);
 
 /// The queued requests of a node. The lock is needed because all reactors coordinate.
 #[derive(Default)]
@@ -32,8 +31,6 @@ pub(crate) struct ConflictQueue(Mutex<State>);
 #[derive(Default)]
 struct State {
     last_ticket: u64,
-    /// The number of queued requests that were decided.
-    decided: u64,
     /// By age and ticket.
     queued: BTreeMap<(u64, u64), Arc<Queued>>,
     /// The session, number and age of the latest requests that have left undecided.
@@ -43,6 +40,8 @@ struct State {
 struct Queued {
     keyspace: KeyspaceId,
     claims: kv::Claims,
+    /// Set when a conflicting request is decided.
+    has_advanced: AtomicBool,
     /// Closed when the request leaves.
     presence: Semaphore,
 }
@@ -52,8 +51,6 @@ pub(super) struct Place<'a> {
     queue: &'a ConflictQueue,
     request: &'a Request,
     listed: Option<(u64, Arc<Queued>)>,
-    /// The end of all waiting; `None` once it has been reached.
-    patience: Option<Deadline>,
     is_decided: bool,
 }
 
@@ -67,10 +64,8 @@ impl ConflictQueue {
     }
 
     /// Returns a place for `request`, which is not queued yet.
-    pub(super) fn place<'a>(&'a self, request: &'a Request, now_ms: u64) -> Place<'a> {
-        let age = Duration::from_millis(now_ms.saturating_sub(request.age_ms));
-        let patience = AGE_MAX.checked_sub(age).map(Deadline::after);
-        Place { queue: self, request, listed: None, patience, is_decided: false }
+    pub(super) fn place<'a>(&'a self, request: &'a Request) -> Place<'a> {
+        Place { queue: self, request, listed: None, is_decided: false }
     }
 }
 
@@ -90,26 +85,24 @@ impl Place<'_> {
     /// Waits for the older queued requests that conflict. Returns false at the request's deadline.
     pub(super) async fn await_turn(&mut self) -> bool {
         let deadline = self.request.call.deadline;
-        while let Some(patience) = self.patience
-            && let Some(ahead) = self.ahead()
-        {
+        let mut stall = Deadline::after(STALL_MAX);
+        while let Some(ahead) = self.ahead() {
             self.join();
-            let decided = self.queue.0.lock().decided;
-            let end = deadline.min(patience).min(Deadline::after(STALL_MAX));
-            let has_left = end.limit(ahead.presence.acquire()).await.is_ok();
+            let _ = deadline.min(stall).limit(ahead.presence.acquire()).await;
             if deadline.has_passed() {
                 return false;
             }
-            if patience.has_passed() || !has_left && self.queue.0.lock().decided == decided {
-                self.patience = None;
+            if self.entry().has_advanced.swap(false, Ordering::Relaxed) {
+                stall = Deadline::after(STALL_MAX);
+            } else if stall.has_passed() {
+                break;
             }
         }
         true
     }
 
-    /// Whether the request still waits for its turn, which limits the number of those that retry.
-    pub(super) fn keeps_order(&self) -> bool {
-        self.listed.is_some() && self.patience.is_some_and(|end| !end.has_passed())
+    pub(super) fn is_queued(&self) -> bool {
+        self.listed.is_some()
     }
 
     /// Lets the younger requests continue.
@@ -118,7 +111,9 @@ impl Place<'_> {
         let mut state = self.queue.0.lock();
         state.queued.remove(&(self.request.age_ms, ticket));
         if self.is_decided {
-            state.decided += 1;
+            for other in state.queued.values().filter(|other| other.conflicts(&own)) {
+                other.has_advanced.store(true, Ordering::Relaxed);
+            }
         } else if let Some(session) = self.request.session {
             state.ages.truncate(REQUESTS_MAX - 1);
             state.ages.push_front((session.client, session.seq, self.request.age_ms));
@@ -138,9 +133,7 @@ impl Place<'_> {
         let older: Vec<_> =
             self.queue.0.lock().queued.range(..rank).map(|(_, one)| one.clone()).collect();
         let own = (!older.is_empty()).then(|| self.entry())?;
-        older
-            .into_iter()
-            .rfind(|one| one.keyspace == own.keyspace && one.claims.conflicts(&own.claims))
+        older.into_iter().rfind(|one| one.conflicts(&own))
     }
 
     fn entry(&self) -> Arc<Queued> {
@@ -148,7 +141,18 @@ impl Place<'_> {
             return own.clone();
         }
         let claims = kv::Claims::of(&kv::Operation::Txn(self.request.txn.clone()));
-        Arc::new(Queued { keyspace: self.request.keyspace, claims, presence: Semaphore::new(0) })
+        Arc::new(Queued {
+            keyspace: self.request.keyspace,
+            claims,
+            has_advanced: AtomicBool::new(false),
+            presence: Semaphore::new(0),
+        })
+    }
+}
+
+impl Queued {
+    fn conflicts(&self, other: &Self) -> bool {
+        self.keyspace == other.keyspace && self.claims.conflicts(&other.claims)
     }
 }
 
