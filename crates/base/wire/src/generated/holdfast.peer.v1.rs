@@ -765,7 +765,7 @@ pub struct CutClose {
     /// The time after which a gate opens by itself.
     #[prost(uint64, tag = "3")]
     pub hold_us: u64,
-    /// As in `CutRequest`.
+    /// As in `CutRequest`. With `keep_ms` 0, the close waits until earlier commands are applied.
     #[prost(string, tag = "4")]
     pub holder: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]

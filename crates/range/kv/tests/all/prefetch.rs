@@ -187,9 +187,10 @@ fn apply_cold(world: &mut World, line: &str) -> bool {
     *world = cold(std::mem::replace(world, World::bare()));
     let envelope = world.envelope(vec![Command::single(operation(line))]);
     world.append(Kind::Normal(envelope.encode_to_vec().into()));
-    let mut prepared = world.machine.prepare(&world.log[world.log.len() - 1..]).unwrap();
+    let mut prepared =
+        world.machine.prepare(&world.log[world.log.len() - 1..]).expect("it decodes");
     for part in prepared.take_cold(4) {
-        prepared.warm(part.read().unwrap());
+        prepared.warm(part.read().expect("the disk works"));
     }
     let is_long = prepared.is_long();
     let any_read = Fault::new(DiskOperation::Read, Effect::Eio).forever();
