@@ -52,6 +52,8 @@ pub(super) struct Place<'a> {
     request: &'a Request,
     listed: Option<(u64, Arc<Queued>)>,
     is_decided: bool,
+    /// Whether its attempt runs after a stall. Its decision is then no progress of the queue.
+    is_out_of_turn: bool,
 }
 
 impl ConflictQueue {
@@ -65,7 +67,7 @@ impl ConflictQueue {
 
     /// Returns a place for `request`, which is not queued yet.
     pub(super) fn place<'a>(&'a self, request: &'a Request) -> Place<'a> {
-        Place { queue: self, request, listed: None, is_decided: false }
+        Place { queue: self, request, listed: None, is_decided: false, is_out_of_turn: false }
     }
 }
 
@@ -85,6 +87,7 @@ impl Place<'_> {
     /// Waits for the older queued requests that conflict. Returns false at the request's deadline.
     pub(super) async fn await_turn(&mut self) -> bool {
         let deadline = self.request.call.deadline;
+        self.is_out_of_turn = false;
         let mut stall = Deadline::after(STALL_MAX);
         while let Some(ahead) = self.ahead() {
             self.join();
@@ -95,6 +98,7 @@ impl Place<'_> {
             if self.entry().has_advanced.swap(false, Ordering::Relaxed) {
                 stall = Deadline::after(STALL_MAX);
             } else if stall.has_passed() {
+                self.is_out_of_turn = self.ahead().is_some();
                 break;
             }
         }
@@ -111,7 +115,8 @@ impl Place<'_> {
         let mut state = self.queue.0.lock();
         state.queued.remove(&(self.request.age_ms, ticket));
         if self.is_decided {
-            for other in state.queued.values().filter(|other| other.conflicts(&own)) {
+            let advances = |other: &&Arc<Queued>| !self.is_out_of_turn && other.conflicts(&own);
+            for other in state.queued.values().filter(advances) {
                 other.has_advanced.store(true, Ordering::Relaxed);
             }
         } else if let Some(session) = self.request.session {

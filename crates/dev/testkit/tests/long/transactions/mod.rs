@@ -9,6 +9,7 @@ mod claims;
 mod cuts;
 mod decisions;
 mod distant_leases;
+mod hot_keys;
 mod keyspaces;
 mod recovery;
 mod requests;
