@@ -167,7 +167,8 @@ impl Restores {
                 version: item.version,
                 revision: item.revision,
             };
-            transactions.note_snapshot(times, &Vec::from_iter(own.map(row)));
+            // A backup has whole transactions and their causes, but need not show one instant.
+            transactions.check_total(&Vec::from_iter(own.map(row)));
         }
         let output = Output::Scanned { points, entries };
         let outcome = Outcome::Done(Answer { point: Point::default(), age_ms: None, output });

@@ -78,7 +78,7 @@ impl Transactions {
     }
 
     /// Checks the accounts among `rows`, which show one moment.
-    pub(super) fn check_total(&self, rows: &[Row]) {
+    pub(crate) fn check_total(&self, rows: &[Row]) {
         let accounts: Vec<&Row> = rows.iter().filter(|row| row.key.starts_with(BANK)).collect();
         let total: Option<i64> = accounts.iter().map(|row| row.value.parse::<i64>().ok()).sum();
         if accounts.len() as u64 != ACCOUNTS || total != Some(BALANCE * ACCOUNTS as i64) {

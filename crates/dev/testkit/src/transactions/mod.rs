@@ -148,8 +148,8 @@ impl Transactions {
         rejected.into_iter().flatten().map(|operation| format!("{operation:?}")).collect()
     }
 
-    /// Adds a view of all keys to the history: a snapshot scan, or a backup.
-    pub(crate) fn note_snapshot(&self, (call, back): (u64, u64), rows: &[Row]) {
+    /// Adds a snapshot scan of all keys to the history.
+    fn note_snapshot(&self, (call, back): (u64, u64), rows: &[Row]) {
         self.check_total(rows);
         for (table, history) in &mut self.state.lock().tables {
             let (start, end) = table.bounds();

@@ -96,7 +96,7 @@ impl Evidence {
             let found = revision_of(cluster, range, key)?;
             // The survivor may have logged a write as an isolated leader, before the lost nodes
             // acknowledged its retry at another revision. Logs are not read during a split.
-            let may_differ = self.splitting.is_some()
+            let may_differ = self.splitting.is_some_and(|it| it.contains(position(key.as_bytes())))
                 || self.newest.get(&range).is_some_and(|(_, keys)| keys.contains(key));
             if found != Some(*revision) && (is_kept || (found.is_some() && !may_differ)) {
                 return Err(Violation(format!("{key} of {revision:?} is {found:?}: {planned:?}")));
