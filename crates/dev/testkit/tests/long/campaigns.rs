@@ -26,6 +26,21 @@ fn run_random(seed: u64) {
     assert_good(&run_with(seed, Options { storm, ..Options::brisk(seed) }));
 }
 
+test_seeds! {
+    transactions_across_ranges_are_serializable, run_transactions:
+    // With splits, and with splits and backups.
+    seed_2025 seed_2028
+    // With a lost majority.
+    seed_2594
+}
+
+/// `make transactions` runs more seeds.
+fn run_transactions(seed: u64) {
+    let report = run_with(seed, Options::transacting(seed));
+    assert_good(&report);
+    assert!(report.commits > 0, "no transaction had several ranges");
+}
+
 #[test]
 fn every_range_has_a_leader_again_within_ten_seconds_of_any_kill() {
     let options = Options { storm: Duration::from_secs(20), ..Options::harsh(1_002) };

@@ -9,7 +9,7 @@ use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision, millis};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, Pool, sleep};
-use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
+use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -46,6 +46,16 @@ pub(super) struct Coordinator {
     turn: Mutex<Carried>,
 }
 
+/// The use of a cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The cut contains the causes of each of its writes, and has the current range times.
+    Backup,
+    /// The cut is the state that reads saw at one instant. Writers pause for longer, since all
+    /// ranges apply their earlier commands before a gate opens.
+    Scan,
+}
+
 /// The state that carries over from one attempt to the next.
 #[derive(Debug, Default)]
 struct Carried {
@@ -57,6 +67,7 @@ struct Carried {
 /// The progress of one request.
 struct Job<'a> {
     request: &'a v1::CutRequest,
+    purpose: Purpose,
     deadline: Deadline,
     failures: u32,
     /// The number of attempts that found a split in progress, and whether the last one did.
@@ -113,11 +124,13 @@ impl Coordinator {
     pub(super) async fn cut(
         &self,
         request: &v1::CutRequest,
+        purpose: Purpose,
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let _place = self.places.try_acquire().map_err(|_| overloaded())?;
         let mut job = Job {
             request,
+            purpose,
             deadline,
             failures: 0,
             split_waits: 0,
@@ -129,7 +142,14 @@ impl Coordinator {
             let system = self.registry.hosted().get(&RangeId(0)).cloned();
             let Some(system) = system.filter(|system| system.leads()) else { return Ok(None) };
             match self.attempt(&system, &mut job, &mut carried).await {
-                Ok(cut) => return Ok(Some(cut)),
+                Ok(cut) => {
+                    tracing::debug!(
+                        failures = job.failures,
+                        split_waits = job.split_waits,
+                        "took a cut"
+                    );
+                    return Ok(Some(cut));
+                }
                 Err(failure) if !failure.is_retryable() => return Err(failure),
                 // An attempt that the deadline interrupted says less than the one before it.
                 Err(_) if job.failures + job.split_waits > 0 && deadline.has_passed() => {}
@@ -157,7 +177,10 @@ impl Coordinator {
         let current = current.map_err(|_| system_unavailable())?.point.revision;
         let records = self.records_at(system, current, job).await?;
         let planned = Scope::of(&records, names)?;
-        let keep_ms = self.keep_ms(job.request, &records);
+        let keep_ms = match job.purpose {
+            Purpose::Backup => self.keep_ms(job.request, &records),
+            Purpose::Scan => 0,
+        };
         let marks = self.mark(&planned, keep_ms, job, &mut carried.hold).await?;
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
@@ -203,15 +226,26 @@ impl Coordinator {
         job: &mut Job<'_>,
         hold: &mut Hold,
     ) -> Result<Marks, ApiError> {
-        let leaders = self.steps.prepare(scope, job.step()).await;
-        scope.check_leaders(|id| leaders.state(id))?;
-        let covered = scope.check_splits(|id| leaders.state(id));
-        job.waits_for_split = covered.is_err();
-        covered?;
-        let assignment = leaders.assignment();
-        let held = hold.for_attempt(leaders.round_trip);
         // A new ID for each attempt, so that a late step of an earlier one finds no gate.
         let cut_id = self.entropy.u64().max(1);
+        let drain_us = micros(hold.for_drain());
+        let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
+        let leaders = self.steps.prepare(scope, prepare, job.step()).await;
+        let assignment = leaders.assignment();
+        let mut held = hold.for_attempt(leaders.round_trip);
+        if job.purpose == Purpose::Scan {
+            // Like a drain, it has to wait for commits.
+            held = held.max(hold.for_drain());
+        }
+        let complete = scope.check_leaders(|id| leaders.state(id)).and_then(|()| {
+            scope.check_splits(|id| leaders.state(id)).inspect_err(|_| job.waits_for_split = true)
+        });
+        if let Err(error) = complete {
+            // Attempts in quick succession would otherwise hold back decisions without a break.
+            let deadline = job.step().min(Deadline::after(held));
+            self.steps.open(&assignment, CutOpen { cut_id, mark: false }, deadline).await;
+            return Err(error);
+        }
         let request = job.request;
         let close = CutClose {
             cut_id,
@@ -234,6 +268,13 @@ impl Coordinator {
             hold.note_expired(held);
         }
         scope.check_step(&opened.failures)?;
+        scope.check_transactions(&opened.ranges).inspect_err(|_| hold.note_undrained())?;
+        // Only a leader that took the first step is known to have applied all earlier terms.
+        let is_new =
+            |now: &CutRange| leaders.state(now.range_id).is_none_or(|it| it.term != now.term);
+        if job.purpose == Purpose::Scan && opened.ranges.iter().any(is_new) {
+            return Err(ApiError::NotReady("a leader changed during the cut".into()));
+        }
         let wall_ms = millis(wall);
         Ok(Marks { id: cut_id, wall_ms, ranges: opened.ranges })
     }

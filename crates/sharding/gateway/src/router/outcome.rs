@@ -4,11 +4,13 @@
 //! stores less and reads the values from history. Messages also have to stay as nodes of the
 //! neighbouring release know them, while outcomes may change.
 
+use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{AuthPermission, EtcdAlarmKind};
 use holdfast_model::{LeaseId, Revision, Span};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_outcome::Kind;
+use prost::Message;
 
 use crate::convert;
 use crate::errors::ApiError;
@@ -25,33 +27,16 @@ pub(crate) fn to_message(result: ItemResult) -> peer::ForwardOutcome {
 
 fn kind_of(outcome: kv::Outcome) -> Kind {
     match outcome {
-        kv::Outcome::Applied(m) => Kind::Applied(peer::ForwardMutation {
-            revision: m.revision.0,
-            create_revision: m.create_revision.0,
-            version: m.version,
-            previous: m.previous.map(convert::entry),
-            count: m.count,
-            number: m.number,
-            more: m.more,
-        }),
+        kv::Outcome::Applied(mutation) => Kind::Applied(mutation_message(mutation)),
         kv::Outcome::ConditionFailed { current } => {
             Kind::ConditionFailed(peer::ForwardFound { entry: current.map(convert::entry) })
         }
-        kv::Outcome::Txn(t) => Kind::Txn(peer::ForwardTxn {
-            succeeded: t.succeeded,
-            revision: t.revision.0,
-            changed: t.changed,
-            results: t.results.into_iter().map(step_message).collect(),
-            results_lost: t.results_lost,
-        }),
+        kv::Outcome::Txn(txn) => Kind::Txn(txn_message(txn)),
+        kv::Outcome::Voted(vote) => Kind::Vote(vote.encode_to_vec().into()),
+        kv::Outcome::Resolved(branch) => Kind::Resolved(peer::ForwardResolved { branch }),
+        kv::Outcome::Noop => Kind::Noop(true),
         kv::Outcome::Etcd(etcd) => Kind::Etcd(etcd_message(etcd)),
-        kv::Outcome::Lease(l) => Kind::Lease(peer::ForwardLease {
-            id: l.id.0,
-            ttl_ms: l.ttl_ms,
-            expires_at_ms: l.expires_at_ms,
-            keys_removed: l.keys_removed,
-            revision: l.revision.0,
-        }),
+        kv::Outcome::Lease(lease) => Kind::Lease(lease_message(lease)),
         kv::Outcome::Renewed(renewals) => {
             let renewals = renewals.into_iter().map(renewal_message).collect();
             Kind::Renewed(peer::ForwardRenewed { renewals })
@@ -65,10 +50,27 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         }
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Marked { revision, clock_ms, span: Span { start, end } } => {
-            Kind::Marked(peer::ForwardMarked { revision: revision.0, clock_ms, start, end })
+        kv::Outcome::Marked { revision, clock_ms, span, parts, decisions, has_overdue_part } => {
+            let (revision, Span { start, end }) = (revision.0, span);
+            Kind::Marked(peer::ForwardMarked {
+                revision,
+                clock_ms,
+                start,
+                end,
+                parts,
+                decisions,
+                has_overdue_part,
+            })
         }
-        kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted } => {
+        kv::Outcome::Filled {
+            suspended,
+            cursor,
+            revision,
+            clock_ms,
+            is_empty,
+            compacted,
+            parts,
+        } => {
             let (revision, compacted) = (revision.0, compacted.0);
             Kind::Filled(peer::ForwardFilled {
                 suspended,
@@ -77,13 +79,11 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
                 clock_ms,
                 is_empty,
                 compacted,
+                parts,
             })
         }
         kv::Outcome::LeaseDigests(leases) => Kind::LeaseDigests(digests_message(leases)),
-        kv::Outcome::Expired { .. }
-        | kv::Outcome::Configured(_)
-        | kv::Outcome::Split { .. }
-        | kv::Outcome::Noop => {
+        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Split { .. } => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
@@ -96,33 +96,16 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
         return Err(ApiError::BadResult("a forwarded result has an unknown type".into()));
     };
     Ok(match kind {
-        Kind::Applied(m) => kv::Outcome::Applied(kv::Mutation {
-            revision: Revision(m.revision),
-            create_revision: Revision(m.create_revision),
-            version: m.version,
-            previous: m.previous.map(convert::entry_from),
-            count: m.count,
-            number: m.number,
-            more: m.more,
-        }),
+        Kind::Applied(mutation) => kv::Outcome::Applied(mutation_from(mutation)),
         Kind::ConditionFailed(found) => {
             kv::Outcome::ConditionFailed { current: found.entry.map(convert::entry_from) }
         }
-        Kind::Txn(t) => kv::Outcome::Txn(kv::TxnOutcome {
-            succeeded: t.succeeded,
-            revision: Revision(t.revision),
-            changed: t.changed,
-            results: t.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
-            results_lost: t.results_lost,
-        }),
+        Kind::Txn(txn) => kv::Outcome::Txn(txn_from(txn)?),
+        Kind::Vote(vote) => kv::Outcome::Voted(decoded(vote)?),
+        Kind::Resolved(resolved) => kv::Outcome::Resolved(resolved.branch),
+        Kind::Noop(_) => kv::Outcome::Noop,
         Kind::Etcd(etcd) => kv::Outcome::Etcd(etcd_from(etcd)?),
-        Kind::Lease(l) => kv::Outcome::Lease(kv::LeaseOutcome {
-            id: LeaseId(l.id),
-            ttl_ms: l.ttl_ms,
-            expires_at_ms: l.expires_at_ms,
-            keys_removed: l.keys_removed,
-            revision: Revision(l.revision),
-        }),
+        Kind::Lease(lease) => kv::Outcome::Lease(lease_from(lease)),
         Kind::Renewed(renewed) => {
             kv::Outcome::Renewed(renewed.renewals.into_iter().map(renewal_from).collect())
         }
@@ -133,18 +116,113 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
             alarms.alarms.into_iter().map(alarm_from).collect::<Result<_, _>>()?,
         ),
         Kind::Auth(answer) => kv::Outcome::EtcdAuth(auth_from(answer)?),
-        Kind::Marked(peer::ForwardMarked { revision, clock_ms, start, end }) => {
+        Kind::Marked(peer::ForwardMarked {
+            revision,
+            clock_ms,
+            start,
+            end,
+            parts,
+            decisions,
+            has_overdue_part,
+        }) => {
             let span = Span { start, end };
-            kv::Outcome::Marked { revision: Revision(revision), clock_ms, span }
+            kv::Outcome::Marked {
+                revision: Revision(revision),
+                clock_ms,
+                span,
+                parts,
+                decisions,
+                has_overdue_part,
+            }
         }
         Kind::Filled(filled) => {
-            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, .. } = filled;
+            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, parts, .. } = filled;
             let (revision, compacted) = (Revision(filled.revision), Revision(filled.compacted));
-            kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted }
+            kv::Outcome::Filled {
+                suspended,
+                cursor,
+                revision,
+                clock_ms,
+                is_empty,
+                compacted,
+                parts,
+            }
         }
         Kind::LeaseDigests(page) => kv::Outcome::LeaseDigests(digests_from(page)),
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
+}
+
+fn mutation_message(mutation: kv::Mutation) -> peer::ForwardMutation {
+    peer::ForwardMutation {
+        revision: mutation.revision.0,
+        create_revision: mutation.create_revision.0,
+        version: mutation.version,
+        previous: mutation.previous.map(convert::entry),
+        count: mutation.count,
+        number: mutation.number,
+        more: mutation.more,
+    }
+}
+
+fn mutation_from(mutation: peer::ForwardMutation) -> kv::Mutation {
+    kv::Mutation {
+        revision: Revision(mutation.revision),
+        create_revision: Revision(mutation.create_revision),
+        version: mutation.version,
+        previous: mutation.previous.map(convert::entry_from),
+        count: mutation.count,
+        number: mutation.number,
+        more: mutation.more,
+    }
+}
+
+fn lease_message(lease: kv::LeaseOutcome) -> peer::ForwardLease {
+    peer::ForwardLease {
+        id: lease.id.0,
+        ttl_ms: lease.ttl_ms,
+        expires_at_ms: lease.expires_at_ms,
+        keys_removed: lease.keys_removed,
+        revision: lease.revision.0,
+    }
+}
+
+fn lease_from(lease: peer::ForwardLease) -> kv::LeaseOutcome {
+    kv::LeaseOutcome {
+        id: LeaseId(lease.id),
+        ttl_ms: lease.ttl_ms,
+        expires_at_ms: lease.expires_at_ms,
+        keys_removed: lease.keys_removed,
+        revision: Revision(lease.revision),
+    }
+}
+
+fn txn_message(txn: kv::TxnOutcome) -> peer::ForwardTxn {
+    peer::ForwardTxn {
+        succeeded: txn.succeeded,
+        revision: txn.revision.0,
+        changed: txn.changed,
+        results: txn.results.into_iter().map(step_message).collect(),
+        results_lost: txn.results_lost,
+        across: txn.across.map(|across| across.encode_to_vec().into()),
+    }
+}
+
+fn txn_from(message: peer::ForwardTxn) -> Result<kv::TxnOutcome, ApiError> {
+    Ok(kv::TxnOutcome {
+        succeeded: message.succeeded,
+        revision: Revision(message.revision),
+        changed: message.changed,
+        results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
+        results_lost: message.results_lost,
+        across: message.across.map(decoded).transpose()?,
+    })
+}
+
+/// Decodes a part of an outcome for which `kv` defines the encoding.
+fn decoded<M: Message + Default>(bytes: Bytes) -> Result<M, ApiError> {
+    M::decode(bytes)
+        .map_err(|error| ApiError::BadResult(format!("cannot decode a forwarded result: {error}")))
 }
 
 fn step_message(result: kv::TxnResult) -> peer::ForwardTxnResult {
@@ -459,8 +537,8 @@ mod tests {
         answers.into_iter()
     }
 
-    fn outcomes() -> Vec<kv::Outcome> {
-        let steps = vec![
+    fn steps() -> Vec<kv::TxnResult> {
+        vec![
             kv::TxnResult::Get(Some(entry())),
             kv::TxnResult::Get(None),
             kv::TxnResult::Range { entries: vec![entry()], more: true },
@@ -468,7 +546,10 @@ mod tests {
             kv::TxnResult::Delete { count: 1, previous: vec![entry()] },
             kv::TxnResult::Increment(-4),
             kv::TxnResult::Txn { succeeded: true, results: vec![kv::TxnResult::Increment(1)] },
-        ];
+        ]
+    }
+
+    fn outcomes() -> Vec<kv::Outcome> {
         let state = kv::LockState {
             owner: "o".into(),
             token: Revision(8),
@@ -498,9 +579,14 @@ mod tests {
                 succeeded: true,
                 revision: Revision(5),
                 changed: true,
-                results: steps,
+                results: steps(),
                 results_lost: false,
+                across: Some(Box::new(kv::Across { revisions: vec![0, 5], ..<_>::default() })),
             }),
+            kv::Outcome::Voted(Box::new(kv::command::Vote { holds: true, ..<_>::default() })),
+            kv::Outcome::Resolved(Some(false)),
+            kv::Outcome::Resolved(None),
+            kv::Outcome::Noop,
             kv::Outcome::Etcd(etcd()),
             kv::Outcome::Lease(kv::LeaseOutcome {
                 id: LeaseId(1),

@@ -1,0 +1,245 @@
+//! A request at the leader of its home: attempts follow each other until one is decided.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_kv as kv;
+use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation};
+use holdfast_model::{KeyspaceId, millis};
+use holdfast_replica::Replica;
+use holdfast_runtime::{Deadline, sleep};
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::attempt::{Decided, Failure, Plan};
+use super::shares::{PlacedShare, divide};
+use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
+use crate::api::{ApiError, Call, SessionTag};
+use crate::local::compare_epochs;
+use crate::router::{Backoff, Coordinated, answer_by};
+use crate::topology::{Locator, epoch_of, not_hosted};
+
+/// Time for the votes of the first attempt. It doubles after each timeout.
+const VOTE_WAIT: Duration = Duration::from_secs(1);
+/// Added to that time for each MiB of the request.
+const VOTE_WAIT_PER_MIB: Duration = Duration::from_millis(500);
+/// Added if the request deletes an interval, since a part tries that on up to 100,000 keys.
+const VOTE_WAIT_DELETION: Duration = Duration::from_secs(4);
+/// Growth of the pause with each conflict of a request. It is small, because only the first
+/// request in the queue retries, and the others wait for it.
+const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
+/// Longest pause after a conflict.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A transaction at its coordinator.
+pub(super) struct Request {
+    /// The caller. Its deadline leaves time to report that an attempt has changed nothing.
+    pub call: Call,
+    pub session: Option<SessionTag>,
+    pub txn: Txn,
+    /// The hash by which the session recognizes the transaction.
+    pub payload: u64,
+    /// An ID, since the name can pass to another keyspace meanwhile.
+    pub keyspace: KeyspaceId,
+    /// Whether a read of an interval without a `{tag}` covers all ranges, or only the home.
+    pub reads_all_ranges: bool,
+    /// This node's replica of the home.
+    pub replica: Replica,
+    /// The position of the first key.
+    pub home: u64,
+    /// Wall time of the first attempt. Later ones keep it, so that the request cannot starve.
+    pub age_ms: u64,
+}
+
+impl Request {
+    /// Returns the place of a position in the request's keyspace.
+    pub(super) fn at(&self, position: u64) -> Locator<'static> {
+        Locator::Span { keyspace: self.keyspace, position }
+    }
+}
+
+impl TxnService {
+    /// Runs a transaction whose home `replica` leads.
+    pub(super) async fn coordinate(
+        self: &Arc<Self>,
+        replica: Replica,
+        call: Call,
+        txn: Txn,
+        session: Option<SessionTag>,
+    ) -> Coordinated {
+        check_flat(&txn)?;
+        let range = replica.options().range;
+        let keyspace = self.topology.routes().keyspace_of_range(range).cloned();
+        let known = keyspace.zip(replica.reader().range_config());
+        let (keyspace, config) = known.ok_or_else(|| not_hosted(range))?;
+        if config.apply_version < TRANSACTIONS_APPLY_VERSION {
+            if self.runs_as_before(&keyspace.name, &txn) {
+                let call = Call { direct: true, ..call };
+                return Box::pin(self.run_in_eighth(&call, &keyspace.name, &txn, session)).await;
+            }
+            return Err(ApiError::NotReady(format!(
+                "range {} accepts transactions across ranges once all nodes have reached cluster \
+                 version {TRANSACTIONS_VERSION}",
+                range.0
+            )));
+        }
+        let reads_all_ranges = keyspace.splits.may_split() || txn.covers_all();
+        let mut home = Extent::of(&txn, || reads_all_ranges)?.home;
+        if defect!(HOME_FOLLOWS_SESSION) && !config.span.contains(home) {
+            home = sessions::written(&txn).next().unwrap_or(home);
+        }
+        let due = call.deadline;
+        let request = Arc::new(Request {
+            call: Call { deadline: answer_by(due.remaining()), direct: false, ..call },
+            session,
+            payload: kv::Operation::Txn(txn.clone()).payload_hash(),
+            txn,
+            keyspace: keyspace.id,
+            reads_all_ranges,
+            replica,
+            home,
+            age_ms: self.queue.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
+        });
+        let decided = self.decide_eventually(&request, due).await;
+        if matches!(decided, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
+            // A leader that is cut off would otherwise claim the parts' keys again at once.
+            let _ = self.probe(request.at(home), request.call.deadline).await;
+        }
+        self.respond(&request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
+            reason: format!("the transaction was decided, but its results are missing: {error}"),
+            deadline: error.is_late() || request.call.deadline.has_passed(),
+        })
+    }
+
+    /// Divides the request among the ranges of the current routes.
+    pub(super) fn shares_of(&self, request: &Request) -> Result<Vec<PlacedShare>, ApiError> {
+        let Request { keyspace, txn, home, reads_all_ranges, .. } = request;
+        divide(&self.topology.routes(), *keyspace, txn, *home, *reads_all_ranges)
+    }
+
+    /// Runs attempts until one is decided and finished, or the response is `due`.
+    async fn decide_eventually(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        due: Deadline,
+    ) -> Result<Decided, ApiError> {
+        let deadline = request.call.deadline;
+        let mut vote_wait = first_vote_wait(&request.txn);
+        let mut backoff = Backoff::new(deadline);
+        let mut may_provide = true;
+        let (mut conflicts, mut contested) = (0_u32, None);
+        let mut place = self.queue.place(request);
+        while place.await_turn().await {
+            let plan = Plan { contested, ..self.plan(request, vote_wait)? };
+            let began = self.clock.monotonic();
+            let result = match place.is_queued() && is_behind_older(&request.replica, &plan) {
+                true => Err(Failure::GaveWay(contested)),
+                false => self.attempt(request, plan, due).await,
+            };
+            let cause = match result {
+                Ok(decided) => {
+                    place.finish();
+                    return Ok(decided);
+                }
+                Err(Failure::Final(ApiError::SessionExpired)) if may_provide => {
+                    may_provide = false;
+                    Box::pin(self.provide_session(request)).await?;
+                    continue;
+                }
+                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::GaveWay(range)) => {
+                    place.join();
+                    (conflicts, contested) = (conflicts + 1, range);
+                    // Attempts slow down under load, which a fixed rate of retries would increase.
+                    let took = self.clock.monotonic().saturating_sub(began);
+                    let longest = (took + CONFLICT_PAUSE_STEP * conflicts).min(CONFLICT_PAUSE_MAX);
+                    let pause = longest * (512 + (self.entropy.u64() % 512) as u32) / 1_024;
+                    if pause >= deadline.remaining() {
+                        break;
+                    }
+                    sleep(pause).await;
+                    continue;
+                }
+                Err(Failure::Split) => {
+                    ApiError::Deadline("a range of the transaction is splitting".into())
+                }
+                Err(Failure::NoVote(position, error)) => {
+                    place.leave();
+                    vote_wait = vote_wait.saturating_mul(2);
+                    // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
+                    if !deadline.has_passed() {
+                        self.probe(request.at(position), deadline).await.map_err(not_committed)?;
+                    }
+                    not_committed(error)
+                }
+            };
+            if !backoff.pause(false, &*self.entropy).await {
+                return Err(cause);
+            }
+        }
+        Err(ApiError::Deadline("other requests are using the transaction's keys".into()))
+    }
+
+    /// Plans the next attempt, if this replica can still decide it.
+    fn plan(&self, request: &Request, vote_wait: Duration) -> Result<Plan, ApiError> {
+        let replica = &request.replica;
+        self.topology.local.admit()?;
+        let term = self.term_of(replica)?.0;
+        if replica.reader().is_suspended() {
+            return Err(ApiError::Suspended);
+        }
+        let range = replica.options().range;
+        let epoch = epoch_of(replica);
+        let split = || self.router.note_refusal(range, ApiError::Split { epoch });
+        let mut parts = self.shares_of(request)?;
+        let is_home =
+            |of: &PlacedShare| of.part.range == range && of.part.span.contains(request.home);
+        let home = parts.remove(parts.iter().position(is_home).ok_or_else(split)?);
+        let planned = self.topology.resolve(Locator::Share(home.part))?.epoch;
+        compare_epochs(range, epoch, planned).map_err(|e| self.router.note_refusal(range, e))?;
+        // The ID 0 stands for no attempt.
+        let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
+        Ok(Plan { attempt, epoch: planned, home, parts, vote_wait, contested: None })
+    }
+
+    /// Runs one attempt in a task of its own, which continues if the client disconnects.
+    async fn attempt(
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        plan: Plan,
+        due: Deadline,
+    ) -> Result<Decided, Failure> {
+        let listed = self.running.begin(plan.attempt.id)?;
+        let (report, reported) = oneshot::channel();
+        let running = self.clone().run_attempt(request.clone(), Arc::new(plan), listed, report);
+        let task = self.tasks.spawn_until_stop(running);
+        let Ok(Ok(result)) = due.limit(reported).await else {
+            let reason = "not all ranges of the transaction have confirmed it".into();
+            return Err(ApiError::OutcomeUnknown {
+                reason,
+                deadline: request.call.deadline.has_passed(),
+            }
+            .into());
+        };
+        if matches!(result, Err(Failure::GaveWay(_) | Failure::Split)) {
+            // The next attempt would conflict with the parts of this one.
+            let _ = request.call.deadline.limit(task).await;
+        }
+        result
+    }
+}
+
+fn first_vote_wait(txn: &Txn) -> Duration {
+    let mib = u32::try_from(txn.encoded_len() >> 20).unwrap_or(u32::MAX);
+    let deletes = txn.operations().any(|step| matches!(step, TxnOperation::DeleteRange(_)));
+    VOTE_WAIT + VOTE_WAIT_PER_MIB * mib + VOTE_WAIT_DELETION * u32::from(deletes)
+}
+
+/// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,
+/// after the parts of `plan` have blocked other requests.
+fn is_behind_older(home: &Replica, plan: &Plan) -> bool {
+    let claims = kv::Claims::of(&kv::Operation::Txn(plan.home.share.txn.clone()));
+    let parts = home.reader().parts();
+    parts.conflicting(&claims).any(|part| part.attempt < plan.attempt)
+}
