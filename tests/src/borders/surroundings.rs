@@ -134,9 +134,9 @@ impl Surroundings {
             ("etcdserverpb.LeaseGrantRequest", "ID") => None,
             // It names its range already.
             ("holdfast.v1.SessionOpenRequest", "key") => None,
-            // Without bounds, it would overlap the other writes of its transaction.
-            ("holdfast.v1.TxnDeleteRange", "start") => bytes(b"z"),
-            ("holdfast.v1.TxnDeleteRange", "end") => bytes(b"zz"),
+            // Within the prefix of the other keys, but apart from those that are written.
+            ("holdfast.v1.TxnDeleteRange" | "holdfast.v1.TxnGetRange", "start") => bytes(b"ky"),
+            ("holdfast.v1.TxnDeleteRange" | "holdfast.v1.TxnGetRange", "end") => bytes(b"kz"),
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
             ("holdfast.v1.ReplaceKeyspaceRequest", "name") => text(&self.keyspace),
             // It does not exist: a replacement would take the keys away from the other requests.
