@@ -87,6 +87,7 @@ async fn transaction_without_writes_opens_no_session() {
 }
 
 #[tokio::test(start_paused = true)]
+#[allow(clippy::disallowed_methods)] // the clock of this test is paused
 async fn atomic_deletion_is_sent_again_only_after_half_its_deadline() {
     let (_cluster, client) =
         start(|before| if before == 0 { Reply::Silence } else { ran(true, &[7]) }).await;
