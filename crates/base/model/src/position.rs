@@ -2,7 +2,7 @@
 //!
 //! `position(key) = xxh3_64(hashed part)`, seed 0. The hashed part is the text between the first
 //! `{` and the next `}` if both exist and it is not empty, else the whole key: Redis Cluster's
-//! rule, so that keys with the same `{tag}` share a range and can share a transaction.
+//! rule, so that keys with the same `{tag}` share a range.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -3,7 +3,7 @@
 //! The first part of a range pins its read point, unless that is given. All later parts are read at
 //! that point, from any replica that has reached it.
 //!
-//! With a delimiter, all keys of a folder count as one, and the scan goes on behind them. Each
+//! With a delimiter, all keys of a folder count as one, and the scan continues after them. Each
 //! folder can take another look at every range, so a page may end before it is full.
 //!
 //! If a range splits, both halves continue at its point and behind its last key.

@@ -1,4 +1,4 @@
-//! The completion of transactions by the leaders of their ranges, whoever coordinated them.
+//! The completion of transactions by the leaders of their ranges, even without a coordinator.
 //!
 //! A range has a resolver only while it is led here and stores parts or decisions. The resolver
 //! finishes the decisions that it finds, deletes finished ones, and asks the homes of old parts.
