@@ -1,9 +1,8 @@
-#!/usr/bin/env python3
-"""An exhaustive model of a consistent cut beside writes, a transaction, an expiry and an election.
+#!/usr/bin/env -S python3 -B
+"""Exhaustive models of consistent cuts.
 
-The search visits all interleavings breadth first. The protocol must hold, and each variant that
-leaves out one rule must fail. A range is a linearizable log, so Raft itself is not modelled.
-Liveness means that a settled state is reachable from every state without a further fault.
+`Cut` runs beside writes, a transaction, an expiry and an election. `ScanCut` has the further rules
+for snapshot scans. A range is a linearizable log, so Raft itself is not modelled.
 
     cuts.py             checks the protocol, then every defect
     cuts.py DEFECT...   prints a shortest schedule that each defect breaks
@@ -12,23 +11,11 @@ Liveness means that a settled state is reachable from every state without a furt
 from __future__ import annotations
 
 import sys
-from collections import deque
 from collections.abc import Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-T = TypeVar("T")
+from search import Model, Step, main, put
 
-STATES_MAX = 1_000_000
-DEFECTS = (
-    "OPENED_EARLY",
-    "TIMEOUT_IGNORED",
-    "MARK_NOT_FIRST",
-    "NEW_LEADER_MARKS",
-    "MARK_NOT_COMMITTED",
-    "NO_DRAIN",
-    "MARKS_NOT_COMPARED",
-    "OVERDUE_PART_IGNORED",
-)
 RANGES = NODES = (0, 1)
 HOME, PART = 0, 1
 
@@ -50,23 +37,11 @@ class Cluster(NamedTuple):
     had_fault: bool = False
 
 
-class Step(NamedTuple):
-    label: str
-    state: Cluster
-    is_fault: bool = False
-
-
-class Result(NamedTuple):
-    states: int
-    violation: str
-    schedule: list[str]
-
-
-class Cut:
+class Cut(Model[Cluster]):
     """Write B begins once write A is acknowledged. A transaction runs beside them."""
 
     def __init__(self, defect: str, first: int) -> None:
-        self.defect = defect
+        super().__init__(defect)
         writes = [(first, "A"), (1 - first, "B")]
         self.chains = [writes, [(PART, "P"), (HOME, "D"), (PART, "F"), (HOME, "G")]]
 
@@ -164,70 +139,94 @@ class Cut:
         return is_written and (s.had_fault or min(s.marks) >= 0)
 
 
-def explore(model: Cut) -> Result:
-    """Visits every state; returns the first violation with a shortest schedule to it."""
-    states = [model.start()]
-    numbers = {states[0]: 0}
-    origin: list[tuple[int, str]] = [(0, "")]
-    before: list[list[int]] = [[]]
+class Range(NamedTuple):
+    gate: str = "before"  # then "closed", "settled" and "open"
+    # W: a write; T: a command that only advances range time; M: the Mark. An entry is in lower case
+    # if its time is past the TTL of a key.
+    log: str = ""
+    applied: int = 0
+    is_late: bool = False  # the leader's clock is past that TTL
+    had_expired: bool = False  # when the range settled
 
-    def schedule(number: int) -> list[str]:
-        labels: list[str] = []
-        while number:
-            number, label = origin[number]
-            labels.append(label)
-        return labels[::-1]
-
-    for number, state in enumerate(states):
-        if len(states) > STATES_MAX:
-            raise RuntimeError("the scene has too many states")
-        if broken := model.violation(state):
-            return Result(len(states), broken, schedule(number))
-        for step in model.steps(state):
-            target = numbers.setdefault(step.state, len(states))
-            if target == len(states):
-                states.append(step.state)
-                origin.append((number, step.label))
-                before.append([])
-            if not step.is_fault:
-                before[target].append(number)
-    live = {number for number, state in enumerate(states) if model.is_settled(state)}
-    queue = deque(live)
-    while queue:
-        for earlier in before[queue.popleft()]:
-            if earlier not in live:
-                live.add(earlier)
-                queue.append(earlier)
-    for number in range(len(states)):
-        if number not in live:
-            return Result(len(states), "no settled state is reachable", schedule(number))
-    return Result(len(states), "", [])
+    def view(self) -> tuple[bool, bool]:
+        """Returns whether a reader sees the write, and whether it sees the expiry."""
+        entries = self.log[: self.applied]
+        return "W" in entries.upper(), entries != entries.upper()
 
 
-def put(items: tuple[T, ...], index: int, item: T) -> tuple[T, ...]:
-    return (*items[:index], item, *items[index + 1 :])
+class Keyspace(NamedTuple):
+    ranges: tuple[Range, ...] = (Range(), Range())
+    moments: frozenset[tuple[tuple[bool, bool], ...]] = frozenset()  # since the first gate closed
 
 
-def check(name: str, model: Cut, shows_schedule: bool) -> bool:
-    """Runs one scene; returns whether the design holds, or the defect is caught."""
-    result = explore(model)
-    is_expected = bool(result.violation) == bool(model.defect)
-    verdict = result.violation or ("NOT CAUGHT" if model.defect else "holds")
-    print(f"{name:26}{result.states:8} states  {verdict}")
-    if shows_schedule or not is_expected:
-        for number, label in enumerate(result.schedule, 1):
-            print(f"    {number:2} {label}")
-    return is_expected
+class ScanCut(Model[Keyspace]):
+    """Entries are applied some time after they pass the gate. The cut must show one moment."""
+
+    def start(self) -> Keyspace:
+        return Keyspace()
+
+    def steps(self, s: Keyspace) -> Iterator[Step]:
+        for r in RANGES:
+            for label, after in self.range_steps(s, r):
+                ranges, moments = put(s.ranges, r, after), s.moments
+                if any(x.gate != "before" for x in ranges):
+                    moments |= {tuple(x.view() for x in ranges)}
+                yield Step(f"range {r} {label}", Keyspace(ranges, moments))
+
+    def range_steps(self, s: Keyspace, r: int) -> Iterator[tuple[str, Range]]:
+        own = s.ranges[r]
+
+        def append(entry: str) -> Range:
+            return own._replace(log=own.log + (entry.lower() if own.is_late else entry))
+
+        if r == PART and not own.is_late:
+            yield "passes the TTL of its key", own._replace(is_late=True)
+        for entry in "WT" if own.is_late else "W":
+            if own.gate in ("before", "open") and entry not in own.log.upper():
+                yield f"appends {entry}", append(entry)
+        is_behind = own.applied < len(own.log)
+        if is_behind:
+            yield f"applies {own.log[own.applied]}", own._replace(applied=own.applied + 1)
+        if own.gate == "before":
+            yield "closes its gate", own._replace(gate="closed")
+        if own.gate == "closed" and (not is_behind or self.defect == "NOT_SETTLED"):
+            yield "settles", own._replace(gate="settled", had_expired=own.view()[1])
+        if own.gate == "settled" and all(x.gate in ("settled", "open") for x in s.ranges):
+            yield "opens its gate and appends M", append("M")._replace(gate="open")
+
+    def violation(self, s: Keyspace) -> str:
+        if not self.is_settled(s):
+            return ""
+        cut = []
+        for own in s.ranges:
+            has_write, has_expired = own._replace(applied=own.log.upper().index("M") + 1).view()
+            cut.append(
+                (has_write, has_expired if self.defect == "TTL_JUDGED_AT_MARK" else own.had_expired)
+            )
+        return "" if tuple(cut) in s.moments else "the cut shows a state that never existed"
+
+    def is_settled(self, s: Keyspace) -> bool:
+        return all("M" in x.log[: x.applied].upper() for x in s.ranges)
 
 
-def main(named: list[str]) -> int:
-    if unknown := set(named) - set(DEFECTS):
-        print(f"unknown: {', '.join(sorted(unknown))}; the defects are {', '.join(DEFECTS)}")
-        return 2
-    results = [check(f"A in range {r}", Cut("", r), False) for r in RANGES if not named]
-    results += [check(name, Cut(name, HOME), bool(named)) for name in named or DEFECTS]
-    return 0 if all(results) else 1
+FIRST_WRITES = {"A at the home": HOME, "A at the part": PART}
+DEFECTS = {
+    "OPENED_EARLY": "A at the home",
+    "TIMEOUT_IGNORED": "A at the home",
+    "MARK_NOT_FIRST": "A at the home",
+    "NEW_LEADER_MARKS": "A at the home",
+    "MARK_NOT_COMMITTED": "A at the home",
+    "NO_DRAIN": "A at the home",
+    "MARKS_NOT_COMPARED": "A at the home",
+    "OVERDUE_PART_IGNORED": "A at the home",
+    "NOT_SETTLED": "scan",
+    "TTL_JUDGED_AT_MARK": "scan",
+}
+
+
+def model_of(scene: str, defect: str) -> Cut | ScanCut:
+    return ScanCut(defect) if scene == "scan" else Cut(defect, FIRST_WRITES[scene])
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main([*FIRST_WRITES, "scan"], DEFECTS, model_of))
