@@ -161,10 +161,13 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// A claimed lease keeps its locks as well as its keys. Otherwise a transaction that requires
-    /// one of those keys could commit after the next holder has begun.
+    /// An overdue lease, which a transaction may have claimed, keeps its locks as long as its keys.
+    /// Otherwise a write that requires one of those keys could follow the next holder's grant.
     fn keeps_lock(&self, holder: &Party) -> Result<bool> {
-        Ok(self.is_alive(holder)? || self.transactions.parts.preserve_lease(LeaseId(holder.lease)))
+        if holder.lease != 0 && self.transacts_across() {
+            return Ok(self.lease(LeaseId(holder.lease))?.is_some());
+        }
+        self.is_alive(holder)
     }
 
     fn is_alive(&self, party: &Party) -> Result<bool> {

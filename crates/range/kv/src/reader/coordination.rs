@@ -11,6 +11,7 @@ use holdfast_model::{LeaseId, Span};
 
 use super::{Reader, newest};
 use crate::apply::state_of;
+use crate::command::TRANSACTIONS_APPLY_VERSION;
 use crate::records::{
     Attachment, LeaseRecord, LockRecord, attachment_from_key, attachment_key, attachments_of,
     lease_key, unseal,
@@ -246,13 +247,13 @@ impl Reader {
         };
         let mut lock: LockRecord = unseal("lock", record.value)?;
         if let Some(holder) = &mut lock.holder {
+            let mut is_kept = false;
             if holder.lease != 0 {
                 let lease = self.read_lease(view, LeaseId(holder.lease))?;
+                is_kept = lease.is_some() && config.apply_version >= TRANSACTIONS_APPLY_VERSION;
                 holder.expires_at_ms = lease.map_or(0, |lease| lease.expires_at_ms);
             }
-            if holder.expires_at_ms <= clock_ms
-                && !self.parts().preserve_lease(LeaseId(holder.lease))
-            {
+            if holder.expires_at_ms <= clock_ms && !is_kept {
                 lock.holder = None;
             }
         }
