@@ -58,8 +58,7 @@ impl Hold {
 
     /// Notes a valid cut. The hold shrinks slowly, so that most cuts need only one attempt.
     pub(super) fn note_valid(&mut self) {
-        self.learned = self.learned * 7 / 8;
-        // More slowly than the gate, since only a cut that fails uses all of this time.
+        self.learned = self.learned * 31 / 32;
         self.drain = self.drain * 31 / 32;
     }
 }
@@ -119,9 +118,23 @@ mod tests {
         }
         assert_eq!(tried, [10, 20, 40, 80].map(ms));
         hold.note_valid();
-        assert_eq!(hold.for_attempt(ms(1)), ms(140));
-        (0..20).for_each(|_| hold.note_valid());
+        assert_eq!(hold.for_attempt(ms(1)), ms(155));
+        (0..100).for_each(|_| hold.note_valid());
         assert_eq!(hold.for_attempt(ms(1)), HOLD_MIN);
+    }
+
+    #[test]
+    fn few_cuts_of_a_slow_cluster_need_a_second_attempt() {
+        let mut hold = Hold::default();
+        let mut failures = 0;
+        for _ in 0..200 {
+            while hold.for_attempt(ms(1)) < ms(100) {
+                hold.note_expired(hold.for_attempt(ms(1)));
+                failures += 1;
+            }
+            hold.note_valid();
+        }
+        assert!(failures <= 20, "{failures}");
     }
 
     #[test]
