@@ -272,7 +272,7 @@ impl Storm {
             }
             (Ok(()), history) => {
                 self.history = history?;
-                self.judge()
+                self.judge(cluster.commits())
             }
         }
     }
@@ -437,8 +437,8 @@ impl Storm {
         Ok(())
     }
 
-    fn judge(&mut self) -> Result<(), Violation> {
-        self.verdicts = verdict::judge_run(&self.history, &self.options);
+    fn judge(&mut self, commits: usize) -> Result<(), Violation> {
+        self.verdicts = verdict::judge_run(&self.history, &self.options, commits);
         self.trace.say("", format_args!("{}", self.verdicts));
         if self.verdicts.is_clean() {
             return Ok(());

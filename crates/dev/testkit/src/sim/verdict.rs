@@ -34,12 +34,13 @@ pub(super) fn punctuality(options: &Options) -> Punctuality {
     }
 }
 
-/// Runs every checker on the history of a run.
-pub(super) fn judge_run(history: &History, options: &Options) -> Report {
+/// Runs every checker on the history of a run. Its `commits` across ranges have a history of their
+/// own, and count as evidence too.
+pub(super) fn judge_run(history: &History, options: &Options, commits: usize) -> Report {
     let is_calm = options.faults.is_empty();
     let mut checkers = everything(punctuality(options));
     let quota = Quota {
-        answered_min: ANSWERED_MIN,
+        answered_min: ANSWERED_MIN.saturating_sub(commits),
         answered_percent_min: ANSWERED_PERCENT_MIN,
         ..Quota::default()
     };

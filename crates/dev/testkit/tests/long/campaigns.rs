@@ -32,6 +32,10 @@ test_seeds! {
     seed_2025 seed_2028
     // With a lost majority.
     seed_2594
+    // The recovery undoes a split whose child has accepted writes.
+    seed_425
+    // Few responses besides those of transactions.
+    seed_287
 }
 
 /// `make transactions` runs more seeds.

@@ -28,8 +28,9 @@ const PAUSE: Duration = Duration::from_millis(60);
 /// The responses that the clients have received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    /// The acknowledged writes, each of a new key, in the order of their responses.
-    pub(super) writes: Vec<(String, Revision)>,
+    /// The acknowledged writes, each of a new key, in the order of their responses. The range
+    /// that has responded may be the child of a split that the recovery undoes.
+    pub(super) writes: Vec<(String, RangeId, Revision)>,
     /// The keys of transactions across ranges, each with its revision, or `None` if the
     /// transaction has failed. Those of unknown outcome are left out.
     pub(super) shares: Vec<(String, Option<Revision>)>,
@@ -82,7 +83,7 @@ impl Clients {
             evidence.is_covered_by(new)
         };
         cluster.run_until("all ranges accept writes", PATIENCE, |_| {
-            covers(&mut self.0.lock().writes[before.writes.len()..].iter().map(|(key, _)| key))
+            covers(&mut self.0.lock().writes[before.writes.len()..].iter().map(|(key, ..)| key))
         })?;
         cluster.run_until("the watch continues", PATIENCE, |_| {
             covers(&mut self.0.lock().watched[before.watched.len()..].iter())
@@ -164,7 +165,7 @@ async fn write(client: Client, history: Arc<Mutex<History>>) {
             if written.revision < RECOVERED_FROM {
                 history.points.insert(point.range, (key.clone(), point));
             }
-            history.writes.push((key, written.revision));
+            history.writes.push((key, point.range, written.revision));
         }
     }
 }

@@ -86,10 +86,10 @@ impl Evidence {
         }
         let mut revisions = BTreeSet::new();
         let mut lost = 0;
-        for (key, revision) in &history.writes {
+        for (key, origin, revision) in &history.writes {
             let range = owner(cluster, key)?;
-            if !revisions.insert((range, *revision)) {
-                return Err(Violation(format!("{range} has handed out {revision:?} twice")));
+            if !revisions.insert((origin, revision)) {
+                return Err(Violation(format!("{origin} has handed out {revision:?} twice")));
             }
             let planned = plan.ranges.iter().find(|planned| planned.range == range);
             let is_kept = self.is_kept(plan, range, key, *revision);
