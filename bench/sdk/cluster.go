@@ -2,57 +2,141 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
+	"time"
 )
 
-// singleRange is a native keyspace with one range, like the keyspace that etcd's client uses.
-const singleRange = "single"
+const (
+	// startPoll is the pause between two attempts to connect to a node that is starting.
+	startPoll = 50 * time.Millisecond
+	// logTailBytes is how much of its log is shown when a node exits.
+	logTailBytes = 1000
+)
 
-// A cluster is three nodes that `holdfast local` runs in a temporary directory.
+// A cluster is a set of nodes of Holdfast or etcd, which run until their session finishes.
 type cluster struct {
-	binary, directory string
-	endpoints, pids   []string
+	*session
+	endpoints, peers, http []string
+	pids                   []int
 }
 
-func newCluster(o options) (*cluster, error) {
-	directory, err := os.MkdirTemp(o.directory, "sdk-")
-	return &cluster{binary: o.holdfast, directory: directory}, err
+func (s *session) startHoldfast(nodes int, settings ...string) *cluster {
+	c := &cluster{session: s, endpoints: s.addresses(nodes), peers: s.addresses(nodes), http: s.addresses(nodes)}
+	for i := range nodes {
+		listen := []string{"listen.client=" + c.endpoints[i], "listen.peer=" + c.peers[i], "listen.http=" + c.http[i]}
+		c.startNode(s.holdfast+"d", setFlags(slices.Concat(listen, s.settings, settings))...)
+	}
+	c.awaitListeners()
+	c.cli("cluster", "init", "--peers", strings.Join(c.peers, ","))
+	c.cli("cluster", "wait")
+	return c
 }
 
-func (c *cluster) start(port int) error {
-	// The keyspace `default` is measured with eight ranges.
-	if _, err := c.run("local", "start", "--splits", "never", "--port-base", fmt.Sprint(port)); err != nil {
-		return err
+func (s *session) startEtcd(nodes int) *cluster {
+	c := &cluster{session: s, endpoints: s.addresses(nodes), peers: s.addresses(nodes)}
+	var members []string
+	for i, peer := range c.peers {
+		members = append(members, fmt.Sprintf("%d=http://%s", i, peer))
 	}
-	if _, err := c.run("keyspace", "create", singleRange, "--ranges", "1"); err != nil {
-		return err
+	for i := range nodes {
+		client, peer := "http://"+c.endpoints[i], "http://"+c.peers[i]
+		c.startNode(s.etcd, "--name", strconv.Itoa(i), "--log-level", "error",
+			"--listen-client-urls", client, "--advertise-client-urls", client,
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--initial-cluster", strings.Join(members, ","))
 	}
-	pids, err := c.run("local", "pids")
-	for line := range strings.Lines(pids) {
-		c.pids = append(c.pids, strings.Fields(line)[1])
-		c.endpoints = append(c.endpoints, fmt.Sprint("127.0.0.1:", port+len(c.pids)))
-	}
-	return err
+	c.awaitListeners()
+	return c
 }
 
-func (c *cluster) remove() error {
-	if _, err := c.run("local", "stop"); err != nil {
-		return err
-	}
-	return os.RemoveAll(c.directory)
+// startBoth starts a cluster of Holdfast, and then one of etcd.
+func (s *session) startBoth(nodes int) []*cluster {
+	return []*cluster{s.startHoldfast(nodes), s.startEtcd(nodes)}
 }
 
-func (c *cluster) run(arguments ...string) (string, error) {
+// addresses takes the next ports. They must be free, or requests would go to another server.
+func (s *session) addresses(count int) (addresses []string) {
+	for range count {
+		s.port++
+		listener, err := net.Listen("tcp", net.JoinHostPort(s.address, strconv.Itoa(s.port)))
+		s.require(err == nil, "%v; choose another -port or -address", err)
+		addresses = append(addresses, listener.Addr().String())
+		s.check(listener.Close())
+	}
+	return addresses
+}
+
+func setFlags(settings []string) (flags []string) {
+	for _, setting := range settings {
+		flags = append(flags, "--set", setting)
+	}
+	return flags
+}
+
+func (c *cluster) startNode(binary string, arguments ...string) {
+	name := "node-" + c.endpoints[len(c.pids)]
+	log, err := os.Create(filepath.Join(c.directory, name+".log"))
+	c.check(err)
+	defer log.Close()
+	node := c.command(binary, append(arguments, "--data-dir", name)...)
+	node.Stdout, node.Stderr = log, log
+	c.check(node.Start())
+	c.pids = append(c.pids, node.Process.Pid)
+	exited := make(chan error)
+	go func() {
+		err := node.Wait()
+		text, _ := os.ReadFile(log.Name())
+		c.fail(fmt.Errorf("%s has exited: %v\n%s", name, err, text[max(0, len(text)-logTailBytes):]))
+		exited <- err
+	}()
+	c.cleanup(func() error { return <-exited })
+}
+
+func (c *cluster) awaitListeners() {
+	defer c.deadline(stepLimit, "starting the nodes").Stop()
+	for _, endpoint := range c.endpoints {
+		for ; ; c.sleep(startPoll) {
+			if connection, err := net.Dial("tcp", endpoint); err == nil {
+				c.check(connection.Close())
+				break
+			}
+		}
+	}
+}
+
+// createKeyspace creates a native keyspace that never splits, and returns its name.
+func (c *cluster) createKeyspace(ranges int) string {
+	name := fmt.Sprint("ranges", ranges)
+	c.cli("keyspace", "create", name, "--ranges", strconv.Itoa(ranges))
+	return name
+}
+
+// cli runs a command of `holdfast` on the cluster, and returns its output as JSON.
+func (c *cluster) cli(arguments ...string) []byte {
+	global := []string{"--endpoints", strings.Join(c.endpoints, ","), "--timeout", "60s", "-o", "json"}
+	return c.output(c.holdfast, append(global, arguments...)...)
+}
+
+func (s *session) output(binary string, arguments ...string) []byte {
 	var stderr strings.Builder
-	command := exec.Command(c.binary, arguments...)
-	command.Dir, command.Stderr = c.directory, &stderr
-	// The user's profile and variables must not redirect the command to another cluster.
-	command.Env = []string{"HOME=" + c.directory, "PATH=" + os.Getenv("PATH"), "HOLDFAST_TIMEOUT=30s"}
+	command := s.command(binary, arguments...)
+	command.Stderr = &stderr
 	output, err := command.Output()
-	if err != nil {
-		return "", fmt.Errorf("holdfast %v: %w\n%s", arguments, err, &stderr)
-	}
-	return string(output), nil
+	s.require(err == nil, "%v: %v\n%s", command, err, &stderr)
+	return output
+}
+
+// command prepares a process that is killed when the session finishes.
+func (s *session) command(binary string, arguments ...string) *exec.Cmd {
+	command := exec.CommandContext(s.ctx, binary, arguments...)
+	command.Dir = s.directory
+	// The user's profile and variables must not redirect the command to another cluster.
+	command.Env = []string{"HOME=.", "PATH=" + os.Getenv("PATH"), "PYTHONPATH=" + os.Getenv("PYTHONPATH")}
+	return command
 }

@@ -1,82 +1,94 @@
 package main
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"math/rand/v2"
-	"os"
-	"strconv"
-	"strings"
-	"sync"
-	"sync/atomic"
+	"slices"
 	"time"
 )
 
-const (
-	keyCount = 100_000
-	// putTimeout is the deadline of each put, as an application would set one.
-	putTimeout = 10 * time.Second
-	// tick is the unit of CPU time in /proc.
-	tick = 10 * time.Millisecond
-)
+// stepLimit is the time that a step of a workload may take beyond its planned duration.
+const stepLimit = 2 * time.Minute
 
-// A sample has the puts per second of one round, and the CPU time per put in microseconds.
-type sample struct{ rate, client, servers float64 }
+// A contender takes one sample of about the given duration.
+type contender func(time.Duration) sample
 
-func measure(ctx context.Context, o options, nodes *cluster, c *contender) (sample, error) {
-	self := []string{"self"}
-	clientBefore, err1 := cpuTime(self)
-	serversBefore, err2 := cpuTime(nodes.pids)
-	begun := time.Now()
-	puts, err := load(ctx, o, c)
-	elapsed := time.Since(begun)
-	client, err3 := cpuTime(self)
-	servers, err4 := cpuTime(nodes.pids)
-	perPut := func(d time.Duration) float64 { return float64(d.Microseconds()) / puts }
-	s := sample{puts / elapsed.Seconds(), perPut(client - clientBefore), perPut(servers - serversBefore)}
-	return s, errors.Join(err, err1, err2, err3, err4)
+// A sample is the work and the cost of one contender in one round.
+type sample struct {
+	usage
+	operations int
+	// latencies are sorted.
+	latencies []time.Duration
 }
 
-// load writes random keys for one round, and returns the number of puts.
-func load(ctx context.Context, o options, c *contender) (float64, error) {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	var puts atomic.Int64
-	var writers sync.WaitGroup
-	end := time.Now().Add(o.duration)
-	for range o.writers {
-		writers.Go(func() {
-			for time.Now().Before(end) {
-				ctx, cancel := context.WithTimeout(ctx, putTimeout)
-				err := c.put(ctx, "bench/"+strconv.Itoa(rand.N(keyCount)))
-				cancel()
-				if err != nil {
-					fail(err)
-					return
-				}
-				puts.Add(1)
-			}
-		})
+// samples has one sample for each round.
+type samples []sample
+
+// alternate runs the contenders in rounds whose order rotates, after a shorter round that warms up.
+func (s *session) alternate(contenders ...contender) []samples {
+	take := func(c contender, d time.Duration) sample {
+		defer s.deadline(d+stepLimit, "a round").Stop()
+		return c(d)
 	}
-	writers.Wait()
-	return float64(puts.Load()), context.Cause(ctx)
+	for _, c := range contenders {
+		take(c, s.duration/2)
+	}
+	all := make([]samples, len(contenders))
+	for round := range s.rounds {
+		for turn := range contenders {
+			i := (round + turn) % len(contenders)
+			all[i] = append(all[i], take(contenders[i], s.duration))
+		}
+	}
+	return all
 }
 
-// cpuTime sums the user and system time of processes.
-func cpuTime(pids []string) (total time.Duration, _ error) {
-	for _, pid := range pids {
-		stat, err := os.ReadFile("/proc/" + pid + "/stat")
-		if err != nil {
-			return 0, err
-		}
-		// The name of the command, in parentheses, may contain spaces.
-		fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-		var user, system time.Duration
-		if _, err := fmt.Sscan(fields[11]+" "+fields[12], &user, &system); err != nil {
-			return 0, err
-		}
-		total += (user + system) * tick
+// A request is sent by one of several closed loops, and returns the number of its operations.
+type request func(loop int) int
+
+// loops returns a contender that keeps count requests in flight.
+func (c *cluster) loops(count int, send request) contender {
+	return func(d time.Duration) sample {
+		end := time.Now().Add(d)
+		return c.loopWhile(count, send, func() bool { return time.Now().Before(end) })
 	}
-	return total, nil
+}
+
+func (c *cluster) loopWhile(count int, send request, continues func() bool) sample {
+	parts := make([]sample, count)
+	before := c.read()
+	c.parallel(count, count, func(loop int) {
+		for part := &parts[loop]; part.operations == 0 || continues(); {
+			begun := time.Now()
+			part.operations += send(loop)
+			part.latencies = append(part.latencies, time.Since(begun))
+		}
+	})
+	sum := sample{usage: c.read().since(before)}
+	for _, part := range parts {
+		sum.operations += part.operations
+		sum.latencies = append(sum.latencies, part.latencies...)
+	}
+	slices.Sort(sum.latencies)
+	return sum
+}
+
+func (all samples) each(value func(sample) float64) (values series) {
+	for _, one := range all {
+		values = append(values, value(one))
+	}
+	return values
+}
+
+// cpu returns the CPU time of all nodes per operation, in microseconds.
+func (all samples) cpu() series {
+	return all.each(func(s sample) float64 { return s.total() * 1e6 / float64(s.operations) })
+}
+
+// rate returns the operations per second.
+func (all samples) rate() series {
+	return all.each(func(s sample) float64 { return float64(s.operations) / s.elapsed })
+}
+
+// latency returns a percentile below 100, in microseconds.
+func (all samples) latency(percentile int) series {
+	return all.each(func(s sample) float64 { return s.latencies[len(s.latencies)*percentile/100].Seconds() * 1e6 })
 }

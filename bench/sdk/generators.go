@@ -1,0 +1,126 @@
+package main
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// readingInterval is the time between two readings of the nodes while `holdfast bench` runs.
+const readingInterval = 10 * time.Millisecond
+
+//go:embed generator.py
+var pythonProgram string
+
+// generators create the load of each client. An SDK gets all endpoints, and no other option.
+var generators = map[string]func(*loadedCluster) (put, get contender){
+	"Rust": rustLoad, "Go": goLoad, "Python": pythonLoad, "REST": restLoad,
+}
+
+// benchReport is the output of `holdfast bench`.
+type benchReport struct {
+	Rows []struct {
+		Workload string
+		Rate     float64 `json:"operations_per_second"`
+		CPU      float64 `json:"cpu_us_per_operation"`
+		Errors   int
+	}
+	Findings []struct {
+		What, Unit string
+		Value      float64
+		AtMost     float64 `json:"aim"`
+	}
+}
+
+// rustLoad runs `holdfast bench`. That first writes the keys to be read, so only its last seconds count.
+func rustLoad(c *loadedCluster) (put, get contender) {
+	load := func(operation string) contender {
+		return func(d time.Duration) sample {
+			seconds := math.Ceil(d.Seconds())
+			var report benchReport
+			var readings []usage
+			var done atomic.Bool
+			c.together(func() {
+				c.check(json.Unmarshal(c.cli("bench", operation, "--keyspace", c.keyspace, "--keep-keys",
+					"--seconds", fmt.Sprint(seconds), "--clients", fmt.Sprint(c.inFlight),
+					"--keys", fmt.Sprint(capacityKeys), "--value-bytes", fmt.Sprint(c.valueBytes)), &report))
+				done.Store(true)
+			}, func() {
+				for ; !done.Load(); c.sleep(readingInterval) {
+					readings = append(readings, c.read())
+				}
+			})
+			c.require(len(report.Rows) == 1 && report.Rows[0].Errors == 0, "requests have failed: %+v", report)
+			last := readings[len(readings)-1]
+			first := slices.IndexFunc(readings, func(u usage) bool { return last.elapsed-u.elapsed <= seconds })
+			used := last.since(readings[first])
+			return sample{usage: used, operations: int(report.Rows[0].Rate * used.elapsed)}
+		}
+	}
+	return load("put"), load("get")
+}
+
+func goLoad(c *loadedCluster) (put, get contender) {
+	db := c.sdk(c.keyspace, c.endpoints...)
+	return c.loops(c.inFlight, c.sdkPut(db, capacityKeys)), c.loops(c.inFlight, func(int) int {
+		_, err := db.Get(c.ctx, key(rand.N(capacityKeys)))
+		c.check(err)
+		return 1
+	})
+}
+
+func pythonLoad(c *loadedCluster) (put, get contender) {
+	python := c.command(c.python, "-B", "-c", pythonProgram, strings.Join(c.endpoints, ","), c.keyspace,
+		fmt.Sprint(c.inFlight), fmt.Sprint(capacityKeys), fmt.Sprint(c.valueBytes))
+	python.Stderr = os.Stderr
+	input, err := python.StdinPipe()
+	c.check(err)
+	output, err := python.StdoutPipe()
+	c.check(err)
+	c.check(python.Start())
+	c.cleanup(python.Wait)
+	load := func(operation string) contender {
+		return func(d time.Duration) (measured sample) {
+			before := c.read()
+			_, err := fmt.Fprintln(input, operation, d.Seconds())
+			if err == nil {
+				_, err = fmt.Fscanln(output, &measured.operations)
+			}
+			c.require(err == nil, "the Python client has failed: %v", err)
+			measured.usage = c.read().since(before)
+			return measured
+		}
+	}
+	return load("put"), load("get")
+}
+
+// restLoad spreads its connections evenly over the nodes, as a load balancer does.
+func restLoad(c *loadedCluster) (put, get contender) {
+	client := http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: c.perNode}}
+	load := func(method string, body []byte) contender {
+		return c.loops(c.inFlight, func(loop int) int {
+			url := fmt.Sprintf("http://%s/v1/keys/%s?keyspace=%s", c.http[loop%len(c.http)],
+				key(rand.N(capacityKeys)), c.keyspace)
+			request, err := http.NewRequestWithContext(c.ctx, method, url, bytes.NewReader(body))
+			c.check(err)
+			response, err := client.Do(request)
+			c.check(err)
+			defer response.Body.Close()
+			text, err := io.ReadAll(response.Body)
+			c.check(err)
+			c.require(response.StatusCode == http.StatusOK, "%s %s: %s: %s", method, url, response.Status, text)
+			return 1
+		})
+	}
+	return load(http.MethodPut, c.value()), load(http.MethodGet, nil)
+}
