@@ -57,6 +57,11 @@ impl<V> KeyMap<V> {
         only.map(|(_, value)| value).or_else(|| self.many.remove(key))
     }
 
+    /// Returns all values, in an order on which nothing may depend.
+    pub fn values_unordered(&self) -> impl Iterator<Item = &V> {
+        self.only.iter().map(|(_, value)| value).chain(self.many.values())
+    }
+
     /// Returns all keys with their values, in an order on which nothing may depend.
     pub fn into_unordered(self) -> impl Iterator<Item = (Bytes, V)> {
         self.only.into_iter().chain(self.many)

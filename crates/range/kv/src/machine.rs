@@ -378,6 +378,7 @@ impl StateMachine {
         last: LogPosition,
         gate: u64,
     ) -> Result<ApplyResult> {
+        prepared.count_lookups();
         let Prepared { decoded, known, base, is_answered, .. } = prepared;
         let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
         let swept = std::mem::take(&mut self.swept);
@@ -415,9 +416,8 @@ impl StateMachine {
         let mut changes = applier.finish(last, memberships.last())?;
         assert!(changes.point.revision >= base.revision, "revisions never go back");
         assert!(changes.point.clock_ms >= base.clock_ms, "range time never goes back");
-        self.floors = changes.floors;
+        (self.floors, self.swept) = (changes.floors, std::mem::take(&mut changes.swept));
         self.unindexed += changes.unindexed;
-        self.swept = std::mem::take(&mut changes.swept);
         self.write(&mut changes, gate)?;
         (self.progress.lag_ms, self.progress.tally) = (changes.lag_ms, changes.tally);
         self.progress.advance(positions.into_iter(), memberships, changes.point);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
-use holdfast_model::{LeaseId, Span};
+use holdfast_model::{LeaseId, Revision, Span};
 
 use crate::command::{
     Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
@@ -234,6 +234,15 @@ impl Prepared {
         self.known.records.extend(records);
         self.parts_out = self.parts_out.saturating_sub(1);
         self.again = self.again.and(again);
+    }
+
+    /// Reports to the engine what a replay of the entries would read. Each block of an interval
+    /// counts like a key that is older than all memtables.
+    pub(crate) fn count_lookups(&self) {
+        let versions = self.known.data.values_unordered();
+        let keys = versions.map(|version| version.as_ref().map(|version| version.entry.revision));
+        let blocks = self.again.bytes.div_ceil(self.engine.options().block_bytes);
+        self.engine.count_lookups(&mut keys.chain(std::iter::repeat_n(Some(Revision(0)), blocks)));
     }
 
     /// Whether the entries examine so many keys that they should be applied one by one, so that the

@@ -40,7 +40,7 @@ const BUSY_BYTES_MIN: u64 = 16 << 20;
 /// Such a memtable has at least one in this many of the bytes of all data, unless it is cut.
 const BUSY_SHARE: u64 = 4;
 /// Up to this many memtables that are cut take the place of a usual one.
-const CUT_PARTS: u64 = 3;
+pub(crate) const CUT_PARTS: u64 = 3;
 /// Shortest memtable that is sealed because it is quiet, bytes. Shorter ones would make many tiny
 /// tables and free little.
 const QUIET_BYTES_MIN: u64 = 2 << 20;
@@ -98,7 +98,7 @@ impl Tree {
     /// holds `writer`.
     pub(crate) fn seal_quiet(&self, state: &TreeState) {
         let is_long = state.active.bytes() >= quiet_bytes(state.version.data_bytes());
-        if is_long && !is_behind(state, &self.options) {
+        if (is_long || state.active.has_many_tombstones()) && !is_behind(state, &self.options) {
             self.rotate();
         }
     }
@@ -145,7 +145,7 @@ fn is_level0_read(version: &Version) -> bool {
 }
 
 /// Whether a memtable waits for its flush, or level 0 for a compaction.
-fn is_behind(state: &TreeState, options: &EngineOptions) -> bool {
+pub(crate) fn is_behind(state: &TreeState, options: &EngineOptions) -> bool {
     !state.sealed.is_empty() || is_level0_due(&state.version, options)
 }
 

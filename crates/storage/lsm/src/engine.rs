@@ -22,6 +22,7 @@ use crate::read::{
     collect_versions, count_keys, get_many, sample_keys,
 };
 use crate::replace::{self, Verified};
+use crate::replay;
 use crate::scrub::Scrubber;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
@@ -260,8 +261,7 @@ impl Engine {
         let range = KeyRange::new(range);
         let seqs = SeqRange::to(at.seq_max(family));
         let sources = state.sources(family, &range, direction, seqs)?;
-        let ranges = state.ranges(family, &range, seqs.max);
-        Ok(Scan::new(state, sources, ranges, range, direction))
+        Ok(Scan::new(state, sources, (family, seqs.max), range, direction))
     }
 
     /// Like a forward [`Engine::scan`] of [`Family::Data`], but reads the outlines of tables that
@@ -275,9 +275,9 @@ impl Engine {
         check_floor(&state, Family::Data, at)?;
         let range = KeyRange::new(range);
         let sources = state.newest_sources(&range, at.revision.0)?;
-        let ranges = state.ranges(Family::Data, &range, at.revision.0);
+        let visible = (Family::Data, at.revision.0);
         let list = List::new(self.tree.home.shared.clone(), state.rows);
-        Ok(Scan::new(state, sources, ranges, range, Direction::Forward).listing(list))
+        Ok(Scan::new(state, sources, visible, range, Direction::Forward).listing(list))
     }
 
     /// Returns the number of live keys in a range of [`Family::Data`], including those whose values
@@ -439,8 +439,8 @@ impl Engine {
     }
 
     /// Seals the active memtable if hardly anything was written since the last call, and if it is
-    /// long enough to be worth a table: its records take less memory in the caches. Call it every
-    /// ten seconds or so. Cost: a few loads; it waits for nothing.
+    /// worth a table: there its records take less memory, and scans skip its tombstones. Call it
+    /// every ten seconds or so. Cost: a few loads; it waits for nothing.
     pub fn seal_if_quiet(&self) {
         // The lock is held for long while the engine is deleted or replaced by a snapshot, and the
         // flushes of other engines must not wait for that.
@@ -449,6 +449,19 @@ impl Engine {
         if state.active.is_quiet() {
             self.tree.seal_quiet(&state);
         }
+    }
+
+    /// Counts the lookups of data keys that the next batch has needed, and that a replay after a
+    /// crash would repeat. Each has the revision that it found, or `None` for a missing key.
+    pub fn count_lookups(&self, revisions: &mut dyn Iterator<Item = Option<Revision>>) {
+        replay::count_lookups(&self.tree, revisions);
+    }
+
+    /// Seals memtables of a node's `engines` if their replay would read too many blocks, and
+    /// returns whether it did. Call it when [`Shared::is_replay_check_due`]. Cost: a walk over the
+    /// lists of tables; it waits for nothing.
+    pub fn limit_replay(shared: &Shared, engines: &[Arc<Self>]) -> bool {
+        replay::limit(shared, &engines.iter().map(|engine| &*engine.tree).collect::<Vec<_>>())
     }
 
     /// Sets whether the space of dead data has to be reclaimed soon, even if much has to be
@@ -483,11 +496,14 @@ impl Engine {
         surveyed + stored.saturating_sub(version.blobs().live_bytes())
     }
 
-    /// Whether a sealed memtable waits for its flush, or one should be sealed to free memory.
+    /// Whether a sealed memtable waits for its flush, or one may have to be sealed.
     /// Compactions do not count: they follow from flushes and from the watermark, and nothing waits
     /// for them. Cheap enough to be called after every write.
     pub fn is_flush_due(&self) -> bool {
-        !self.tree.state.load().sealed.is_empty() || self.tree.home.shared.is_over_memtable_budget()
+        let shared = &self.tree.home.shared;
+        !self.tree.state.load().sealed.is_empty()
+            || shared.is_over_memtable_budget()
+            || shared.is_replay_check_due()
     }
 
     /// Returns work that should be done now, if there is any: a flush whose gate is passed, a

@@ -13,7 +13,7 @@ use holdfast_model::LogIndex;
 
 use crate::error::{Error, Result};
 use crate::graveyard::{Grave, Graveyard};
-use crate::jobs::{Goal, Limit, Split, Surveys};
+use crate::jobs::{GapSearches, Goal, Limit, Split, Surveys};
 use crate::manifest::ManifestLog;
 
 /// Name of the manifest in a generation's directory.
@@ -61,6 +61,7 @@ pub(crate) struct Claims {
     /// [`Shared::set_disk_low`](crate::Shared::set_disk_low).
     pub(crate) is_disk_low: bool,
     pub(crate) surveys: Surveys,
+    pub(crate) gap_searches: GapSearches,
     pub(crate) defragmenting: Option<Goal>,
 }
 

@@ -98,7 +98,6 @@ impl HeldState {
         let mut sources: Vec<Source> = memory.map(Source::Memory).collect();
         self.state.version.sources_once(family, all, &mut sources)?;
         let range = KeyRange::default();
-        let ranges = self.state.ranges(family, &range, all.max);
-        Ok(Scan::new(self.state.clone(), sources, ranges, range, forward))
+        Ok(Scan::new(self.state.clone(), sources, (family, all.max), range, forward))
     }
 }

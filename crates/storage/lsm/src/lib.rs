@@ -44,6 +44,7 @@ mod prefetch;
 mod read;
 mod remains;
 mod replace;
+mod replay;
 mod row_table;
 mod rows;
 #[cfg(all(test, shuttle))]

@@ -13,6 +13,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use crate::budget::{IoBudget, RewriteBudget};
 use crate::error::{Error, Result};
 use crate::memtable::{ChunkPool, SkipList};
+use crate::replay::LOOKUPS_UNCHECKED_MAX;
 use crate::rows::Rows;
 use crate::table::Partition;
 
@@ -214,6 +215,8 @@ pub struct Shared {
     openings: AtomicU64,
     /// Hits are not counted: one counter for all cores would cost more than a hit.
     blocks_read: AtomicU64,
+    /// Lookups in tables for writes, since the cost of a replay was last checked.
+    pub(crate) unchecked_lookups: AtomicU64,
     allows_summaries: AtomicBool,
     is_disk_low: AtomicBool,
 }
@@ -294,6 +297,7 @@ impl Shared {
             merging_bytes: AtomicU64::new(0),
             openings: AtomicU64::new(0),
             blocks_read: AtomicU64::new(0),
+            unchecked_lookups: AtomicU64::new(0),
             allows_summaries: AtomicBool::new(false),
             is_disk_low: AtomicBool::new(false),
         })
@@ -545,6 +549,15 @@ impl Shared {
     /// their flush.
     pub fn is_over_memtable_budget(&self) -> bool {
         self.memtable_bytes() > self.options.memtable_budget_bytes
+    }
+
+    /// Whether [`Engine::limit_replay`](crate::Engine::limit_replay) should be called.
+    pub fn is_replay_check_due(&self) -> bool {
+        self.unchecked_lookups.load(Ordering::Relaxed) >= LOOKUPS_UNCHECKED_MAX
+    }
+
+    pub(crate) fn block_cache_bytes(&self) -> u64 {
+        self.options.cache_bytes - self.options.row_cache_bytes
     }
 
     pub(crate) fn memtable_grew(&self, bytes: u64) {

@@ -321,7 +321,7 @@ impl Tree {
 }
 
 impl TreeState {
-    fn newest_sealed_point(&self) -> ReadPoint {
+    pub(crate) fn newest_sealed_point(&self) -> ReadPoint {
         self.sealed.first().map_or(self.version.point, |m| m.seal().point)
     }
 }

@@ -53,7 +53,6 @@ impl StateView {
         let range = KeyRange::new(range);
         let seqs = SeqRange::to(self.point.seq_max(family));
         let sources = self.state.sources(family, &range, Direction::Forward, seqs)?;
-        let ranges = self.state.ranges(family, &range, seqs.max);
-        Ok(Scan::new(self.state.clone(), sources, ranges, range, Direction::Forward))
+        Ok(Scan::new(self.state.clone(), sources, (family, seqs.max), range, Direction::Forward))
     }
 }

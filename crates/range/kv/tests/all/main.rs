@@ -21,6 +21,7 @@ mod prefetch;
 mod races;
 mod readers;
 mod recovery;
+mod replay;
 mod script;
 mod scripts;
 mod splits;

@@ -174,7 +174,7 @@ pub fn open_at(disk: &SimDisk, directory: &Path, seed: u64) -> StateMachine {
     open_engine(disk, (directory, seed), EngineOptions::default(), shared)
 }
 
-fn open_sharing(disk: &SimDisk, options: EngineOptions, shared: Arc<Shared>) -> StateMachine {
+pub fn open_sharing(disk: &SimDisk, options: EngineOptions, shared: Arc<Shared>) -> StateMachine {
     open_engine(disk, (Path::new("/r1"), 1), options, shared)
 }
 

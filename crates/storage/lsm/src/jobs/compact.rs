@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::jobs::output::Output;
-use crate::jobs::pick::Plan;
+use crate::jobs::pick::{Input, Plan};
 use crate::jobs::retain::Retain;
 use crate::jobs::split::{Done, KeyInterval};
 use crate::jobs::{CompactWork, room};
@@ -136,7 +136,7 @@ fn merge_family(
 ) -> Result<u64> {
     let mut dropped = 0;
     let pace = output.pace();
-    let mut merge = Merge::new(sources(plan, family, range, &pace)?, Direction::Forward);
+    let mut merge = Merge::new(sources(&plan.inputs, family, range, &pace)?, Direction::Forward);
     while let Some(head) = merge.head() {
         pace.generation.check()?;
         let key = head.key();
@@ -205,10 +205,15 @@ fn fetch(plan: &Plan, source: &Source, value: Stored<'_>) -> Result<Option<Bytes
     }
 }
 
-/// Returns streams of the plan's tables, newest first.
-fn sources(plan: &Plan, family: Family, range: &KeyRange, pace: &Pace) -> Result<Vec<Source>> {
+/// Returns streams of the tables of `inputs`, newest first.
+pub(super) fn sources(
+    inputs: &[Input],
+    family: Family,
+    range: &KeyRange,
+    pace: &Pace,
+) -> Result<Vec<Source>> {
     let mut sources = Vec::new();
-    for input in &plan.inputs {
+    for input in inputs {
         if input.level == 0 {
             for table in input.tables.iter().filter(|t| t.family(family).is_some()) {
                 let source = TableSource::whole(table.clone(), family, range, pace.clone())?;

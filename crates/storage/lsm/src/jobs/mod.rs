@@ -12,6 +12,7 @@
 mod compact;
 mod defragment;
 mod flush;
+mod gaps;
 mod output;
 mod pick;
 mod retain;
@@ -26,6 +27,7 @@ use std::sync::atomic::Ordering;
 pub(crate) use defragment::Goal;
 pub use defragment::{DefragmentState, Defragmentation};
 pub(crate) use flush::write_aside;
+pub(crate) use gaps::GapSearches;
 pub(crate) use output::Made;
 pub(crate) use pick::{debt_bytes, level0_merge_bytes};
 pub(crate) use survey::Surveys;
@@ -59,7 +61,7 @@ pub enum JobKind {
     /// Writes a sealed memtable as a table: frees memory and journal.
     Flush,
     /// Merges tables, or a part of them: a large compaction is several jobs. Or estimates what
-    /// merges would free.
+    /// merges would free, or finds the deleted keys that scans can skip.
     Compaction,
     /// Deletes files that nothing reads any more.
     Cleaning,
@@ -76,6 +78,7 @@ enum Work {
     Flush(FlushWork),
     Compact(CompactWork),
     Survey(Arc<Generation>),
+    FindGaps(Arc<Generation>),
     Clean(Vec<Grave>),
     /// Like `Clean`, in small steps and at the rate of rewrites.
     Free(Vec<Grave>),
@@ -140,8 +143,11 @@ fn freeing(tree: &Tree) -> Option<Work> {
 fn surveying(tree: &Tree) -> Option<Work> {
     let state = tree.state.load();
     let generation = &state.version.generation;
-    let is_due = survey::claim(tree, &state, &mut generation.claims.lock());
-    is_due.then(|| Work::Survey(generation.clone()))
+    let mut claims = generation.claims.lock();
+    if survey::claim(tree, &state, &mut claims) {
+        return Some(Work::Survey(generation.clone()));
+    }
+    gaps::claim(tree, &state.version, &mut claims).then(|| Work::FindGaps(generation.clone()))
 }
 
 /// Counts a look that has found `now`. Returns how many looks in a row have found it before.
@@ -153,8 +159,8 @@ fn count_look<T: PartialEq>(seen: &mut (T, u32), now: T) -> u32 {
 
 /// Seals the active memtable if dead data can be dropped only after its flush, because it holds the
 /// deletions, or the log entry that set the watermark or split the range. Without writes it would
-/// never become full, and nothing beyond the durable point can be dropped. Returns whether it
-/// was due.
+/// never become full, and nothing beyond the durable point can be dropped. Also seals one whose
+/// tombstones slow scans down. Returns whether it was due.
 fn seal_for_space(tree: &Tree) -> bool {
     let state = tree.state.load();
     let record_bytes = || state.version.record_bytes();
@@ -163,6 +169,7 @@ fn seal_for_space(tree: &Tree) -> bool {
             || holds_split(tree, &state)
             || defragment::awaits_flush(tree, &state)
             || survey::awaits_flush(tree, &state)
+            || gaps::awaits_flush(tree, &state)
             || keeps_wanted_space(tree, &state)
             || is_held_back(tree, &state));
     if is_due {
@@ -321,7 +328,7 @@ impl Job {
     pub fn kind(&self) -> JobKind {
         match &self.work {
             Work::Flush(_) => JobKind::Flush,
-            Work::Compact(_) | Work::Survey(_) => JobKind::Compaction,
+            Work::Compact(_) | Work::Survey(_) | Work::FindGaps(_) => JobKind::Compaction,
             Work::Clean(_) | Work::Free(_) => JobKind::Cleaning,
         }
     }
@@ -332,7 +339,7 @@ impl Job {
             Work::Flush(work) => work.memtable.bytes(),
             Work::Compact(work) if work.split.plan.is_move => 0,
             Work::Compact(work) => work.split.part_bytes(),
-            Work::Survey(_) | Work::Clean(_) | Work::Free(_) => 0,
+            Work::Survey(_) | Work::FindGaps(_) | Work::Clean(_) | Work::Free(_) => 0,
         }
     }
 
@@ -350,6 +357,7 @@ impl Job {
                 compact::run(&self.tree, work)
             }
             Work::Survey(generation) => survey::run(&self.tree, generation),
+            Work::FindGaps(generation) => gaps::run(&self.tree, generation),
             Work::Clean(graves) => clean(&self.tree, graves),
             Work::Free(graves) => {
                 shorten(&self.tree, graves).and_then(|()| clean(&self.tree, graves))
@@ -377,7 +385,7 @@ impl Job {
         match &self.work {
             Work::Flush(work) => Some(&work.generation),
             Work::Compact(work) => Some(&work.generation),
-            Work::Survey(generation) => Some(generation),
+            Work::Survey(generation) | Work::FindGaps(generation) => Some(generation),
             Work::Clean(_) | Work::Free(_) => None,
         }
     }
@@ -431,6 +439,7 @@ impl Drop for Job {
                 split.leave(*part, *was_run, generation);
             }
             Work::Survey(generation) => generation.claims.lock().surveys.is_running = false,
+            Work::FindGaps(generation) => generation.claims.lock().gap_searches.is_running = false,
             Work::Clean(graves) | Work::Free(graves) => {
                 for grave in graves.drain(..) {
                     self.tree.home.graveyard.bury(grave);

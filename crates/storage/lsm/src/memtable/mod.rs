@@ -13,6 +13,7 @@ mod log;
 mod node;
 mod ranges;
 mod skiplist;
+mod tombstones;
 mod weights;
 
 use std::fmt;
@@ -25,9 +26,11 @@ pub(crate) use arena::ChunkPool;
 pub(crate) use node::Entry;
 use ranges::Ranges;
 pub(crate) use skiplist::{Cursor, Logged, SkipList};
+use tombstones::Tombstones;
 use weights::Doubts;
 
 use crate::early::FULL_WEIGHT;
+use crate::replay::Lookups;
 use crate::shared::Shared;
 use crate::table::key_hash;
 use crate::tombstone::{RangeTombstone, Stamp};
@@ -115,6 +118,8 @@ pub(crate) struct Memtable {
     deletions: Deletions,
     /// Deletions of any family that came in bulk.
     bulk_deletions: Deletions,
+    tombstones: Tombstones,
+    lookups: Lookups,
     hits: Hits,
     doubts: Doubts,
     seal: Mutex<Seal>,
@@ -141,6 +146,8 @@ impl Memtable {
             ranges: Default::default(),
             deletions: Deletions::default(),
             bulk_deletions: Deletions::default(),
+            tombstones: Tombstones::after(before),
+            lookups: Lookups::default(),
             hits: Hits::default(),
             doubts: Doubts::default(),
             seal: Mutex::new(seal),
@@ -190,6 +197,7 @@ impl Memtable {
         for (family, tombstone) in batch.range_tombstones() {
             self.ranges[family.index()].insert(tombstone);
         }
+        self.tombstones.count(batch);
         self.count_deletions(batch, seal.point);
         *self.seal.lock() = seal;
         self.charge();
@@ -270,6 +278,10 @@ impl Memtable {
     /// Returns the range tombstones with these sequence numbers, both included, in insertion order.
     pub(crate) fn logged_ranges(&self, family: Family, min: u64, max: u64) -> Vec<RangeTombstone> {
         self.ranges[family.index()].logged(min, max)
+    }
+
+    pub(crate) fn lookups(&self) -> &Lookups {
+        &self.lookups
     }
 
     pub(crate) fn seal(&self) -> Seal {

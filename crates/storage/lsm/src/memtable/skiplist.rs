@@ -513,6 +513,11 @@ impl Cursor {
         self.node = NodeId::of(self.list.seek(&self.list.target(key, u64::MAX)));
     }
 
+    /// Moves to the oldest entry of the last key before `key`.
+    pub(crate) fn seek_before(&mut self, key: &[u8]) {
+        *self = Self::backward(self.list.clone(), Some((key, u64::MAX)));
+    }
+
     /// Moves to the preceding entry. Cost: a search, because there are no backward links.
     ///
     /// Of several entries with equal key and sequence number only the newest is visited.

@@ -2,8 +2,11 @@
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
+
 use crate::error::Result;
 use crate::read::source::{Direction, Source};
+use crate::types::Family;
 
 /// The merge of sources that all go in the same direction.
 ///
@@ -33,13 +36,7 @@ impl Merge {
     /// Merges `sources`, newest first.
     pub(crate) fn new(sources: Vec<Source>, direction: Direction) -> Self {
         let mut merge = Self { order: Vec::with_capacity(sources.len()), sources, direction };
-        // Oldest first, so that sources with the same key arrive in their order.
-        for number in (0..merge.sources.len() as u32).rev() {
-            if merge.sources[number as usize].is_valid() {
-                merge.order.push(Place { number, is_tied: false });
-                merge.sink(merge.order.len() - 1);
-            }
-        }
+        merge.sort();
         merge
     }
 
@@ -82,6 +79,50 @@ impl Merge {
         }
         self.order.truncate(sorted);
         Ok(end - first)
+    }
+
+    /// Whether the record at the head is from the newest source.
+    pub(crate) fn is_head_newest(&self) -> bool {
+        self.order.last().is_some_and(|place| place.number == 0)
+    }
+
+    /// Moves past the keys that the merge meets [before](Direction::is_before) `edge`.
+    pub(crate) fn skip_to(&mut self, edge: &Bytes) -> Result<()> {
+        self.skip_from(0, edge)
+    }
+
+    /// If the head is in a gap of its table, moves that source and all older ones past the gap, and
+    /// returns its number of keys. Newer sources may have live keys there, and stay where they are.
+    pub(crate) fn skip_gap(
+        &mut self,
+        family: Family,
+        seq_max: u64,
+        version: u64,
+    ) -> Result<Option<u64>> {
+        let gap = self.head().and_then(|head| head.table()?.gap(family, seq_max));
+        let gap = gap.filter(|gap| gap.version_min <= version);
+        let (Some(gap), Some(place)) = (gap, self.order.last()) else { return Ok(None) };
+        let edge = if self.direction == Direction::Forward { &gap.end } else { &gap.start };
+        let (first, edge, keys) = (place.number as usize, edge.clone(), gap.keys);
+        self.skip_from(first, &edge)?;
+        Ok(Some(keys))
+    }
+
+    fn skip_from(&mut self, first: usize, edge: &Bytes) -> Result<()> {
+        self.sources.iter_mut().skip(first).try_for_each(|source| source.skip_to(edge))?;
+        self.sort();
+        Ok(())
+    }
+
+    fn sort(&mut self) {
+        self.order.clear();
+        // Oldest first, so that sources with the same key arrive in their order.
+        for number in (0..self.sources.len() as u32).rev() {
+            if self.sources[number as usize].is_valid() {
+                self.order.push(Place { number, is_tied: false });
+                self.sink(self.order.len() - 1);
+            }
+        }
     }
 
     /// Moves the source `at` this place in `order` to its place among those before it.

@@ -1,23 +1,18 @@
 //! Looks up many keys at once.
 //!
 //! Keys are first looked up in memory, in key order, so that neighbours find filters, indexes and
-//! blocks still in the processor's cache. Missing blocks are then read together, with one read for
-//! those that follow each other in a table, and the keys that wait for them are looked up again.
-
-use std::sync::Arc;
+//! blocks still in the processor's cache. Missing blocks that follow each other in a table are then
+//! read at once. Their keys are looked up again before anything else is read: a full cache gives
+//! only a few percent of its memory to blocks that were used once, and would soon evict them.
 
 use crate::error::Result;
-use crate::table::{Cold, Fill, Lookup, Table};
+use crate::table::{Cold, Fill, Lookup};
 use crate::types::Record;
 
-/// Maximum number of bytes read at once.
-const RUN_BYTES_MAX: u64 = 256 << 10;
-/// Keys whose blocks are read together: few enough that the blocks are still cached when the keys
-/// are looked up again.
+/// Blocks are read at once only if they begin in the same aligned part of a file of this size.
+const RUN_BYTES: u64 = 256 << 10;
+/// Maximum number of keys that wait for their blocks.
 const KEYS_TOGETHER: usize = 128;
-/// Rounds of reading missing blocks; a key needs one for each table that may hold it. Keys that are
-/// still undecided are then read one by one.
-const ROUNDS_MAX: usize = 4;
 
 /// Looks up `keys` with `find` and returns what `keep` makes of each record, in the order
 /// of `keys`.
@@ -26,64 +21,59 @@ pub(crate) fn get_many<'a, T>(
     find: impl Fn(&'a [u8], Fill) -> Result<Lookup>,
     keep: impl Fn(Record) -> T,
 ) -> Result<Vec<Option<T>>> {
-    let mut order: Vec<(&[u8], usize)> = keys.iter().copied().zip(0..).collect();
-    order.sort_unstable();
     let mut found: Vec<Option<T>> = keys.iter().map(|_| None).collect();
-    for together in order.chunks(KEYS_TOGETHER) {
-        let mut waiting = together.to_vec();
-        for _ in 0..ROUNDS_MAX {
-            let (mut cold, mut still) = (Vec::new(), Vec::new());
-            for (key, number) in waiting {
-                match (find(key, Fill::CacheOnly)?, found.get_mut(number)) {
-                    (Lookup::NeedsIo(block), _) => {
-                        cold.extend(block);
-                        still.push((key, number));
-                    }
-                    (Lookup::Found(record), Some(slot)) => *slot = record.map(&keep),
-                    _ => {}
-                }
-            }
-            waiting = still;
-            if cold.is_empty() {
-                break;
-            }
-            load(cold)?;
-        }
-        for (key, number) in waiting {
-            if let (Lookup::Found(record), Some(slot)) =
-                (find(key, Fill::FromDisk)?, found.get_mut(number))
-            {
-                *slot = record.map(&keep);
-            }
-        }
-    }
+    look_up(keys, &find, &mut |number, record| found[number] = Some(keep(record)))?;
     Ok(found)
 }
 
-/// Reads blocks into the cache.
-fn load(mut cold: Vec<Cold>) -> Result<()> {
-    cold.sort_unstable_by_key(|c| (Arc::as_ptr(&c.table) as usize, c.handle.offset));
-    cold.dedup_by(|a, b| Arc::ptr_eq(&a.table, &b.table) && a.handle == b.handle);
-    let mut rest = cold.as_slice();
-    while let Some(first) = rest.first() {
-        let (now, later) = rest.split_at(run_length(&first.table, rest));
-        let handles: Vec<_> = now.iter().map(|c| c.handle).collect();
-        first.table.load_blocks(&handles)?;
-        rest = later;
+/// Calls `take` with the number and the record of each key that exists.
+fn look_up<'a>(
+    keys: &[&'a [u8]],
+    find: &dyn Fn(&'a [u8], Fill) -> Result<Lookup>,
+    take: &mut dyn FnMut(usize, Record),
+) -> Result<()> {
+    let mut order: Vec<usize> = (0..keys.len()).collect();
+    order.sort_unstable_by_key(|number| keys[*number]);
+    let mut settle = |number, lookup| {
+        if let Lookup::Found(Some(record)) = lookup {
+            take(number, record);
+        }
+    };
+    for together in order.chunks(KEYS_TOGETHER) {
+        let mut waiting = Vec::new();
+        for &number in together {
+            match find(keys[number], Fill::CacheOnly)? {
+                Lookup::NeedsIo(Some(cold)) => waiting.push((cold, number)),
+                Lookup::NeedsIo(None) => settle(number, find(keys[number], Fill::FromDisk)?),
+                decided => settle(number, decided),
+            }
+        }
+        waiting.sort_unstable_by_key(|(cold, _)| (cold.table.number(), cold.handle.offset));
+        for run in waiting.chunk_by(|(a, _), (b, _)| are_read_together(a, b)) {
+            load(run)?;
+            for &(_, number) in run {
+                settle(number, find(keys[number], Fill::FromDisk)?);
+            }
+        }
     }
     Ok(())
 }
 
-/// Returns how many of the blocks follow each other in `table`, from the first one on.
-fn run_length(table: &Arc<Table>, cold: &[Cold]) -> usize {
-    let start = cold.first().map_or(0, |c| c.handle.offset);
-    let follows = |pair: &[Cold]| match pair {
-        [a, b] => {
-            Arc::ptr_eq(&b.table, table)
-                && b.handle.offset == a.handle.end()
-                && b.handle.end() - start <= RUN_BYTES_MAX
+fn are_read_together(one: &Cold, next: &Cold) -> bool {
+    one.table.number() == next.table.number()
+        && next.handle.offset <= one.handle.end()
+        && one.handle.offset / RUN_BYTES == next.handle.offset / RUN_BYTES
+}
+
+/// Reads a run of several blocks into the cache. A single block is left to the lookup: finding it
+/// in the cache would count as a second use, and let it displace blocks that are really in demand.
+fn load(run: &[(Cold, usize)]) -> Result<()> {
+    match run {
+        [(first, _), .., (last, _)] if first.handle != last.handle => {
+            let mut handles: Vec<_> = run.iter().map(|(cold, _)| cold.handle).collect();
+            handles.dedup();
+            first.table.load_blocks(&handles)
         }
-        _ => false,
-    };
-    1 + cold.windows(2).take_while(|pair| follows(pair)).count()
+        _ => Ok(()),
+    }
 }

@@ -5,14 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::engine::search;
 use crate::error::{Error, Result};
 use crate::read::list::List;
 use crate::read::merge::Merge;
-use crate::read::source::{Direction, Source};
-use crate::table::{FamilyProperties, Stored};
+use crate::read::source::{Direction, STEPS_BEFORE_SEEK, Source};
+use crate::table::{FamilyProperties, Fill, Lookup, Stored, key_hash};
 use crate::tombstone::{Fragments, successor};
 use crate::tree::TreeState;
-use crate::types::Record;
+use crate::types::{Family, Record};
+
+/// A scan reports its steps over tombstones of the active memtable in units of this many. Fewer
+/// cost less than the rest of a request.
+const STEPS_REPORTED: u64 = 256;
 
 /// A function that returns whether the caller still waits for a read.
 pub type IsWanted = Arc<dyn Fn() -> bool + Send + Sync>;
@@ -93,34 +98,43 @@ impl Passed {
 /// disturb it. Ends after the first error.
 pub struct Scan {
     merge: Merge,
+    family: Family,
+    seq_max: u64,
     range: KeyRange,
     direction: Direction,
     /// A buffer for the key that is being passed.
     key: Vec<u8>,
     failed: bool,
     passed: Passed,
+    /// Steps over tombstones of the active memtable.
+    tombstone_steps: u64,
     /// Range tombstones that apply to the scan; usually none.
     ranges: Fragments,
     /// Set for a list, whose sources may be outlines.
     list: Option<List>,
     /// Keeps tables and memtables of the version in place.
-    _state: Arc<TreeState>,
+    state: Arc<TreeState>,
 }
 
 impl Scan {
     /// Records read between two checks whether the result is still wanted.
     pub const RECORDS_UNASKED_MAX: usize = 1_024;
 
+    /// Creates a scan of `sources`, which are the streams of `state`, newest first.
     pub(crate) fn new(
         state: Arc<TreeState>,
         sources: Vec<Source>,
-        ranges: Fragments,
+        (family, seq_max): (Family, u64),
         range: KeyRange,
         direction: Direction,
     ) -> Self {
         let merge = Merge::new(sources, direction);
+        let ranges = state.ranges(family, &range, seq_max);
         Self {
             merge,
+            family,
+            seq_max,
+            tombstone_steps: 0,
             range,
             direction,
             key: Vec::new(),
@@ -128,7 +142,7 @@ impl Scan {
             passed: Passed::default(),
             ranges,
             list: None,
-            _state: state,
+            state,
         }
     }
 
@@ -175,7 +189,7 @@ impl Scan {
             if expiry.is_some_and(|expiry| !visit(key, expiry)) {
                 break;
             }
-            self.pass_key()?;
+            self.pass_key(expiry.is_some())?;
         }
         Ok(())
     }
@@ -197,7 +211,9 @@ impl Scan {
                 break;
             }
             let is_hidden = self.ranges.hides(key, (seq, head.ordinal()), u64::MAX);
-            let goes_on = match head.stored()? {
+            let stored = head.stored()?;
+            let is_live = !stored.is_tombstone();
+            let goes_on = match stored {
                 _ if is_hidden => true,
                 Stored::Tombstone => true,
                 Stored::Inline(value) => visit(list.copy(key), seq, value),
@@ -208,7 +224,7 @@ impl Scan {
             if !goes_on {
                 break;
             }
-            self.pass_key()?;
+            self.pass_key(is_live)?;
         }
         Ok(())
     }
@@ -243,7 +259,7 @@ impl Scan {
                 Stored::Blob(reference) => Some(reference.raw as usize),
             };
             goes_on = bytes.is_none_or(|bytes| visit(key, bytes));
-            self.pass_key()?;
+            self.pass_key(bytes.is_some())?;
         }
         Ok(!goes_on)
     }
@@ -254,7 +270,7 @@ impl Scan {
                 return Ok(None);
             }
             let found = record(head, &self.ranges, self.list.as_mut())?;
-            self.pass_key()?;
+            self.pass_key(found.is_some())?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -262,10 +278,24 @@ impl Scan {
         Ok(None)
     }
 
-    /// Moves forward past all versions of the key at the head.
+    /// Moves forward past all versions of the key at the head, or past its gap.
     #[inline]
-    fn pass_key(&mut self) -> Result<()> {
+    fn pass_key(&mut self, is_live: bool) -> Result<()> {
+        if !is_live && self.skip_gap()? {
+            return self.passed.count();
+        }
         self.passed.add(self.merge.pass_key(&mut self.key)?)
+    }
+
+    /// Skips the gap of the deleted record at the head. Returns false if it is in none.
+    fn skip_gap(&mut self) -> Result<bool> {
+        if self.merge.is_head_newest() {
+            self.tombstone_steps += 1;
+            if self.tombstone_steps.is_multiple_of(STEPS_REPORTED) {
+                self.state.active.count_tombstone_steps(STEPS_REPORTED);
+            }
+        }
+        Ok(self.merge.skip_gap(self.family, self.seq_max, self.state.version.number())?.is_some())
     }
 
     fn backward(&mut self) -> Result<Option<(Bytes, Record)>> {
@@ -274,17 +304,33 @@ impl Scan {
                 return Ok(None);
             }
             let key = Bytes::copy_from_slice(head.key());
-            let mut newest = None;
-            while let Some(head) = self.merge.head().filter(|head| head.key() == key) {
-                self.passed.count()?;
-                newest = record(head, &self.ranges, None)?;
-                self.merge.advance()?;
-            }
+            let newest = self.pass_key_backward(key)?;
             if newest.is_some() {
                 return Ok(newest);
             }
         }
         Ok(None)
+    }
+
+    /// Moves backward past all versions of `key`, and returns the newest one, which comes last.
+    fn pass_key_backward(&mut self, key: Bytes) -> Result<Option<(Bytes, Record)>> {
+        let mut newest = None;
+        for _ in 0..STEPS_BEFORE_SEEK {
+            let Some(head) = self.merge.head().filter(|head| head.key() == key) else {
+                return Ok(newest);
+            };
+            self.passed.count()?;
+            newest = record(head, &self.ranges, None)?;
+            if newest.is_some() || !self.skip_gap()? {
+                self.merge.advance()?;
+            }
+        }
+        self.merge.skip_to(&key)?;
+        let hash = key_hash(self.family, &key);
+        Ok(match search(&self.state, self.family, &key, hash, self.seq_max, Fill::FromDisk)? {
+            Lookup::Found(newest) => newest.map(|record| (key, record)),
+            Lookup::Absent | Lookup::NeedsIo(_) => None,
+        })
     }
 }
 

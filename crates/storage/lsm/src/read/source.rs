@@ -21,6 +21,15 @@ pub(crate) enum Direction {
     Backward,
 }
 
+impl Direction {
+    /// Whether a stream meets `key` before a range that it enters at `edge`, which is the inclusive
+    /// lower or the exclusive upper bound.
+    #[inline]
+    pub(crate) fn is_before(self, key: &[u8], edge: &[u8]) -> bool {
+        (key < edge) == (self == Self::Forward)
+    }
+}
+
 /// A stream of records; `key` and the other accessors may be called only while it is valid.
 pub(crate) enum Source {
     Memory(MemorySource),
@@ -115,6 +124,17 @@ impl Source {
         }
     }
 
+    /// Moves a sorted stream past the keys that it meets [before](Direction::is_before) `edge`.
+    pub(crate) fn skip_to(&mut self, edge: &Bytes) -> Result<()> {
+        match self {
+            Self::Memory(s) => s.skip_to(edge),
+            Self::Logged(_) => unreachable!("a log is not merged"),
+            Self::Table(s) => s.skip_to(edge)?,
+            Self::Level(s) => s.skip_to(edge)?,
+        }
+        Ok(())
+    }
+
     /// Moves a forward stream past all versions of its current key, which it may copy into `key`.
     /// Returns whether it has a further record.
     #[inline(always)]
@@ -179,6 +199,16 @@ impl MemorySource {
             self.cursor.seek(&successor(key));
         }
         self.skip_invisible();
+    }
+
+    fn skip_to(&mut self, edge: &[u8]) {
+        if self.entry().is_some_and(|e| self.direction.is_before(e.key, edge)) {
+            match self.direction {
+                Direction::Forward => self.cursor.seek(edge),
+                Direction::Backward => self.cursor.seek_before(edge),
+            }
+            self.skip_invisible();
+        }
     }
 
     fn step(&mut self) {

@@ -11,6 +11,7 @@ use crate::sink::Pace;
 use crate::table::block::{Block, Stored};
 use crate::table::filter::key_hash;
 use crate::table::format::Handle;
+use crate::table::gaps::Gap;
 use crate::table::partition::Partition;
 use crate::table::reader::{Fill, Lookup, Table};
 use crate::table::walk::BlockWalk;
@@ -19,6 +20,8 @@ use crate::types::Family;
 
 /// Maximum number of bytes read at once by a stream that reads past the cache.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
+/// After a skip, it reads this many halvings less, and doubles that with each read.
+const SKIP_HALVINGS: u32 = 6;
 
 /// The sequence numbers that a stream returns, both ends included.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +68,8 @@ struct Ahead {
     buffer: Vec<u8>,
     /// Offset of the buffer in the file.
     start: u64,
+    /// The number of times that [`READ_AHEAD_BYTES`] is halved for the next read.
+    halvings: u32,
     scratch: Vec<u8>,
 }
 
@@ -247,27 +252,57 @@ impl TableSource {
     /// Moves a forward stream past all versions of `key`, which is its current key.
     #[inline]
     pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
-        let Content::Family(family) = self.content else { return self.advance() };
+        if self.is_outline() {
+            return self.advance();
+        }
         for _ in 0..STEPS_BEFORE_SEEK {
             self.advance()?;
             if !self.is_valid() || self.key() != key {
                 return Ok(());
             }
         }
-        let behind = successor(key);
+        self.skip_to(&successor(key))
+    }
+
+    /// Moves the near end of the range to `edge`, unless the stream is there already.
+    pub(crate) fn skip_to(&mut self, edge: &Bytes) -> Result<()> {
+        if !self.is_before(edge) {
+            return Ok(());
+        }
         // This may be the current block again.
-        self.blocks.start = self.table.seek(family, &behind)?;
+        let (block, section) = match (self.content, self.table.outline()) {
+            (Content::Family(family), _) => {
+                (self.table.seek(family, edge)?, self.table.blocks(family))
+            }
+            (Content::Outline, Some(outline)) => {
+                (self.table.seek_in(outline, edge)?, outline.blocks.clone())
+            }
+            (Content::Outline, None) => return Ok(()),
+        };
+        match self.direction {
+            Direction::Forward => self.blocks.start = block,
+            Direction::Backward => self.blocks.end = section.end.min(block + 1),
+        }
+        if let Loading::Ahead(ahead) = &mut self.loading {
+            ahead.halvings = SKIP_HALVINGS;
+        }
         self.walk.leave();
-        self.enter(Some(behind))
+        self.enter(Some(edge.clone()))
+    }
+
+    /// Whether it has a record, and that is outside a range whose near end is `edge`.
+    pub(super) fn is_before(&self, edge: &[u8]) -> bool {
+        self.is_valid() && self.direction.is_before(self.key(), edge)
+    }
+
+    /// Returns the gap of the table that contains the current key for a reader at `seq_max`.
+    pub(crate) fn gap(&self, family: Family, seq_max: u64) -> Option<&Gap> {
+        self.table.gaps()?.around(family, self.key(), seq_max)
     }
 
     /// Skips records outside the near end of the range.
     fn pass(&mut self, edge: &[u8]) -> Result<()> {
-        let is_outside = |source: &Self| match source.direction {
-            Direction::Forward => source.key() < edge,
-            Direction::Backward => source.key() >= edge,
-        };
-        while self.is_valid() && is_outside(self) {
+        while self.is_before(edge) {
             self.advance()?;
         }
         Ok(())
@@ -441,7 +476,8 @@ impl TableSource {
         if let Some(block) = cached {
             return Ok(block);
         }
-        let end = if ahead.holds(handle) { None } else { Some(self.ahead_of(number, handle)) };
+        let bytes_max = READ_AHEAD_BYTES >> ahead.halvings;
+        let end = (!ahead.holds(handle)).then(|| self.ahead_of(number, handle, bytes_max));
         let Loading::Ahead(ahead) = &mut self.loading else {
             return Err(self.table.damaged(handle));
         };
@@ -451,7 +487,7 @@ impl TableSource {
                 pace.take(ahead.buffer.len() as u64)?;
             }
             self.table.read_raw(handle.offset, &mut ahead.buffer)?;
-            ahead.start = handle.offset;
+            (ahead.start, ahead.halvings) = (handle.offset, ahead.halvings.saturating_sub(1));
         }
         let from = usize::try_from(handle.offset - ahead.start).unwrap_or(usize::MAX);
         let stored = ahead.buffer.get(from..from.saturating_add(handle.bytes as usize));
@@ -462,8 +498,8 @@ impl TableSource {
 impl TableSource {
     /// Returns the end of what a stream past the cache reads together with the block `number` at
     /// `handle`: the blocks that follow it, as far as they will be needed.
-    fn ahead_of(&self, number: usize, handle: Handle) -> u64 {
-        let most = handle.offset + READ_AHEAD_BYTES;
+    fn ahead_of(&self, number: usize, handle: Handle, bytes_max: u64) -> u64 {
+        let most = handle.offset + bytes_max;
         if self.seqs.is_all() {
             let part = self.table.top().part_of(self.blocks.end.max(1) - 1);
             return self.table.top().blocks(part).1.end.min(most).max(handle.end());

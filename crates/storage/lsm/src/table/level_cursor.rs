@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::error::Result;
 use crate::read::{Direction, KeyRange};
 use crate::sink::Pace;
@@ -160,6 +162,19 @@ impl LevelSource {
             current.pass_key(key)?;
         }
         self.settle()
+    }
+
+    /// Like [`TableSource::skip_to`]. It does not open the tables in between.
+    pub(crate) fn skip_to(&mut self, edge: &Bytes) -> Result<()> {
+        while let Some(current) = self.current.as_mut().filter(|c| c.is_before(edge)) {
+            current.skip_to(edge)?;
+            match self.direction {
+                Direction::Forward => self.range.lower = Some(edge.clone()),
+                Direction::Backward => self.range.upper = Some(edge.clone()),
+            }
+            self.settle()?;
+        }
+        Ok(())
     }
 
     fn settle(&mut self) -> Result<()> {

@@ -35,6 +35,7 @@ mod filter;
 mod format;
 #[cfg(test)]
 pub(crate) mod fuzz;
+mod gaps;
 mod history;
 mod index;
 mod inspect;
@@ -61,6 +62,7 @@ pub(crate) use cursor::{SeqRange, TableSource};
 pub(crate) use file::{Home, TableFile};
 pub(crate) use filter::key_hash;
 pub(crate) use format::{FOOTER_BYTES, Footer, Handle, store_block};
+pub(crate) use gaps::{Gap, Gaps};
 pub(crate) use inspect::inspect;
 pub(crate) use leftover::Leftover;
 pub(crate) use level::LevelMap;

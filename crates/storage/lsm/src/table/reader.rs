@@ -20,6 +20,7 @@ use crate::table::block::{Block, BlockSearch, Parsed, Stored};
 use crate::table::file::{Home, TableFile};
 use crate::table::filter::{Filter, key_hash};
 use crate::table::format::{Handle, load_block};
+use crate::table::gaps::Gaps;
 use crate::table::leftover::Leftover;
 use crate::table::partition::{KeptPartition, PartRef, Partition};
 use crate::table::parts::{
@@ -101,6 +102,7 @@ pub(crate) struct Table {
     blobs: Vec<Arc<BlobFile>>,
     smallest: FamilyKey,
     largest: FamilyKey,
+    gaps: OnceLock<Gaps>,
     counts: Counts,
     /// See [`Table::weight`].
     weight: AtomicU64,
@@ -212,6 +214,7 @@ impl Table {
             tombstones: parts.tombstones,
             smallest,
             largest,
+            gaps: OnceLock::new(),
             counts: Counts::default(),
             weight: AtomicU64::new(FULL_WEIGHT),
         })
@@ -254,6 +257,15 @@ impl Table {
     #[inline]
     pub(crate) fn tombstones(&self, family: Family) -> Option<&Fragments> {
         self.tombstones.family(family)
+    }
+
+    /// Returns its gaps; `None` if it has not been searched for them.
+    pub(crate) fn gaps(&self) -> Option<&Gaps> {
+        self.gaps.get()
+    }
+
+    pub(crate) fn set_gaps(&self, gaps: Gaps) {
+        self.gaps.get_or_init(|| gaps);
     }
 
     /// The smallest key it holds or hides.

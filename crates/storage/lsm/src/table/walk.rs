@@ -71,7 +71,8 @@ impl BlockWalk {
     /// Leaves the block; then there is no current record.
     pub(crate) fn leave(&mut self) {
         (self.block, self.bytes) = (None, OnceCell::new());
-        self.record = None;
+        (self.record, self.intervals) = (None, 0);
+        self.before.clear();
     }
 
     #[inline]

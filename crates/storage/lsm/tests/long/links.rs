@@ -342,11 +342,12 @@ fn rewrite_continues_after_restarts_and_further_splits() {
             disk = disk.crash(50, 1);
             child = open(&world, &disk, CHILD);
         }
-        // Every restart finds the work that is left, and repeats none.
+        // Every restart finds the rewrites that are left, and repeats none. Other jobs only read.
         for round in 0.. {
             assert!(round < 1_000, "the rewrite never ends");
             last.give_to(&child);
-            if (0..5).filter(|_| step(&child)).count() == 0 {
+            (0..5).for_each(|_| _ = step(&child));
+            if (child.stats().compactions, child.stats().foreign_bytes) == (0, 0) {
                 break;
             }
             disk = disk.kill();

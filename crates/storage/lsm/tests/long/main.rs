@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod dead;
 mod ended;
+mod gaps;
 mod golden;
 mod harness;
 mod held;

@@ -6,6 +6,7 @@ use holdfast_lsm::{Cached, Change, Compression, EngineOptions, Family};
 use holdfast_model::Revision;
 
 use crate::harness::{World, small_options};
+use crate::space::fill;
 
 const KEYS: usize = 2_000;
 
@@ -173,4 +174,16 @@ fn versions_of_a_key_come_newest_first_from_memory_and_every_table() {
     assert_eq!(found(now, 100, 1), all[..1]);
     assert_eq!(found(now.at_revision(Revision(14)), 100, 1 << 20), all[2..]);
     assert!(world.engine.versions(&"k".into(), now, 9, 9).unwrap().is_empty());
+}
+
+#[test]
+fn scattered_keys_read_their_blocks_once_however_small_the_cache() {
+    let mut world = World::new(EngineOptions::default());
+    fill(&mut world, 5_000, 200);
+    let keys: Vec<_> = (0..5_000).step_by(100).map(crate::space::key).collect();
+    let keys: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
+    let before = world.shared.stats().blocks_read;
+    let found = world.engine.multi_get(Family::Data, &keys, world.model.point).unwrap();
+    assert!(found.iter().all(Option::is_some));
+    assert_eq!(world.shared.stats().blocks_read - before, 50);
 }

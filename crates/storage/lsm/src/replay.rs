@@ -1,0 +1,112 @@
+//! Limits the blocks that a node reads after a crash, when it applies its log again.
+//!
+//! A write looks up the version that it replaces, and the caches are empty after a restart. So the
+//! replay of a memtable can read a block for every key, which takes far longer than inserting it.
+//! The blocks that were read the first time are no measure of that, because the caches were warm.
+//! Each memtable therefore counts the lookups that it could not answer itself.
+//!
+//! The limit is shared by all engines of a node. With many large ones, it would cause tiny flushes,
+//! and compactions that rewrite a level for each dozen of them. It is then exceeded instead.
+
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_model::Revision;
+
+use crate::early::{CUT_PARTS, FULL_WEIGHT};
+use crate::jobs::level0_merge_bytes;
+use crate::limits::LEVELS;
+use crate::shared::Shared;
+use crate::tree::{Tree, TreeState};
+use crate::types::Family;
+
+/// Maximum number of block reads for the replay of all active memtables. With the writes that
+/// arrive until a flush has finished, a replay stays below 50,000.
+const READS_MAX: u64 = 32_000;
+/// Number of lookups on a node after which the limit is checked again.
+pub(crate) const LOOKUPS_UNCHECKED_MAX: u64 = 4_000;
+/// A Bloom filter lets about one in this many missing keys pass.
+const FALSE_POSITIVE_SHARE: u64 = 100;
+/// A memtable is sealed only if it has one in this many of the bytes that level 0 is merged with.
+const MERGED_SHARE: u64 = 64;
+
+/// The lookups that the replay of a memtable would make in tables.
+#[derive(Default)]
+pub(crate) struct Lookups {
+    found: AtomicU64,
+    missing: AtomicU64,
+}
+
+/// The estimated cost of the replay of an active memtable.
+struct Cost {
+    /// Block reads if nothing stays cached.
+    reads: u64,
+    /// Block reads if everything does.
+    blocks: u64,
+}
+
+impl Cost {
+    fn of(state: &TreeState) -> Self {
+        let version = &state.version;
+        let data = || version.tables().filter_map(|table| table.family(Family::Data));
+        let sorted = (1..LEVELS).filter(|level| !version.level(*level).is_empty()).count();
+        let filters = (version.level(0).len() + sorted) as u64;
+        let lookups = state.active.lookups();
+        let missing = lookups.missing.load(Ordering::Relaxed);
+        let reads = lookups.found.load(Ordering::Relaxed)
+            + missing.min(data().map(|f| f.tombstones).sum())
+            + missing * filters / FALSE_POSITIVE_SHARE;
+        Self { reads, blocks: reads.min(data().map(|f| u64::from(f.blocks)).sum()) }
+    }
+}
+
+/// Implements [`Engine::count_lookups`](crate::Engine::count_lookups).
+pub(crate) fn count_lookups(tree: &Tree, revisions: &mut dyn Iterator<Item = Option<Revision>>) {
+    let state = tree.state.load();
+    let sealed = state.newest_sealed_point().revision;
+    let (mut found, mut missing) = (0, 0);
+    for revision in revisions {
+        found += u64::from(revision.is_some_and(|revision| revision <= sealed));
+        missing += u64::from(revision.is_none());
+    }
+    if found + missing > 0 {
+        let lookups = state.active.lookups();
+        lookups.found.fetch_add(found, Ordering::Relaxed);
+        lookups.missing.fetch_add(missing, Ordering::Relaxed);
+        tree.home.shared.unchecked_lookups.fetch_add(found + missing, Ordering::Relaxed);
+    }
+}
+
+/// Implements [`Engine::limit_replay`](crate::Engine::limit_replay).
+pub(crate) fn limit(shared: &Shared, trees: &[&Tree]) -> bool {
+    shared.unchecked_lookups.store(0, Ordering::Relaxed);
+    let mut costs: Vec<_> = trees.iter().map(|tree| (Cost::of(&tree.state.load()), tree)).collect();
+    let bytes = costs.iter().map(|(cost, tree)| cost.blocks * tree.options.block_bytes as u64);
+    let stays_cached = bytes.sum::<u64>() <= shared.block_cache_bytes();
+    let reads = |cost: &Cost| if stays_cached { cost.blocks } else { cost.reads };
+    costs.sort_by_key(|(cost, _)| Reverse(reads(cost)));
+    let all: u64 = costs.iter().map(|(cost, _)| reads(cost)).sum();
+    // If those that cost most cannot be sealed, sealing the others would gain little.
+    let share = READS_MAX / costs.len().max(1) as u64;
+    let mut left = all;
+    for (cost, tree) in costs {
+        if left > READS_MAX && reads(&cost) >= share && seal(tree) {
+            left -= reads(&cost);
+        }
+    }
+    left < all
+}
+
+/// Seals the active memtable, unless that would slow writers down. Returns whether it did.
+fn seal(tree: &Tree) -> bool {
+    let Some(_writer) = tree.writer.try_lock() else { return false };
+    let (state, options) = (tree.state.load(), &tree.options);
+    let is_affordable = state.sealed.is_empty()
+        && state.version.level(0).len() + 1 < options.level0_tables_slow
+        && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_SHARE;
+    if is_affordable {
+        state.active.set_weight(FULL_WEIGHT.div_ceil(CUT_PARTS));
+        tree.rotate();
+    }
+    is_affordable
+}
