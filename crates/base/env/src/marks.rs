@@ -91,7 +91,7 @@ table! {
     CREATION_CONTINUED = "creation continued":
         "A replica was opened whose creation had broken off before.";
     WATCH_REFUSED = "watch refused":
-        "A range had as many watches on a node as it takes.";
+        "A node had no memory left for another watch.";
     WATCH_COMPACTED = "watch compacted":
         "A watch was to begin before what is left of history.";
     VOTERS_CHANGED = "voters changed":

@@ -15,6 +15,10 @@ use crate::write_out::write_out;
 use crate::{Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::{open_patiently, with_patience};
 
+/// Bytes that one write of [`File::fill`] has. The page cache keeps them in one folio, and ext4
+/// visits every block of a folio for each later write and sync there.
+const FILL_BYTES: usize = 32 * 1024;
+
 /// The machine's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
@@ -44,6 +48,14 @@ impl File for RealFile {
         if let Some(length) = std::num::NonZeroU64::new(length) {
             let _ = rustix::fs::fadvise(&self.0, offset, Some(length), Advice::WillNeed);
         }
+    }
+
+    fn fill(&self, offset: u64, length: u64) -> io::Result<()> {
+        static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
+        let length = usize::try_from(length).map_err(io::Error::other)?;
+        (0..length).step_by(FILL_BYTES).try_for_each(|done| {
+            self.write_all_at(&ZEROS[..FILL_BYTES.min(length - done)], offset + done as u64)
+        })
     }
 
     fn evict(&self) {
