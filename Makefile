@@ -241,8 +241,8 @@ bench-footprint: ### compare memory and disk space with etcd under Kubernetes' r
 bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
 	@bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
 
-bench-sdk: ### compare the puts per second of the Go SDK and etcd's Go client (ROUNDS=5)
-	@bench/sdk/run -rounds $(or $(ROUNDS),5)
+bench-sdk: ### measure watches, leases, scans and capacity by number of nodes (ROUNDS=5 ONLY=)
+	@bench/sdk/run -rounds $(or $(ROUNDS),5) $(if $(ONLY),-only "$(ONLY)")
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@bench/report

@@ -3,6 +3,7 @@
 # repository, and sets `root`, `cargo`, and `target`, below which everything is built and installed.
 set -euo pipefail
 [[ -z ${HOLDFAST_BINARY:-} ]] || HOLDFAST_BINARY=$(realpath -m "$HOLDFAST_BINARY")
+[[ -z ${ETCD_LOAD:-} ]] || ETCD_LOAD=$(realpath -m "$ETCD_LOAD")
 [[ -z ${RELEASES_DIR:-} ]] || RELEASES_DIR=$(realpath -m "$RELEASES_DIR")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
@@ -34,10 +35,10 @@ build_binaries() {
   export HOLDFAST_BINARY
 }
 
-# Builds the load generator for the etcd API, and prints its path.
+# Prints the path of the load generator for the etcd API. Builds it, unless ETCD_LOAD names it.
 build_etcd_load() {
-  "$cargo" build --quiet --profile dist -p holdfast-tests --example etcd_load &&
-    echo "$target/dist/examples/etcd_load"
+  [[ -n ${ETCD_LOAD:-} ]] || "$cargo" build --quiet --profile dist -p holdfast-etcdload || return
+  echo "${ETCD_LOAD:-$target/dist/etcd_load}"
 }
 
 # conda_install PACKAGE[=VERSION]: installs a package from conda-forge, unless that has been done,
@@ -60,6 +61,18 @@ need_tool() {
     skip "$1 is not on the PATH, and $2 could not be installed with micromamba"
   PATH=$PATH:$directory
   command -v "$1" >/dev/null || skip "$1 is neither on the PATH nor in the package $2"
+}
+
+# Prints the llvm-profdata of the compiler's LLVM: LLVM_PROFDATA, that of the toolchain, one on the
+# PATH, or that of conda-forge.
+find_profdata() {
+  local rustc=${RUSTC:-rustc} llvm tool
+  llvm=$("$rustc" -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+  for tool in "${LLVM_PROFDATA:-}" "$("$rustc" --print target-libdir)/../bin/llvm-profdata" \
+    "llvm-profdata-$llvm" llvm-profdata; do
+    if [[ $("$tool" --version 2>/dev/null) == *"version $llvm."* ]]; then echo "$tool" && return; fi
+  done
+  tool=$(conda_install "llvm-tools=$llvm") && echo "$tool/llvm-profdata"
 }
 
 # Skips without Go. All modules get the same caches and flags, so that gRPC is compiled only once.

@@ -3,7 +3,7 @@
 //
 // All clusters run all the time; only one is asked at a time, and which comes first changes from
 // cell to cell. Ratios compare what two systems came to in the same round. What a cell measures is
-// in tests/examples/etcd_load, what has to come out in goals.go. The last line sums up; the exit
+// in crates/dev/etcdload, what has to come out in goals.go. The last line sums up; the exit
 // code is 1 if a figure is missed, 2 if the run could not be made.
 package main
 

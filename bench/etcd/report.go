@@ -112,7 +112,7 @@ func writeJSON(o *options, r *result, cells []cell) error {
 		})
 	}
 	text, err := json.Marshal(object{
-		"holdfast_version": o.version, "etcd_version": o.etcdVersion,
+		"holdfast_version": o.version, "etcd_version": o.etcdVersion, "built": o.built,
 		"cores": runtime.NumCPU(), "processor": processor(),
 		"rounds": o.rounds, "seconds": o.time.Seconds(), "list_seconds": (o.time * listTimes).Seconds(),
 		"cells": rows, "outages": faults, "failed": len(r.failed),

@@ -17,7 +17,7 @@ import (
 )
 
 // workloads are the kinds of operations that the client knows; what each does is told there, in
-// tests/examples/etcd_load, as are keys and values.
+// crates/dev/etcdload, as are keys and values.
 var workloads = []string{
 	"put", "range linearizable", "range serializable", "mix 90/10", "txn CAS", "watch",
 	keepAlive,

@@ -9,15 +9,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
-const (
-	// startPoll is the pause between two attempts to connect to a node that is starting.
-	startPoll = 50 * time.Millisecond
-	// logTailBytes is how much of its log is shown when a node exits.
-	logTailBytes = 1000
-)
+// logTailBytes is how much of its log is shown when a node exits.
+const logTailBytes = 1000
 
 // A cluster is a set of nodes of Holdfast or etcd, which run until their session finishes.
 type cluster struct {
@@ -28,16 +23,16 @@ type cluster struct {
 
 func (s *session) startHoldfast(nodes int, settings ...string) *cluster {
 	c := &cluster{session: s, endpoints: s.addresses(nodes), peers: s.addresses(nodes), http: s.addresses(nodes)}
+	settings = append(settings, `cluster.founders=["`+strings.Join(c.peers, `","`)+`"]`)
 	for i := range nodes {
 		listen := []string{"listen.client=" + c.endpoints[i], "listen.peer=" + c.peers[i], "listen.http=" + c.http[i]}
 		c.startNode(s.holdfast+"d", setFlags(slices.Concat(listen, s.settings, settings))...)
 	}
-	c.awaitListeners()
-	c.cli("cluster", "init", "--peers", strings.Join(c.peers, ","))
 	c.cli("cluster", "wait")
 	return c
 }
 
+// startEtcd returns before the members are ready; etcdClient waits for them.
 func (s *session) startEtcd(nodes int) *cluster {
 	c := &cluster{session: s, endpoints: s.addresses(nodes), peers: s.addresses(nodes)}
 	var members []string
@@ -51,7 +46,6 @@ func (s *session) startEtcd(nodes int) *cluster {
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--initial-cluster", strings.Join(members, ","))
 	}
-	c.awaitListeners()
 	return c
 }
 
@@ -96,18 +90,6 @@ func (c *cluster) startNode(binary string, arguments ...string) {
 		exited <- err
 	}()
 	c.cleanup(func() error { return <-exited })
-}
-
-func (c *cluster) awaitListeners() {
-	defer c.deadline(stepLimit, "starting the nodes").Stop()
-	for _, endpoint := range c.endpoints {
-		for ; ; c.sleep(startPoll) {
-			if connection, err := net.Dial("tcp", endpoint); err == nil {
-				c.check(connection.Close())
-				break
-			}
-		}
-	}
 }
 
 // createKeyspace creates a native keyspace that never splits, and returns its name.

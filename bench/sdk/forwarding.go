@@ -2,11 +2,9 @@ package main
 
 import (
 	"encoding/json"
-	"math/rand/v2"
 	"slices"
 
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/types/known/emptypb"
+	"holdfast.example/holdfast"
 )
 
 const forwardedKeys, forwardedInFlight = 4000, 32
@@ -17,15 +15,19 @@ func forwardRequests(s *session) {
 	keyspace := c.createKeyspace(1)
 	s.fill(s.sdk(keyspace, c.endpoints...), forwardedKeys)
 	leader, outsider := c.placement(keyspace)
-	via := func(endpoint, method string, more ...string) contender {
-		return c.loops(forwardedInFlight, s.unrouted(endpoint, method, keyspace, more))
+	var contenders []contender
+	for _, endpoint := range []string{outsider, leader} {
+		db, err := holdfast.Connect(endpoint, holdfast.WithKeyspace(keyspace), holdfast.WithEndpointsOnly())
+		s.check(err)
+		s.cleanup(db.Close)
+		contenders = append(contenders, c.loops(forwardedInFlight, s.sdkGet(db, forwardedKeys)),
+			c.loops(forwardedInFlight, s.sdkPut(db, forwardedKeys)))
 	}
-	value := string(s.value())
-	all := s.alternate(via(outsider, "Get"), via(leader, "Get"), via(outsider, "Put", value), via(leader, "Put", value))
+	all := s.alternate(contenders...)
 	leaderAfter, outsiderAfter := c.placement(keyspace)
 	s.require(leader == leaderAfter && outsider == outsiderAfter, "the range has moved; repeat the workload")
-	s.compare("Forwarded get", "µs", all[0].cpu(), "direct", all[1].cpu(), limit{AtMost: 1.8})
-	s.compare("Forwarded put", "µs", all[2].cpu(), "direct", all[3].cpu(), limit{})
+	s.compare("Forwarded get", "µs", all[0].cpu(), "direct", all[2].cpu(), limit{AtMost: 1.8})
+	s.compare("Forwarded put", "µs", all[1].cpu(), "direct", all[3].cpu(), limit{})
 }
 
 // placement returns the endpoints of the leader of a keyspace's only range, and of a node without a replica.
@@ -53,22 +55,4 @@ func (c *cluster) placement(keyspace string) (leader, outsider string) {
 	}
 	c.require(leader != "" && outsider != "", "the range has no leader, or a replica on every node")
 	return leader, outsider
-}
-
-// unrouted sends native requests for random keys without an SDK, which would look for the leader. Their
-// first fields are the keyspace, the key, and then more.
-func (s *session) unrouted(endpoint, method, keyspace string, more []string) request {
-	connection := s.etcdClient(endpoint).ActiveConnection()
-	return func(int) int {
-		var fields []byte
-		for i, field := range append([]string{keyspace, key(rand.N(forwardedKeys))}, more...) {
-			fields = protowire.AppendTag(fields, protowire.Number(i+1), protowire.BytesType)
-			fields = protowire.AppendString(fields, field)
-		}
-		var request, response emptypb.Empty
-		request.ProtoReflect().SetUnknown(fields)
-		s.check(connection.Invoke(s.ctx, "/holdfast.v1.Kv/"+method, &request, &response))
-		s.require(len(fields)+len(response.ProtoReflect().GetUnknown()) > s.valueBytes, "a get returned no value")
-		return 1
-	}
 }

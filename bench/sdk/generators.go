@@ -72,11 +72,7 @@ func rustLoad(c *loadedCluster) (put, get contender) {
 
 func goLoad(c *loadedCluster) (put, get contender) {
 	db := c.sdk(c.keyspace, c.endpoints...)
-	return c.loops(c.inFlight, c.sdkPut(db, capacityKeys)), c.loops(c.inFlight, func(int) int {
-		_, err := db.Get(c.ctx, key(rand.N(capacityKeys)))
-		c.check(err)
-		return 1
-	})
+	return c.loops(c.inFlight, c.sdkPut(db, capacityKeys)), c.loops(c.inFlight, c.sdkGet(db, capacityKeys))
 }
 
 func pythonLoad(c *loadedCluster) (put, get contender) {

@@ -7,7 +7,6 @@ require (
 	go.etcd.io/etcd/client/v3 v3.7.1
 	go.uber.org/zap v1.27.1
 	golang.org/x/sys v0.45.0
-	google.golang.org/protobuf v1.36.11
 	holdfast.example/holdfast v0.0.0
 )
 
@@ -25,6 +24,7 @@ require (
 	google.golang.org/genproto/googleapis/api v0.0.0-20260414002931-afd174a4e478 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260414002931-afd174a4e478 // indirect
 	google.golang.org/grpc v1.82.1 // indirect
+	google.golang.org/protobuf v1.36.11 // indirect
 )
 
 replace holdfast.example/holdfast => ../../clients/go

@@ -13,7 +13,7 @@ const growthKeysMin = 1_000_000
 // growData loads one node in random order, and compares its costs with those at a million keys.
 func growData(s *session) {
 	scale := s.command(s.holdfast, "bench", "scale", "--random-order", "--keys", fmt.Sprint(s.keys),
-		"--overwrites", fmt.Sprint(growthKeysMin), "--seconds", "2", "-o", "json")
+		"--overwrites", fmt.Sprint(growthKeysMin), "--seconds", "5", "-o", "json")
 	scale.Stderr = os.Stderr
 	// Unlike SIGKILL, this lets the command stop its node.
 	scale.Cancel, scale.WaitDelay = func() error { return scale.Process.Signal(os.Interrupt) }, stepLimit

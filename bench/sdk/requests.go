@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -17,6 +18,8 @@ const (
 	putKeys = 100_000
 	// Data is loaded in batches of these sizes, of which loaders are in flight.
 	etcdBatch, nativeBatch, loaders = 100, 1000, 4
+	// leaderPoll is the pause between two searches for the leader.
+	leaderPoll = 50 * time.Millisecond
 )
 
 // key has 20 bytes, like the keys of `holdfast bench`.
@@ -39,6 +42,14 @@ func (s *session) sdkPut(db *holdfast.Client, keys int) request {
 	value := s.value()
 	return func(int) int {
 		_, err := db.Put(s.ctx, key(rand.N(keys)), value)
+		s.check(err)
+		return 1
+	}
+}
+
+func (s *session) sdkGet(db *holdfast.Client, keys int) request {
+	return func(int) int {
+		_, err := db.Get(s.ctx, key(rand.N(keys)))
 		s.check(err)
 		return 1
 	}
@@ -73,7 +84,7 @@ func (s *session) etcdClient(endpoints ...string) *clientv3.Client {
 // etcdLeader connects only to the node that leads the etcd keyspace.
 func (c *cluster) etcdLeader() *clientv3.Client {
 	defer c.deadline(stepLimit, "the search for the leader").Stop()
-	for client := c.etcdClient(c.endpoints...); ; c.sleep(startPoll) {
+	for client := c.etcdClient(c.endpoints...); ; c.sleep(leaderPoll) {
 		for _, endpoint := range c.endpoints {
 			status, err := client.Status(c.ctx, endpoint)
 			c.check(err)

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -40,6 +41,8 @@ type call struct {
 	// endpoint got the latest attempt, which was sent at sentAt.
 	endpoint *endpoint
 	sentAt   time.Time
+	// hasFailed says that an attempt has failed, so that the others go to the endpoints.
+	hasFailed bool
 	// handshakes counts the consecutive attempts that failed in the TLS handshake.
 	handshakes int
 	// last is the most informative failure so far.
@@ -124,10 +127,9 @@ func (k *call) attempt(method string, request any, reply response) *Error {
 	if e != nil {
 		return e
 	}
-	direct := k.probe(request)
-	if direct != nil {
-		*direct = true
-		defer func() { *direct = false }()
+	usual := k.endpoint
+	if !k.hasFailed {
+		k.endpoint = cmp.Or(k.client.router.route(k.client.keyspace, request), usual)
 	}
 	ctx, cancel := context.WithDeadline(k.ctx, k.sentAt.Add(limit))
 	announced := &earlier{Context: ctx}
@@ -138,19 +140,15 @@ func (k *call) attempt(method string, request any, reply response) *Error {
 	cancel()
 	if err != nil {
 		failure := fromStatus(err, k.endpoint.address, announced.peer.Addr != nil)
-		if direct != nil && failure.isNotHere() {
-			// The probed node has no replica of the range, which says nothing about the session.
-			failure.code = pb.ErrorCode_ERROR_CODE_NOT_LEADER
+		if k.endpoint != usual && failure.dependsOnRoute() {
+			failure.transient = true
 		}
 		return failure
 	}
 	if renewal, ok := reply.(*pb.LeaseKeepAliveResponse); ok && renewal.Error != nil {
 		return fromInfo(renewal.Error)
 	}
-	if direct != nil {
-		k.endpoint.node.Store(reply.GetHeader().GetNodeId())
-	}
-	k.client.follow(k.endpoint, reply.GetHeader())
+	k.client.router.learn(k.client.keyspace, reply.GetHeader(), k.endpoint)
 	return nil
 }
 
@@ -160,6 +158,7 @@ func (k *call) backOff(failure *Error) *Error {
 		return failure
 	}
 	if !errors.Is(k.ctx.Err(), context.Canceled) && failure.kind != ErrOverloaded {
+		k.hasFailed = true
 		k.client.avoid(k.endpoint)
 	}
 	if k.last == nil || failure.isFromNode() || !k.last.isFromNode() && !k.last.isHandshake() {

@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,15 +14,15 @@ import (
 type Client struct {
 	*shared
 	keyspace string
-	// preferred is the index of the endpoint that gets the next request.
+	// preferred is the index of the endpoint that gets the requests that are not routed to a leader.
 	preferred atomic.Int32
-	leader    leaderHint
 	session   atomic.Pointer[session]
 }
 
 // shared is what the clients of all keyspaces have in common.
 type shared struct {
 	endpoints []*endpoint
+	router    *router
 	timeout   time.Duration
 	// life is canceled by Close.
 	life     context.Context
@@ -32,7 +33,7 @@ type shared struct {
 }
 
 // Connect returns a client for the cluster at the comma-separated "host:port" endpoints. List
-// several nodes, so that the client can fail over.
+// several nodes, so that the client can fail over. It finds the other nodes by itself.
 //
 // Connect does not wait for a connection. If no node can be reached, requests fail with
 // [ErrUnavailable] and say why.
@@ -43,6 +44,7 @@ func Connect(endpoints string, options ...Option) (*Client, error) {
 	}
 	s := &shared{timeout: config.timeout, children: map[string]*Client{}}
 	s.life, s.end = context.WithCancel(context.Background())
+	s.router = &router{life: s.life, config: config, links: map[string]*link{}}
 	for address := range strings.SplitSeq(endpoints, ",") {
 		endpoint, err := dial(strings.TrimSpace(address), config)
 		if err != nil {
@@ -51,6 +53,7 @@ func Connect(endpoints string, options ...Option) (*Client, error) {
 		}
 		endpoint.index = int32(len(s.endpoints))
 		s.endpoints = append(s.endpoints, endpoint)
+		s.router.links[endpoint.address] = &link{address: endpoint.address, endpoint: endpoint, isListed: true}
 	}
 	return s.client(config.keyspace), nil
 }
@@ -68,6 +71,8 @@ func (s *shared) client(keyspace string) *Client {
 	c := s.children[keyspace]
 	if c == nil {
 		c = &Client{shared: s, keyspace: keyspace}
+		// A random start spreads many clients over the nodes.
+		c.preferred.Store(rand.Int32N(int32(len(s.endpoints))))
 		c.session.Store(newSession())
 		s.children[keyspace] = c
 	}
@@ -88,6 +93,7 @@ func (s *shared) close() (err error) {
 		}
 		s.mutex.Unlock()
 		sessions.Wait()
+		s.router.close()
 		for _, endpoint := range s.endpoints {
 			err = errors.Join(err, endpoint.conn.Close())
 		}

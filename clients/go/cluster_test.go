@@ -23,7 +23,7 @@ func TestCluster(t *testing.T) {
 	}{
 		{"keys", testKeys}, {"transactions", testTransactions}, {"batches", testBatches},
 		{"large values", testLargeValues}, {"leases", testLeases}, {"locks", testLocks},
-		{"across ranges", testAcrossRanges},
+		{"across ranges", testAcrossRanges}, {"routing", testRouting},
 		{"re-created keyspace", testRecreatedKeyspace}, {"README", testReadme}, {"faults", testFaults},
 	} {
 		before := runtime.NumGoroutine()

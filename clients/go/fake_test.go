@@ -21,11 +21,11 @@ import (
 type handler func(n int, s grpc.ServerStream) error
 
 // fake starts a node that runs the handlers, and returns its address. Sessions open by default.
-func fake(t *testing.T, handlers map[string]handler) string {
+func fake(t *testing.T, handlers map[string]handler, options ...grpc.ServerOption) string {
 	t.Helper()
 	var mutex sync.Mutex
 	calls := map[string]int{}
-	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
+	server := grpc.NewServer(append(options, grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
 		method, _ := grpc.MethodFromServerStream(s)
 		mutex.Lock()
 		calls[method]++
@@ -38,7 +38,7 @@ func fake(t *testing.T, handlers map[string]handler) string {
 			return opened(s)
 		}
 		return status.Error(codes.Unimplemented, method)
-	}))
+	}))...)
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)

@@ -2,6 +2,7 @@ package holdfast
 
 // The gRPC methods that the client calls.
 const (
+	methodMap              = "/holdfast.v1.Cluster/Map"
 	methodGet              = "/holdfast.v1.Kv/Get"
 	methodPut              = "/holdfast.v1.Kv/Put"
 	methodDelete           = "/holdfast.v1.Kv/Delete"

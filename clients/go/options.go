@@ -23,6 +23,7 @@ type config struct {
 	certificates   []tls.Certificate
 	token          string
 	plaintextToken bool
+	endpointsOnly  bool
 }
 
 // WithKeyspace selects the keyspace. The default is "default".
@@ -103,6 +104,15 @@ func AllowTokenWithoutTLS() Option {
 	}
 }
 
+// WithEndpointsOnly keeps the client from connecting to other addresses than its endpoints. By default,
+// it also connects to the addresses that leaders advertise.
+func WithEndpointsOnly() Option {
+	return func(c *config) error {
+		c.endpointsOnly = true
+		return nil
+	}
+}
+
 func configure(options []Option) (*config, error) {
 	c := &config{timeout: defaultTimeout}
 	for _, option := range options {
@@ -132,10 +142,16 @@ func checkKeyspace(name string) error {
 	return nil
 }
 
-// bearer adds the token to every request.
+// bearer adds its metadata, such as the token, to every request that is not anonymous.
 type bearer map[string]string
 
-func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+// anonymous is the context key that marks such a request.
+type anonymous struct{}
+
+func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
+	if ctx.Value(anonymous{}) != nil {
+		return nil, nil
+	}
 	return b, nil
 }
 

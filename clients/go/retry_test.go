@@ -114,6 +114,7 @@ func TestUnsentWriteIsNotUnknown(t *testing.T) {
 func TestSilentNodeDoesNotUseUpTheDeadline(t *testing.T) {
 	var tags record[*pb.SessionTag]
 	c := connect(t, fake(t, map[string]handler{methodPut: hang})+","+fake(t, map[string]handler{methodPut: puts(&tags)}))
+	c.preferred.Store(0)
 	for !c.endpoints[0].isReady() {
 		time.Sleep(time.Millisecond)
 	}
@@ -175,27 +176,4 @@ func TestBadInputIsRejectedBeforeSending(t *testing.T) {
 	} {
 		is(t, err, ErrInvalid)
 	}
-}
-
-func TestClientFindsTheLeader(t *testing.T) {
-	var served record[uint64]
-	var addresses []string
-	for node := uint64(1); node <= 3; node++ {
-		addresses = append(addresses, fake(t, map[string]handler{methodPut: func(_ int, s grpc.ServerStream) error {
-			if received(s, &pb.PutRequest{}).Direct && node != 2 {
-				return refuse(pb.ErrorCode_ERROR_CODE_NOT_LEADER)
-			}
-			served.add(node)
-			return s.SendMsg(&pb.PutResponse{Applied: true, Header: &pb.Header{NodeId: 2, LeaderNodeId: 2}})
-		}}))
-	}
-	c := connect(t, strings.Join(addresses, ","))
-	for !c.endpoints[1].isReady() {
-		time.Sleep(time.Millisecond)
-	}
-	for range 5 * leaderStreak {
-		must(c.Put(t.Context(), "k", nil))
-	}
-	equal(t, len(served.all()), 5*leaderStreak)
-	equal(t, served.all()[5*leaderStreak-1], 2)
 }

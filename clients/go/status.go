@@ -105,6 +105,12 @@ func (e *Error) isSessionExpired() bool { return e.code == pb.ErrorCode_ERROR_CO
 // isFromNode reports whether a node answered, as opposed to a failure of the connection.
 func (e *Error) isFromNode() bool { return e.code != pb.ErrorCode_ERROR_CODE_UNSPECIFIED }
 
+// dependsOnRoute reports whether an endpoint may serve a request that a leader has refused like this. The
+// endpoint may be a proxy that adds credentials, or a node with a newer version or map.
+func (e *Error) dependsOnRoute() bool {
+	return !e.isFromNode() || e.kind == ErrUnauthenticated || e.kind == ErrUnimplemented || e.kind == ErrUnknownKeyspace
+}
+
 // isHandshake reports whether either side rejected the TLS handshake. gRPC keeps only the text.
 func (e *Error) isHandshake() bool {
 	return !e.isFromNode() && !e.mayHaveRun && strings.Contains(e.Message, "tls: ")

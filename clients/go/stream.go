@@ -25,11 +25,18 @@ func (k *call) openStream(method string, request, first any) (*stream, *Error) {
 		return nil, e
 	}
 	ctx, cancel := context.WithCancel(k.ctx)
+	// Closing the client cancels its streams, and with them their additional connections.
+	detach := context.AfterFunc(k.client.life, cancel)
+	context.AfterFunc(ctx, func() { detach() })
 	s := &stream{endpoint: k.endpoint, close: cancel}
 	// The requests of a watch stay open, because their end would cancel it.
 	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: method == methodWatch}
-	e = s.within(limit, func() (err error) {
-		if s.grpc, err = s.endpoint.conn.NewStream(withoutDeadline(ctx), description, method); err != nil {
+	e = s.within(limit, func() error {
+		conn, err := s.endpoint.reserve(ctx)
+		if err != nil {
+			return err
+		}
+		if s.grpc, err = conn.NewStream(withoutDeadline(ctx), description, method); err != nil {
 			return err
 		}
 		// After io.EOF, receiving returns the reason.

@@ -64,3 +64,38 @@ func TestWatchThatCannotStartIsRetried(t *testing.T) {
 	equal(t, string(w.ResumeToken()), "start")
 	is(t, failure(c.Watch(t.Context(), Watch{})), ErrUnknownKeyspace)
 }
+
+func confirmed(n int, s grpc.ServerStream) error {
+	_ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")})
+	return hang(n, s)
+}
+
+func TestWatchLeavesAnOverloadedNode(t *testing.T) {
+	full := fake(t, map[string]handler{methodWatch: func(_ int, s grpc.ServerStream) error {
+		_ = s.SendMsg(&pb.WatchResponse{Created: true})
+		reason := &pb.ErrorInfo{Code: pb.ErrorCode_ERROR_CODE_OVERLOADED}
+		return s.SendMsg(&pb.WatchResponse{Canceled: true, CancelError: reason})
+	}})
+	c := connect(t, full+","+fake(t, map[string]handler{methodWatch: func(n int, s grpc.ServerStream) error {
+		_ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")})
+		_ = s.SendMsg(&pb.WatchResponse{Events: []*pb.WatchEvent{{Entry: &pb.Entry{}}}})
+		return hang(n, s)
+	}}))
+	for _, token := range []string{"", "start", ""} {
+		c.preferred.Store(0)
+		w := must(c.Watch(t.Context(), Watch{ResumeToken: []byte(token)}))
+		equal(t, len(must(w.Next(within(t, defaultTimeout)))), 1)
+	}
+}
+
+func TestWatchesLeaveStreamsForOtherRequests(t *testing.T) {
+	handlers := map[string]handler{methodWatch: confirmed, methodPut: puts(&record[*pb.SessionTag]{})}
+	c := connect(t, fake(t, handlers, grpc.MaxConcurrentStreams(maxStreams+8)))
+	var last *Watcher
+	for range maxStreams + 16 {
+		last = must(c.Watch(t.Context(), Watch{}))
+	}
+	must(c.Put(t.Context(), "a", nil))
+	equal(t, c.Close(), nil)
+	is(t, failure(last.Next(within(t, defaultTimeout))), ErrClosed)
+}

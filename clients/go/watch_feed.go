@@ -32,10 +32,18 @@ func (f *feed) open(k *call) *Error {
 			}
 			s.close()
 		}
-		if e := k.backOff(failure); e != nil {
+		if e := f.backOff(k, failure); e != nil {
 			return e
 		}
 	}
+}
+
+// backOff also leaves an overloaded node, because each node has its own memory for watches.
+func (f *feed) backOff(k *call, failure *Error) *Error {
+	if failure.transient && failure.kind == ErrOverloaded {
+		f.client.preferNext(k.endpoint)
+	}
+	return k.backOff(failure)
 }
 
 // confirm records what "now" was, so that a failure before the first event leaves no gap.
@@ -76,7 +84,7 @@ func (f *feed) run(ctx context.Context, updates chan<- update) *Error {
 		if failure != nil {
 			f.stream.close()
 			k.endpoint, k.sentAt = f.stream.endpoint, time.Now()
-			if e := k.backOff(failure); e != nil {
+			if e := f.backOff(&k, failure); e != nil {
 				return e
 			}
 			if e := f.open(&k); e != nil {

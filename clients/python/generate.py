@@ -9,7 +9,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 PROTO = HERE.parents[1] / "proto"
 PACKAGE = HERE / "src" / "holdfast" / "_proto"
-FILES = ("common", "kv", "session")
+FILES = ("common", "kv", "session", "backup", "cluster")
 
 
 def generate() -> dict[str, str]:

@@ -591,7 +591,8 @@ impl Cluster {
             }
         }
         let whole = if lost == Some(1) { 2 } else { 1 };
-        let map = self.rpc(whole).await?.cluster().map(v1::MapRequest {}).await?.into_inner();
+        let map =
+            self.rpc(whole).await?.cluster().map(v1::MapRequest::default()).await?.into_inner();
         ensure!(map.ranges.len() > 1, "the map names {} ranges", map.ranges.len());
         for range in map.ranges {
             match led.get(&range.id) {

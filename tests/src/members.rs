@@ -195,7 +195,7 @@ impl Cluster {
     pub async fn whole_without(&self, lost: u64, bytes: u64) -> Result<()> {
         let whole = eventually(limit(bytes), async || {
             sleep(LOOK).await;
-            let map = self.admin(lost).await?.map(v1::MapRequest {}).await?.into_inner();
+            let map = self.admin(lost).await?.map(v1::MapRequest::default()).await?.into_inner();
             let mut replicas = map.ranges.iter().flat_map(|range| &range.replicas);
             let is_missed = replicas.any(|replica| replica.node_id == lost);
             ensure!(!is_missed, "ranges have replicas on node {lost}");
@@ -210,7 +210,7 @@ impl Cluster {
         let has_share = |node: &v1::NodeStanding| node.state == "active" && node.replicas > 0;
         let have_shares = nodes.len() == self.size() && nodes.iter().all(has_share);
         ensure!(have_shares, "not all of {} nodes have a share: {nodes:?}", self.size());
-        is_whole(&self.admin(0).await?.map(v1::MapRequest {}).await?.into_inner())?;
+        is_whole(&self.admin(0).await?.map(v1::MapRequest::default()).await?.into_inner())?;
         self.healthy_now().await
     }
 
@@ -224,7 +224,7 @@ impl Cluster {
 }
 
 async fn hosts(node: &mut ClusterClient<Channel>, range: u64) -> Result<Vec<u64>> {
-    let map = node.map(v1::MapRequest {}).await?.into_inner();
+    let map = node.map(v1::MapRequest::default()).await?.into_inner();
     let found = map.ranges.into_iter().find(|found| found.id == range);
     let found = found.with_context(|| format!("the map has no range {range}"))?;
     Ok(found.replicas.into_iter().map(|replica| replica.node_id).collect())

@@ -184,7 +184,8 @@ def main():
     endpoints, keyspace, timeout_ms = sys.argv[1:]
     timeout = int(timeout_ms) / 1000
     threading.excepthook = crash
-    driver = Driver(holdfast.connect(endpoints, keyspace=keyspace, timeout=timeout), timeout)
+    db = holdfast.connect(endpoints, keyspace=keyspace, timeout=timeout, endpoints_only=True)
+    driver = Driver(db, timeout)
     for line in sys.stdin.buffer:
         threading.Thread(target=driver.serve, args=(json.loads(line),), daemon=True).start()
     # Requests may still be in flight, and must not be in the middle of a line.

@@ -1,6 +1,7 @@
 """Watches and scans resume without a gap or a duplicate."""
 
 import pytest
+from fake import Fake
 
 import holdfast
 from holdfast._proto import kv_pb2 as kv
@@ -33,9 +34,18 @@ def test_compacted_watch_stays_stopped(fake, client):
 
 
 def test_watch_without_a_position_does_not_restart_from_now(fake, client):
-    fake.streams.append([kv.WatchResponse(created=True)])
+    fake.streams.append([kv.WatchResponse(created=True), events(b"a")])
     with pytest.raises(holdfast.StreamLost):
         next(client.watch(prefix="a"))
+
+
+def test_watch_that_cannot_start_is_retried_before_it_returns(
+    fake: Fake, client: holdfast.Client
+) -> None:
+    refusal = kv.WatchResponse(canceled=True, cancel_error={"code": "ERROR_CODE_OVERLOADED"})
+    fake.streams += [[kv.WatchResponse(created=True), refusal], [CREATED]]
+    with client.watch(prefix="a") as watch:
+        assert watch.resume_token == b"start"
 
 
 def test_scan_resumes_with_its_token_and_the_rest_of_its_limit(fake, client):

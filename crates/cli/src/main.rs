@@ -52,6 +52,7 @@ use holdfast_client::{Client, Error};
 use holdfast_terminal::{exit, man, output};
 
 use crate::args::{Cli, Command, Output};
+use crate::backup::args::Backup;
 use crate::exit::{Exit, refused};
 use crate::reach::{Obstacle, obstacle};
 
@@ -83,6 +84,10 @@ fn main() -> ExitCode {
     if matches!(cli.command, Command::Backup(_) | Command::Restore(_)) {
         // With huge pages, the merge of a long chain takes 60 MiB more. A failure costs only that.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    if let Command::Backup(Backup::Create(_) | Backup::Run(_) | Backup::Verify(_)) = cli.command {
+        // Compression and checksums must not delay a node on the same machine.
+        holdfast_runtime::Priority::Low.apply();
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime.context("cannot start the async runtime") {

@@ -199,12 +199,12 @@ impl Backups {
 
     /// Returns a cluster map that reflects every change that has been acknowledged.
     pub async fn current_map(&self) -> Result<v1::MapResponse, Error> {
-        self.inspect(&method::CLUSTER_CURRENT_MAP, &v1::MapRequest {}).await
+        self.inspect(&method::CLUSTER_CURRENT_MAP, &v1::MapRequest::default()).await
     }
 
     /// Returns one node's copy of the cluster map, even if the system range has no quorum.
     pub async fn map(&self) -> Result<v1::MapResponse, Error> {
-        self.inspect(&method::CLUSTER_MAP, &v1::MapRequest {}).await
+        self.inspect(&method::CLUSTER_MAP, &v1::MapRequest::default()).await
     }
 
     /// Returns the status of a node through any node that reaches it. Node 0 means any node.

@@ -483,7 +483,7 @@ impl Inner {
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
         let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
         // Any node of the cluster forwards the request, and may reach replicas that we cannot.
-        let endpoints = self.cache.pool.seeds().iter();
+        let endpoints = self.cache.pool.seeds_for(Some(range));
         let mut endpoints = endpoints.filter(|seed| seed.reachability.is_confirmed());
         let endpoint = || endpoints.find(|seed| !seed.is_suspect() && !attempts.avoids(seed));
         let found = found.map(|peer| &peer.connection).or_else(endpoint);

@@ -86,15 +86,10 @@ impl Inner {
         })
     }
 
-    /// Returns the replicas of `range`, and then the endpoints. Each range begins with a different
-    /// endpoint, so that they share the load.
+    /// Returns the replicas of `range`, and then the endpoints.
     fn replicas_and_endpoints(&self, range: Option<&Range>) -> Vec<Arc<Connection>> {
-        let pool = &self.cache.pool;
-        let turn = range.and_then(|range| usize::try_from(range.id().0).ok());
-        let first = turn.unwrap_or_else(|| pool.next_turn()) % pool.seeds().len().max(1);
-        let endpoints = pool.seeds().iter().cycle().skip(first).take(pool.seeds().len());
         let replicas = range.iter().flat_map(|range| &range.replicas).map(|peer| &peer.connection);
-        replicas.chain(endpoints).cloned().collect()
+        replicas.chain(self.cache.pool.seeds_for(range)).cloned().collect()
     }
 
     /// Whether exactly one node advertises the address of `connection`.

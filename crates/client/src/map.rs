@@ -201,6 +201,8 @@ pub(crate) struct Pool {
     home: Home,
     seeds: Vec<Arc<Connection>>,
     by_address: Mutex<BTreeMap<String, Arc<Connection>>>,
+    /// The first turn, which is random.
+    start: usize,
     turn: AtomicUsize,
 }
 
@@ -227,10 +229,10 @@ impl Pool {
             seeds.push(by_address.entry(address.clone()).or_insert_with(make).clone());
         }
         seeds.iter().for_each(|seed| seed.mark_as_endpoint());
-        let turn = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
+        let start = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
         let by_address = Mutex::new(by_address);
-        let turn = AtomicUsize::new(turn);
-        Self { environment, connect_timeout, token, home, seeds, by_address, turn }
+        let turn = AtomicUsize::new(start);
+        Self { environment, connect_timeout, token, home, seeds, by_address, start, turn }
     }
 
     /// Returns a pool with the same seeds, its own connections, and a copy of the token.
@@ -247,6 +249,17 @@ impl Pool {
 
     pub(crate) fn seeds(&self) -> &[Arc<Connection>] {
         &self.seeds
+    }
+
+    /// Returns the seeds in the order in which they forward requests for `range`. It differs by
+    /// range and by client, so that they share the load.
+    pub(crate) fn seeds_for(
+        &self,
+        range: Option<&Range>,
+    ) -> impl Iterator<Item = &Arc<Connection>> {
+        let id = range.and_then(|range| usize::try_from(range.id().0).ok());
+        let turn = id.map_or_else(|| self.next_turn(), |id| id.wrapping_add(self.start));
+        self.seeds.iter().cycle().skip(turn % self.seeds.len().max(1)).take(self.seeds.len())
     }
 
     /// Returns the connection to `address`, which all callers share.
@@ -601,7 +614,7 @@ impl MapCache {
         patience: Duration,
     ) -> Result<ClusterMap, Error> {
         let answer: v1::MapResponse = connection
-            .unary(path, &v1::MapRequest {}, patience)
+            .unary(path, &v1::MapRequest::default(), patience)
             .await
             .map_err(|failure| error_of_failure(&failure, connection))?;
         let map = ClusterMap::try_from(answer).map_err(|e| Error::Malformed(e.to_string()))?;
@@ -644,7 +657,7 @@ impl MapCache {
         let Ok(Ok(mut grpc)) = opened.await else { return };
         let path = http::uri::PathAndQuery::from_static(method::WATCH_MAP);
         let codec = holdfast_wire::Codec::<v1::MapRequest, v1::MapResponse>::default();
-        let request = tonic::Request::new(v1::MapRequest {});
+        let request = tonic::Request::new(v1::MapRequest { differences: true });
         let Ok(Ok(answer)) =
             timeout(MAP_PATIENCE, grpc.server_streaming(request, path, codec)).await
         else {
@@ -652,14 +665,30 @@ impl MapCache {
             return;
         };
         let mut stream = answer.into_inner();
+        // Differences refer to this stream's map. The installed one may be from another node.
+        let mut map = ClusterMap::default();
         while let Ok(Some(message)) = stream.message().await {
-            match ClusterMap::try_from(message) {
-                Ok(map) => {
-                    self.install(map);
+            match (message.difference, ClusterMap::try_from(message)) {
+                (true, Ok(difference)) => patch(&mut map, difference),
+                (false, Ok(complete)) => map = complete,
+                (_, Err(error)) => {
+                    tracing::warn!(%error, "ignored a malformed cluster map");
+                    return;
                 }
-                Err(error) => tracing::warn!(%error, "ignored a malformed cluster map"),
             }
+            self.install(map.clone());
         }
+    }
+}
+
+/// Replaces the ranges and keyspaces of `map` that `difference` has.
+fn patch(map: &mut ClusterMap, difference: ClusterMap) {
+    map.revision = difference.revision;
+    map.keyspaces.extend(difference.keyspaces);
+    for range in difference.ranges.into_values() {
+        // Otherwise hints that are gone would stay.
+        map.remove_range(range.id);
+        map.put_range(range);
     }
 }
 

@@ -40,9 +40,10 @@ use crate::reachability::{Reachability, Urgency};
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Flow-control window of the connection that all calls to a node share.
 const CALLS_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Flow-control window of the connection that all watches and scans of a node share: room for 64
-/// of them that are not read.
-const STREAMS_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
+/// Flow-control window of the connection that all watches and scans of a node share: the largest
+/// that HTTP/2 allows. `h2` charges up to 256 bytes for each small unread frame, and closes the
+/// connection at half of this. It suffices for 64 unread streams that are full of tiny messages.
+const STREAMS_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Longest part of an attempt's time that is reserved for the way back of its answer.
 const ANSWER_TRAVEL_MAX: Duration = Duration::from_millis(50);
 /// Interval at which a connection with calls or streams in flight is probed.

@@ -221,7 +221,15 @@ fn serve(
     machine::tell(&config);
     // Replicas and connections run on the node's reactors; this runtime waits for signals and
     // serves the HTTP port.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(config.runtime.reactor_count())
+        .thread_name("http")
+        .on_thread_park(|| {
+            thread_cache::enable();
+            allocator::return_memory_of_thread();
+        })
+        .enable_all()
+        .build()?;
     let running = OnceLock::new();
     // The configuration is read again at every SIGHUP; only the log level can change.
     let hung_up = || {
@@ -235,7 +243,7 @@ fn serve(
     };
     let arrival = Arc::new(Arrival::default());
     let notifier = Notifier::from_environment(arrival.clone());
-    runtime.block_on(async {
+    let code = runtime.block_on(async {
         let (single, health) = (arguments.single, (arrival, &notifier));
         tokio::select! {
             code = live((config, encryption), single, log.clone(), clock, &running, health) => code,
@@ -243,7 +251,10 @@ fn serve(
             never = signals::hang_ups(hung_up) => match never? {},
             never = allocator::return_memory() => match never {},
         }
-    })
+    });
+    // A request that blocks its thread must not delay the exit.
+    runtime.shutdown_background();
+    code
 }
 
 /// The environment of a node that has a process of its own.

@@ -186,7 +186,7 @@ impl Stage {
     async fn reached(self, field: &Field<'_>, node: usize, split: &Split) -> Result<bool> {
         let mut rpc = field.cluster.rpc(node).await?.cluster();
         loop {
-            let ranges = rpc.map(v1::MapRequest {}).await?.into_inner().ranges;
+            let ranges = rpc.map(v1::MapRequest::default()).await?.into_inner().ranges;
             let parent = ranges.into_iter().find(|range| range.id == split.range.0);
             let parent = parent.context("the map lacks the range")?;
             if parent.epoch > split.epoch.0 {

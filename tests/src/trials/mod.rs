@@ -8,6 +8,7 @@
 pub(crate) mod abuse;
 pub(crate) mod availability;
 mod backups;
+mod balance;
 pub(crate) mod disasters;
 mod drops;
 pub(crate) mod lifetimes;
@@ -87,6 +88,9 @@ pub(crate) enum Trial {
     /// Three nodes with a range of 5 GB become five, and each gets 0.75 to 1.25 of its share
     /// without a command. Uses at least 2 GB, because balancing starts at 1 GiB per node.
     Spread,
+    /// Eight ranges spread over six nodes beside a keyspace of 64, within 2 minutes. Three busy
+    /// ranges get different leaders. Moves and transfers then stop.
+    Balance,
     /// 64 clients transfer between ten untagged keys while one range grows to 64, with the current
     /// Rust SDK and the three released SDKs. No request may fail, and snapshot scans and restored
     /// backups must have the same total.
@@ -135,6 +139,7 @@ impl Trial {
             Self::Rewrite => splits::rewrite::trial(scale).await,
             Self::Presplit => splits::presplit::trial(scale).await,
             Self::Spread => splits::spread::trial(scale).await,
+            Self::Balance => balance::trial().await,
             Self::Transfers => transfers::growth::trial().await,
             Self::Claims => transfers::kills::trial(scale).await,
         }

@@ -49,12 +49,33 @@ fn documents_are_translated_on_threads_that_answer_no_health_check() {
         for (path, body, thread) in asked {
             let answer = http_post(&node.http, path, body)?;
             ensure!(answer.status == 200, "{path}: {answer:?}");
-            let threads = std::fs::read_dir(format!("/proc/{process}/task"))?.flatten();
-            // A thread may end meanwhile.
-            let names = threads.flat_map(|task| std::fs::read_to_string(task.path().join("comm")));
-            let names: BTreeSet<String> = names.map(|name| name.trim().to_owned()).collect();
+            let names: BTreeSet<String> = thread_names(process)?.collect();
             ensure!(names.contains(thread), "{path} did not start {thread}: {names:?}");
         }
+        Ok(())
+    });
+}
+
+fn thread_names(process: impl std::fmt::Display) -> Result<impl Iterator<Item = String>> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"))?.flatten();
+    // A thread may end meanwhile.
+    let names = threads.flat_map(|task| std::fs::read_to_string(task.path().join("comm")));
+    Ok(names.map(|name| name.trim().to_owned()))
+}
+
+#[test]
+fn threads_grow_with_the_reactors() {
+    scenario(Options::nodes(1).set("runtime.reactors=12"), async |cluster| {
+        let process = cluster.node(1).pid().context("node 1 does not run")?;
+        for (kind, least) in [("reactor", 12), ("http", 12), ("apply-reads", 48), ("reads", 24)] {
+            let is_of_kind = |name: &String| name.starts_with(kind);
+            ensure_eventually!(
+                thread_names(process)?.filter(is_of_kind).count() >= least,
+                "{kind}"
+            );
+        }
+        let answer = http_post(&cluster.node(1).http, "/v1/mget", r#"{"keys":["none"]}"#)?;
+        ensure!(answer.status == 200, "{answer:?}");
         Ok(())
     });
 }

@@ -29,6 +29,7 @@ fn leaders_of_64_ranges_are_spread_evenly_also_after_a_node_was_away() {
         let is_even = async |cluster: &Cluster| {
             let wide = led(cluster, Some("wide")).await?;
             ensure!(wide.values().sum::<usize>() == 64, "not all of 64 are led: {wide:?}");
+            ensure!(wide.values().all(|led| (21..=22).contains(led)), "uneven: {wide:?}");
             let all = led(cluster, None).await?;
             let (least, most) = (all.values().min(), all.values().max());
             let difference = most.unwrap_or(&0) - least.unwrap_or(&0);

@@ -42,7 +42,7 @@ pub async fn surroundings(
     let (name, splits) = (format!("{keyspace}-splitting"), v1::Splits::Manual.into());
     let create = v1::CreateKeyspaceRequest { name, splits, ..Default::default() };
     let splitting = rpc.cluster().create_keyspace(patient(create)).await?.into_inner().keyspace;
-    let map = rpc.cluster().map(v1::MapRequest {}).await?.into_inner();
+    let map = rpc.cluster().map(v1::MapRequest::default()).await?.into_inner();
     let range_of = |id| map.ranges.iter().find(|range| range.keyspace_id == id).context("no range");
     let range = range_of(id)?.id;
     let quiet = map.keyspaces.iter().find(|keyspace| keyspace.name == "etcd");
@@ -210,7 +210,8 @@ fn no_number_in_a_resume_token_harms_a_node() {
         try_tokens(&rpc, &around.keyspace, 1).await?;
         cluster.cli().ok("keyspace alter tokens --splits manual")?;
         until(async || {
-            let keyspaces = rpc.cluster().map(v1::MapRequest {}).await?.into_inner().keyspaces;
+            let keyspaces =
+                rpc.cluster().map(v1::MapRequest::default()).await?.into_inner().keyspaces;
             let mut own = keyspaces.iter().filter(|one| one.name == around.keyspace);
             ensure!(own.any(|one| one.splits() == v1::Splits::Manual), "{keyspaces:?}");
             Ok(())

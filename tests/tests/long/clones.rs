@@ -50,7 +50,8 @@ async fn is_by_itself(cluster: &mut Cluster) -> Result<()> {
     }
     until(async || {
         for i in 1..=3 {
-            let map = cluster.rpc(i).await?.cluster().map(MapRequest {}).await?.into_inner();
+            let map =
+                cluster.rpc(i).await?.cluster().map(MapRequest::default()).await?.into_inner();
             let is_mapped = |j| map.nodes.iter().any(|n| n.peer_address == cluster.node(j).peer);
             ensure!((1..=3).all(is_mapped), "{:?}", map.nodes);
         }

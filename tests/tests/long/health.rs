@@ -35,7 +35,7 @@ struct Reality(Vec<Served>);
 
 impl Reality {
     async fn through(cluster: &Cluster, nodes: &[usize]) -> Result<Self> {
-        let map = cluster.rpc(nodes[0]).await?.cluster().map(v1::MapRequest {}).await?;
+        let map = cluster.rpc(nodes[0]).await?.cluster().map(v1::MapRequest::default()).await?;
         let map = ClusterMap::try_from(map.into_inner())?;
         let mut keys = BTreeMap::new();
         for keyspace in map.keyspaces.keys().filter(|name| *name != "sys") {
@@ -357,7 +357,7 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
 #[test]
 fn nodes_without_a_replica_report_that_a_range_has_no_disk_space() {
     scenario(Options::nodes(4), async |cluster| {
-        let map = cluster.rpc(1).await?.cluster().map(v1::MapRequest {}).await?;
+        let map = cluster.rpc(1).await?.cluster().map(v1::MapRequest::default()).await?;
         let map = ClusterMap::try_from(map.into_inner())?;
         let range = map.lookup(ETCD_KEYSPACE, 0)?;
         for replica in range.replicas.iter().take(2) {

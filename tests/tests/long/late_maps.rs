@@ -59,7 +59,8 @@ fn a_node_that_is_cut_off_does_not_deny_a_keyspace_that_was_created_meanwhile() 
         cluster.cut_off(ALONE, true);
         let client = cluster.client_at(1).connect().await?;
         client.cluster().create_keyspace(YOUNG, 2, 0, None).await?;
-        let map = cluster.rpc(ALONE).await?.cluster().map(v1::MapRequest {}).await?.into_inner();
+        let map =
+            cluster.rpc(ALONE).await?.cluster().map(v1::MapRequest::default()).await?.into_inner();
         let is_late = map.keyspaces.iter().all(|keyspace| keyspace.name != YOUNG);
         ensure!(is_late, "node {ALONE} has heard of it: this shows nothing");
         until(async || commands_prefer_a_current_map_or_warn(cluster)).await?;

@@ -46,7 +46,7 @@ async fn all_ready(cluster: &Cluster) -> Result<()> {
 
 /// Whether `node` has a voter of any range, by the map of node `i`.
 async fn votes(cluster: &Cluster, i: usize, node: u64) -> Result<bool> {
-    let map = cluster.rpc(i).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let map = cluster.rpc(i).await?.cluster().map(MapRequest::default()).await?.into_inner();
     let mut replicas = map.ranges.iter().flat_map(|range| &range.replicas);
     Ok(replicas.any(|replica| replica.voter && replica.node_id == node))
 }
@@ -103,7 +103,7 @@ fn a_replacement_at_another_address_still_waits_for_its_data_after_a_restart() {
         cluster.node_mut(new).kill()?;
         cluster.node_mut(new).start()?;
         shows(cluster, new, READY).await?;
-        let map = cluster.rpc(new).await?.cluster().map(MapRequest {}).await?.into_inner();
+        let map = cluster.rpc(new).await?.cluster().map(MapRequest::default()).await?.into_inner();
         let is_replaced = |range: &Range| range.replicas.iter().any(|r| r.voter && r.node_id == 4);
         ensure!(map.ranges.iter().all(is_replaced), "ready with {:?}", map.ranges);
         Ok(())

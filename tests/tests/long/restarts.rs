@@ -57,7 +57,7 @@ fn a_node_that_is_stopped_hands_every_leadership_over_before_it_ends() {
 fn a_node_that_is_stopped_ends_its_streams_instead_of_waiting_for_them() {
     scenario(Options::nodes(3), async |cluster| {
         let mut watcher = cluster.rpc(1).await?.cluster();
-        let mut maps = watcher.watch_map(v1::MapRequest {}).await?.into_inner();
+        let mut maps = watcher.watch_map(v1::MapRequest::default()).await?.into_inner();
         maps.message().await?.context("the stream begins with a map")?;
         let status = cluster.node_mut(1).stop().await?;
         ensure!(status.success(), "node 1 ended with {status}");

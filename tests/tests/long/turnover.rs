@@ -50,7 +50,7 @@ async fn alter(cluster: &Cluster, load: &Load, replicas: u32) -> Result<()> {
 
 /// Returns the ranges of the keyspace `name` in the order of their ids, as node 1 knows them.
 async fn ranges_of(cluster: &Cluster, name: &str) -> Result<Vec<Range>> {
-    let map = cluster.rpc(1).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let map = cluster.rpc(1).await?.cluster().map(MapRequest::default()).await?.into_inner();
     let keyspace = map.keyspaces.iter().find(|keyspace| keyspace.name == name);
     let id = keyspace.with_context(|| format!("the map has no keyspace {name}"))?.id;
     let mut ranges: Vec<Range> = map.ranges.into_iter().filter(|r| r.keyspace_id == id).collect();
@@ -60,7 +60,7 @@ async fn ranges_of(cluster: &Cluster, name: &str) -> Result<Vec<Range>> {
 
 /// Returns the ids of the ranges that have a replica on the node with the id `node_id`.
 async fn ranges_on(cluster: &Cluster, node_id: u64) -> Result<Vec<u64>> {
-    let map = cluster.rpc(1).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let map = cluster.rpc(1).await?.cluster().map(MapRequest::default()).await?.into_inner();
     let there = map.ranges.iter().filter(|range| is_on(range, node_id));
     Ok(there.map(|range| range.id).collect())
 }

@@ -30,7 +30,8 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	db, err := holdfast.Connect(os.Args[1], holdfast.WithKeyspace(os.Args[2]), holdfast.WithTimeout(timeout))
+	db, err := holdfast.Connect(os.Args[1],
+		holdfast.WithKeyspace(os.Args[2]), holdfast.WithTimeout(timeout), holdfast.WithEndpointsOnly())
 	if err != nil {
 		log.Fatal(err)
 	}

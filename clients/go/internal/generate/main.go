@@ -19,7 +19,10 @@ import (
 )
 
 // The files that the SDK uses. A file follows those that it imports.
-var names = []string{"holdfast/v1/common.proto", "holdfast/v1/kv.proto", "holdfast/v1/session.proto"}
+var names = []string{
+	"holdfast/v1/common.proto", "holdfast/v1/kv.proto", "holdfast/v1/session.proto",
+	"holdfast/v1/backup.proto", "holdfast/v1/cluster.proto",
+}
 
 func main() {
 	if len(os.Args) != 3 {

@@ -29,13 +29,21 @@ _CERTIFICATE_REJECTED = re.compile(
 class Attempts:
     """The attempts of one operation. They share a deadline, and belong to one thread."""
 
-    def __init__(self, transport: Transport, timeout: float, request_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        timeout: float,
+        request_bytes: int = 0,
+        leader: Endpoint | None = None,
+    ) -> None:
+        """`leader` gets the attempts until one fails, and the endpoints get the others."""
         transport.check_usable()
         self.deadline = _clock.now() + timeout
         self.may_have_run = False
         """Whether a failed attempt may have had an effect."""
         self._transport = transport
         self._endpoint = transport.current
+        self._leader = None if leader is self._endpoint else leader
         self._patience = min(timeout / 3, _ATTEMPT_MAX) + request_bytes / _BYTES_PER_SECOND
         self._pause = _PAUSE_MIN
         self._failed = 0
@@ -57,18 +65,23 @@ class Attempts:
     def run(self, attempt: Callable[[Endpoint], T]) -> T:
         """Repeats `attempt` until it succeeds. Raises the `Failure` that ends the operation."""
         while True:
-            endpoint = self._endpoint
+            endpoint = self._leader or self._endpoint
             if self._transport.closed.is_set():
                 raise Failure(Closed("the client is closed"))
             try:
-                if not endpoint.is_responsive:
+                if not self._leader and not endpoint.is_responsive:
                     endpoint.probe(self.limit())
                 return attempt(endpoint)
             except Failure as failure:
                 self.may_have_run |= failure.may_have_run
-                if not failure.is_transient:
+                if not (failure.depends_on_route if self._leader else failure.is_transient):
                     raise
-                self._recover(endpoint, failure)
+                is_overloaded = isinstance(failure.error, Overloaded)
+                if not is_overloaded:
+                    self._transport.distrust(endpoint)
+                if is_overloaded or not self._leader:
+                    self._recover(self._endpoint, failure)
+                self._leader = None
 
     def _recover(self, endpoint: Endpoint, failure: Failure) -> None:
         """Prepares the next attempt, or raises if there is none."""

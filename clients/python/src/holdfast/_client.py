@@ -22,6 +22,7 @@ from ._lease import Lease
 from ._lock import Claim, Lock
 from ._operations import Compare, Delete, DeletePrefix, Get, Increment, Put, Step
 from ._proto import kv_pb2 as kv
+from ._routes import place_of_read
 from ._session import Sessions
 from ._transact import Transaction
 from ._transport import Transport
@@ -47,6 +48,7 @@ def connect(
     server_name: str | None = None,
     token: str | None = None,
     allow_token_without_tls: bool = False,
+    endpoints_only: bool = False,
 ) -> Client:
     """Returns a client. It connects to a node when it is first used.
 
@@ -61,6 +63,7 @@ def connect(
         server_name: The name to expect in the nodes' certificates, instead of the endpoint's host.
         token: An API key or token. Sending it requires TLS.
         allow_token_without_tls: Allows sending the token without TLS.
+        endpoints_only: Never connects to other addresses, such as those that leaders advertise.
     """
     tls = tls or any(option is not None for option in (ca, cert, key, server_name))
     keyspace, timeout = _keyspace(keyspace), limits.timeout(timeout)
@@ -69,6 +72,7 @@ def connect(
         _config.credentials(ca, cert, key) if tls else None,
         server_name,
         _config.authorization(token, may_send=tls or allow_token_without_tls),
+        endpoints_only=endpoints_only,
     )
     return Client(Context(transport, Sessions(), keyspace, timeout))
 
@@ -108,7 +112,8 @@ class Client:
             read=encode.read_options(level, max_staleness, after),
             revision=0 if revision is None else limits.integer("revision", revision, 1),
         )
-        response = self._context.read("Kv/Get", request, kv.GetResponse, timeout)
+        place = place_of_read(request.key, request.read)
+        response = self._context.read("Kv/Get", request, kv.GetResponse, place, timeout)
         return decode.entry(response.entry) if response.found else None
 
     def batch_get(

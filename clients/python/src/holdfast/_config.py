@@ -23,12 +23,16 @@ def addresses(endpoints: str | Iterable[str]) -> list[str]:
     if not found:
         raise Invalid("endpoints must not be empty")
     for address in found:
-        match = _ADDRESS.fullmatch(address)
-        if not match or not 0 < int(match[2]) < 2**16:
+        if not is_address(address):
             # A URL may contain a password.
             shown = f"...@{address.rpartition('@')[2]}" if "@" in address else address
             raise Invalid(f"an endpoint must have the form HOST:PORT, got {shown!r}")
     return found
+
+
+def is_address(text: str) -> bool:
+    match = _ADDRESS.fullmatch(text)
+    return match is not None and 0 < int(match[2]) < 2**16
 
 
 def is_loopback(address: str) -> bool:

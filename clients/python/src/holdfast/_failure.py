@@ -85,6 +85,15 @@ class Failure(Exception):
             return Failure(errors.TooLarge(text), may_have_run=True)
         return Failure(errors.Unavailable(text), may_have_run=True, is_transient=True)
 
+    @property
+    def depends_on_route(self) -> bool:
+        """Whether an endpoint may serve a request that has failed like this at a leader.
+
+        The endpoint may be a proxy that adds credentials, or a node with a newer version or map.
+        """
+        kinds = errors.Unauthenticated | errors.Unimplemented | errors.UnknownKeyspace
+        return self.is_transient or not self.code or isinstance(self.error, kinds)
+
     def report(self, *, in_doubt: bool) -> errors.Error:
         """Returns the error for the user. `in_doubt` means that some attempt may have run."""
         if not in_doubt:

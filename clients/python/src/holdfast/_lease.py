@@ -27,7 +27,7 @@ class Lease:
         self._context = context
         self._id = lease_id
         self._revoking = threading.Lock()
-        self._tenure = Tenure(context.transport, expires, partial(_renew, context, lease_id))
+        self._tenure = Tenure(context, lease_id, expires, partial(_renew, context, lease_id))
 
     @property
     def id(self) -> int:

@@ -34,7 +34,7 @@ class Lock:
         self._claim = claim
         self._token = token
         self._releasing = threading.Lock()
-        self._tenure = Tenure(claim.context.transport, expires, partial(claim.renew, token))
+        self._tenure = Tenure(claim.context, claim.name, expires, partial(claim.renew, token))
 
     @property
     def token(self) -> int:
@@ -61,7 +61,7 @@ class Lock:
 
         The renewals stop even if this fails, so the lock then expires. Further calls do nothing.
         """
-        attempts = self._claim.context.attempts(timeout)
+        attempts = self._claim.attempts(timeout)
         if not self._releasing.acquire(blocking=False):
             return
         was_lost, reason = self._tenure.is_set(), self._tenure.reason
@@ -96,7 +96,7 @@ class Claim:
     def __init__(self, context: Context, name: bytes, ttl_ms: int, value: bytes) -> None:
         self.context = context
         self.label = repr(name.decode(errors="backslashreplace"))
-        self._name = name
+        self.name = name
         self._ttl_ms = ttl_ms
         self._value = value
         self._owner = os.urandom(16)
@@ -115,15 +115,18 @@ class Claim:
                 self.abandon()
             raise
 
+    def attempts(self, timeout: float | None) -> Attempts:
+        return self.context.attempts(timeout, place=self.name)
+
     def renew(self, token: int, node: Endpoint, limit: float) -> float:
         request = pb.LockKeepAliveRequest(
-            keyspace=self.context.keyspace, name=self._name, owner=self._owner, fencing_token=token
+            keyspace=self.context.keyspace, name=self.name, owner=self._owner, fencing_token=token
         )
         return node.call("Lock/KeepAlive", request, pb.LockKeepAliveResponse, limit).ttl_ms / 1000
 
     def release(self, token: int, attempts: Attempts) -> bool:
         request = pb.LockReleaseRequest(
-            keyspace=self.context.keyspace, name=self._name, owner=self._owner, fencing_token=token
+            keyspace=self.context.keyspace, name=self.name, owner=self._owner, fencing_token=token
         )
         return attempts.run(
             lambda node: node.call(
@@ -134,13 +137,13 @@ class Claim:
     def abandon(self) -> None:
         """Tries to give up whichever grant or place in the queue the owner has."""
         with contextlib.suppress(Failure, Error):
-            self.release(0, self.context.attempts(_ABANDON_TIMEOUT))
+            self.release(0, self.attempts(_ABANDON_TIMEOUT))
 
     def _acquire(self, deadline: float) -> Lock:
         # A grant may stem from any attempt, so its TTL is counted from before the first one.
         sent = _clock.now()
         # The first request does not wait, so that its attempts can be short.
-        attempts = self.context.attempts(None)
+        attempts = self.attempts(None)
         response = attempts.run(lambda node: self._ask(node, attempts.limit(), wait=False))
         while True:
             if response.acquired and (lock := self._confirm(response.fencing_token, sent)):
@@ -151,7 +154,8 @@ class Claim:
 
     def _wait(self, left: float) -> pb.LockAcquireResponse:
         """Waits in the queue. Keep-alive pings detect a node that stops responding meanwhile."""
-        attempts = Attempts(self.context.transport, left + _LEAVE_TIME)
+        leader = self.context.leader(self.name)
+        attempts = Attempts(self.context.transport, left + _LEAVE_TIME, leader=leader)
 
         def attempt(node: Endpoint) -> pb.LockAcquireResponse:
             limit = None if math.isinf(left) else min(attempts.left(), _WAIT_MAX)
@@ -162,7 +166,7 @@ class Claim:
     def _ask(self, node: Endpoint, limit: float | None, *, wait: bool) -> pb.LockAcquireResponse:
         request = pb.LockAcquireRequest(
             keyspace=self.context.keyspace,
-            name=self._name,
+            name=self.name,
             owner=self._owner,
             ttl_ms=self._ttl_ms,
             wait=wait,
@@ -182,7 +186,7 @@ class Claim:
         if _clock.now() - sent < ttl / RENEWALS_PER_TTL:
             return Lock(self, token, sent + ttl)
         try:
-            expires = renew_until(self.context.attempts(None), partial(self.renew, token))
+            expires = renew_until(self.attempts(None), partial(self.renew, token))
         except Failure as failure:
             if not isinstance(failure.error, LockLost):
                 raise

@@ -3,7 +3,7 @@
 A write is *in doubt* after an attempt that may have run. From then on it keeps its client ID and
 number, and if its session is gone, its outcome is unknown. Other writes move to a new session.
 
-The SDK does not know the range of a key, so it opens the session when a range reports that it is
+The SDK only guesses the range of a key, so it opens the session when a range reports that it is
 not open. But a range of a re-created keyspace reports the same, and a write in doubt must not run
 there again. Range IDs are never reused, so the two cases differ in whether the keyspace still has
 the *anchor*, a range that it had before the first attempt.
@@ -26,6 +26,7 @@ from ._failure import Failure
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
 from ._proto import session_pb2 as pb
+from ._routes import Place
 from ._session import Ticket
 from ._transport import Endpoint
 from .errors import Deadline, Error, Unavailable
@@ -48,8 +49,6 @@ Request = (
     | pb.LeaseGrantRequest
     | pb.LeaseRevokeRequest
 )
-Place = bytes | int
-"""The key or lease ID that determines the range of a write."""
 Send = Callable[[Endpoint, common.SessionTag, dict[int, int]], Sequence[T | Failure]]
 """Sends the writes with the given indexes and numbers, and returns an outcome for each."""
 
@@ -78,7 +77,7 @@ def write(
     timeout: float | None,
 ) -> R:
     """Runs a request that is a single write."""
-    attempts = context.attempts(timeout, request.ByteSize() + limits.SESSION_TAG_BYTES)
+    attempts = context.attempts(timeout, request.ByteSize() + limits.SESSION_TAG_BYTES, place)
 
     def send(node: Endpoint, tag: common.SessionTag, _: dict[int, int]) -> list[R | Failure]:
         request.session.CopyFrom(tag)

@@ -10,6 +10,7 @@ from ._context import Context
 from ._failure import Failure
 from ._proto import common_pb2 as common
 from ._proto import kv_pb2 as kv
+from ._routes import place_of_read
 from ._stream import Stream
 from ._transport import Endpoint
 from ._types import Entry
@@ -19,7 +20,7 @@ from .errors import TooLarge, Unimplemented
 def batch_get(
     context: Context, keys: list[bytes], read: common.ReadOptions, timeout: float | None
 ) -> list[Entry | None]:
-    attempts = context.attempts(timeout)
+    attempts = context.attempts(timeout, place=place_of_read(keys[0], read) if keys else None)
     found: dict[bytes, Entry | None] = {}
     missing = list(dict.fromkeys(keys))
     count = limits.BATCH_OPERATIONS_MAX

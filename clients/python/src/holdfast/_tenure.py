@@ -6,8 +6,10 @@ from collections.abc import Callable
 
 from . import _clock
 from ._attempts import Attempts
+from ._context import Context
 from ._failure import Failure
-from ._transport import Endpoint, Transport
+from ._routes import Place
+from ._transport import Endpoint
 from .errors import Closed
 
 Renew = Callable[[Endpoint, float], float]
@@ -35,10 +37,12 @@ class Tenure(threading.Event):
     once, whether or not the renewing thread has run yet.
     """
 
-    def __init__(self, transport: Transport, expires: float, renew: Renew) -> None:
+    def __init__(self, context: Context, place: Place, expires: float, renew: Renew) -> None:
         super().__init__()
         self.reason = "it was not renewed in time"
-        self._transport = transport
+        self._context = context
+        self._place = place
+        self._transport = context.transport
         self._expires = expires
         self._renew = renew
         threading.Thread(target=self._keep, name="holdfast-renewal", daemon=True).start()
@@ -77,8 +81,9 @@ class Tenure(threading.Event):
         def renew(node: Endpoint, limit: float) -> float:
             return 0.0 if self.is_set() else self._renew(node, limit)
 
+        leader = self._context.leader(self._place)
         try:
-            expires = renew_until(Attempts(self._transport, self.remaining()), renew)
+            expires = renew_until(Attempts(self._transport, self.remaining(), leader=leader), renew)
         except Failure as failure:
             self.reason = str(failure.error)
             if not failure.is_transient:

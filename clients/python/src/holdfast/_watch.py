@@ -126,8 +126,6 @@ class Watch:
         self._disconnect()
         if not failure.is_transient:
             self._error = failure.error
-        elif not self._create.resume_token and not self._create.from_revision:
-            self._error = StreamLost(f"the watch has no position to resume from: {failure.error}")
         elif not self._closed.wait(_RECONNECT_PAUSE):
             self._context.transport.avoid(self._node)
 
@@ -143,6 +141,11 @@ class Watch:
                 _check_not_canceled(response)
                 if not response.created:
                     raise Failure(Internal("the first response does not confirm the watch"))
+                has_position = self._create.resume_token or self._create.from_revision
+                if not has_position and not response.resume_token:
+                    # A node that cannot start the watch confirms it, and cancels it at once.
+                    _check_not_canceled(stream.expect(attempts.limit()))
+                    raise Failure(StreamLost("the watch has no position to resume from"))
             except BaseException:
                 self._disconnect()
                 raise

@@ -33,11 +33,11 @@ def txn(
         success=[encode.txn_operation(operation) for operation in success],
         failure=[encode.txn_operation(operation) for operation in failure],
     )
+    place = _first_key([*compares, *success, *failure])
     if not all(isinstance(step, Get | GetRange | GetPrefix) for step in (*success, *failure)):
-        place = _first_key([*compares, *success, *failure])
         response = once.write(context, "Kv/Txn", request, kv.TxnResponse, place, timeout)
     else:
-        response = context.read("Kv/Txn", request, kv.TxnResponse, timeout)
+        response = context.read("Kv/Txn", request, kv.TxnResponse, place, timeout)
     return decode.txn(request, response)
 
 
@@ -58,7 +58,7 @@ def batch_write(
     items = [encode.batch_item(operation) for operation in operations]
     size = kv.BatchWriteRequest(keyspace=context.keyspace).ByteSize() + limits.SESSION_TAG_BYTES
     size += sum(item.ByteSize() + limits.BATCH_ITEM_BYTES for item in items)
-    attempts = context.attempts(timeout, size)
+    attempts = context.attempts(timeout, size, _first_key(operations) if items else None)
     if not items:
         return []
 

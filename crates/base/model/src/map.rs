@@ -322,7 +322,7 @@ impl ClusterMap {
         self.ranges.values().find(|range| range.child.as_ref().is_some_and(|one| one.id == child))
     }
 
-    /// Removes a range that was dropped. Kept for users of the SDK: nodes replace whole maps.
+    /// Removes a range.
     pub fn remove_range(&mut self, id: RangeId) {
         if let Some(range) = self.ranges.remove(&id) {
             self.by_start.remove(&(range.keyspace, range.span.start));

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -25,6 +26,20 @@ pub(crate) enum Carrier {
     /// so that a port which forgets the handshake serves no client.
     Waiting(Box<Carrier>, ServerTls),
     Other(Box<dyn Transport>),
+}
+
+impl Carrier {
+    /// Registers the socket with the current runtime instead of its previous one.
+    pub(crate) fn register(&mut self) -> io::Result<()> {
+        match self {
+            Self::Tcp(stream) => {
+                *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+                Ok(())
+            }
+            Self::Tls(stream) => stream.carrier().register(),
+            Self::Waiting(..) | Self::Other(_) => Ok(()),
+        }
+    }
 }
 
 fn no_handshake<T>() -> Poll<io::Result<T>> {

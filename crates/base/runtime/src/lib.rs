@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod address;
+mod affinity;
 mod apart;
 mod carrier;
 mod few;
@@ -30,6 +31,7 @@ pub mod tls;
 mod turns;
 mod workers;
 
+pub use affinity::Affinity;
 pub use apart::apart;
 pub use few::few_at_once;
 pub use net::BoxFuture;

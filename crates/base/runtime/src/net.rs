@@ -25,7 +25,7 @@ use crate::carrier::Carrier;
 use crate::held::Held;
 use crate::names::Names;
 use crate::tls::{self, Proven, ServerTls};
-use crate::{Elapsed, sleep, spawn, timeout};
+use crate::{Affinity, Elapsed, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;
 pub use crate::carrier::Transport;
@@ -82,6 +82,8 @@ pub struct Stream {
     held: Held,
     ends: Ends,
     opening: Option<Opening>,
+    /// Set until the socket has moved.
+    affinity: Option<Affinity>,
 }
 
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
@@ -124,7 +126,7 @@ impl Stream {
     }
 
     pub(crate) fn of(carrier: Carrier, ends: Ends) -> Self {
-        Self { carrier, held: Held::default(), ends, opening: None }
+        Self { carrier, held: Held::default(), ends, opening: None, affinity: None }
     }
 
     /// Takes a connection apart on which nothing has been written.
@@ -165,6 +167,12 @@ impl Stream {
         self
     }
 
+    /// Moves the socket to the reactor of `affinity`, at the first read after that is chosen.
+    #[must_use]
+    pub fn following(self, affinity: Affinity) -> Self {
+        Self { affinity: Some(affinity), ..self }
+    }
+
     /// Its two ends.
     pub fn ends(&self) -> Ends {
         self.ends.clone()
@@ -191,7 +199,15 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { carrier, opening, ends, .. } = self.get_mut();
+        let Self { carrier, opening, ends, affinity, .. } = self.get_mut();
+        if let Some(reactor) = affinity.as_ref().and_then(Affinity::reactor).cloned() {
+            *affinity = None;
+            let _entered = reactor.enter();
+            // After a failure, the previous reactor continues to report the socket's events.
+            let _ = carrier.register();
+            // A pending write has to wait for the new registration.
+            context.waker().wake_by_ref();
+        }
         let before = buffer.filled().len();
         let read = Pin::new(carrier).poll_read(context, buffer);
         let Some(waiting) = opening else { return read };

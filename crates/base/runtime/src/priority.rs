@@ -29,8 +29,9 @@ const NICE_LOW: i32 = 5;
 const SLICE_NS: u64 = 4_000_000;
 
 impl Priority {
-    /// Gives the calling thread this priority. If the system refuses, it stays as it was.
-    pub(crate) fn apply(self) {
+    /// Gives the calling thread this priority, unless it has a lower one or the system refuses.
+    /// Threads that it starts later inherit it.
+    pub fn apply(self) {
         if let Some(nice) = self.nice() {
             lower(nice);
         }
@@ -50,6 +51,7 @@ impl Priority {
 #[cfg(target_os = "linux")]
 fn lower(nice: i32) {
     // Linux keeps this per thread.
+    let nice = rustix::process::getpriority_process(None).map_or(nice, |before| before.max(nice));
     let _ = rustix::process::setpriority_process(None, nice);
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,

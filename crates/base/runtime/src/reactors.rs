@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
@@ -25,6 +26,7 @@ pub struct Reactors {
 #[derive(Debug)]
 struct Inner {
     handles: Vec<Handle>,
+    turn: AtomicUsize,
     threads: Mutex<Vec<Thread<()>>>,
     stop: watch::Sender<bool>,
 }
@@ -56,7 +58,22 @@ impl Reactors {
                 let _ = runtime.block_on(stopped.wait_for(|is_stopped| *is_stopped));
             })?);
         }
-        Ok(Self { inner: Arc::new(Inner { handles, threads: Mutex::new(threads), stop }) })
+        Ok(Self::of(handles, threads, stop))
+    }
+
+    /// Starts the default number of runtimes, or uses the current one if no thread can be started.
+    pub fn start_or_current(name: &str) -> Self {
+        Self::start(name, Self::default_count()).unwrap_or_else(|_| Self::current(1))
+    }
+
+    /// Returns half of the cores that the process may use, rounded up.
+    pub fn default_count() -> usize {
+        std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)
+    }
+
+    fn of(handles: Vec<Handle>, threads: Vec<Thread<()>>, stop: watch::Sender<bool>) -> Self {
+        let threads = Mutex::new(threads);
+        Self { inner: Arc::new(Inner { handles, turn: AtomicUsize::new(0), threads, stop }) }
     }
 
     /// Returns `count` handles of the current runtime, for simulation: there are no threads.
@@ -67,7 +84,7 @@ impl Reactors {
         assert!(count > 0, "at least one reactor is required");
         let handles = vec![Handle::current(); count];
         let (stop, _) = watch::channel(false);
-        Self { inner: Arc::new(Inner { handles, threads: Mutex::default(), stop }) }
+        Self::of(handles, Vec::new(), stop)
     }
 
     /// Returns the number of reactors; never 0.
@@ -80,6 +97,11 @@ impl Reactors {
     /// can select one.
     pub fn handle(&self, index: usize) -> &Handle {
         &self.inner.handles[index % self.inner.handles.len()]
+    }
+
+    /// Returns the handles in round-robin order.
+    pub fn next_handle(&self) -> &Handle {
+        self.handle(self.inner.turn.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Runs a task on each reactor; it ends with the reactor at the latest.

@@ -285,6 +285,7 @@ impl From<&ClusterMap> for v1::MapResponse {
             has_users: map.has_users,
             partial: map.is_partial,
             recoveries: map.recoveries,
+            difference: false,
         }
     }
 }

@@ -544,6 +544,26 @@ mod tests {
     }
 
     #[test]
+    fn every_command_with_wait_accepts_a_long_timeout() {
+        fn count(command: &clap::Command) -> usize {
+            let own = command.get_arguments().filter(|argument| argument.get_id() == "wait");
+            own.count() + command.get_subcommands().map(count).sum::<usize>()
+        }
+        let lines = [
+            "cluster drain 2",
+            "cluster move 1 --from 1 --to 2",
+            "cluster split 1",
+            "keyspace alter name --ranges 8",
+        ];
+        assert_eq!(count(&Cli::command()), lines.len());
+        for line in lines {
+            let line = format!("holdfast --timeout 3m {line} --wait");
+            let cli = Cli::try_parse_from(line.split(' ')).unwrap();
+            assert_eq!(cli.timeout(), REQUEST_DEADLINE_MAX, "{line}");
+        }
+    }
+
+    #[test]
     fn no_command_names_an_argument_like_a_global_one() {
         // clap treats two arguments with the same id as one, and notices only when it reads them.
         fn check(command: &clap::Command, global: &[&clap::Id]) {

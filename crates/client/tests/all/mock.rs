@@ -84,6 +84,8 @@ pub struct MapStreams {
     pub opened: AtomicUsize,
     /// Whether they end after their first map.
     pub are_short: AtomicBool,
+    /// The messages that follow the first map, for clients that allow differences.
+    pub differences: Mutex<Vec<v1::MapResponse>>,
 }
 
 /// One of the nodes.
@@ -352,12 +354,15 @@ fn serve_cluster(node: &mut Node<Member>) {
         Some(status) => Refusal(status),
         None => One(member.map()),
     });
-    node.on("Cluster/WatchMap", |member, ()| {
+    node.on("Cluster/WatchMap", |member, request: v1::MapRequest| {
         let streams = &member.shared.map_streams;
         streams.opened.fetch_add(1, Ordering::SeqCst);
+        let later = streams.differences.lock().clone();
+        let later = later.into_iter().filter(move |_| request.differences);
+        let maps = [member.map()].into_iter().chain(later).map(Ok);
         match streams.are_short.load(Ordering::SeqCst) {
             true => One(member.map()),
-            false => Many(stream::iter([Ok(member.map())]).chain(stream::pending()).boxed()),
+            false => Many(stream::iter(maps).chain(stream::pending()).boxed()),
         }
     });
     node.on("Cluster/Status", |member, ()| {

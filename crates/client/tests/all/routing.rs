@@ -352,3 +352,22 @@ async fn a_stream_of_the_map_that_keeps_ending_is_opened_after_growing_pauses() 
     // Pauses that stayed as short as the first would allow twenty.
     assert!(opened() - before < 10, "{} streams", opened() - before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_difference_of_the_map_changes_the_leader_of_its_range_only() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    let mut change = v1::MapResponse::from(&*cluster.map.lock());
+    change.nodes.clear();
+    change.ranges.retain(|range| range.id == 2);
+    change.ranges[0].leader_node_id = 3;
+    (change.revision, change.difference) = (change.revision + 1, true);
+    cluster.map_streams.differences.lock().push(change);
+    let client = cluster.client().await;
+    sleep(Duration::from_secs(2)).await;
+    for n in 0..40 {
+        client.put(format!("key-{n}"), "v").await.unwrap();
+    }
+    for (node, put) in cluster.puts() {
+        assert_eq!(node, if range_of(&put.key) == 2 { 3 } else { 1 }, "{:?}", put.key);
+    }
+}

@@ -1,14 +1,12 @@
-//! Updates `docs/benchmarks.md` and its charts from `etcd.json` and `suite.json` in the directory
-//! that is given as the argument. Runs in the root of the repository.
+//! Updates the pages and charts from the results that `bench/report` has left in the directory that
+//! is given as the argument. Runs in the root of the repository.
 #![allow(clippy::disallowed_methods)]
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context, Result};
-use holdfast_benchpage::{Results, charts, page};
-
-const PAGE: &str = "docs/benchmarks.md";
+use holdfast_benchpage::{Results, files};
 
 fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
@@ -16,12 +14,9 @@ fn read(path: &Path) -> Result<String> {
 
 fn main() -> Result<()> {
     let directory = PathBuf::from(env::args_os().nth(1).context("usage: update DIRECTORY")?);
-    let (comparison, suite) = (directory.join("etcd.json"), directory.join("suite.json"));
-    let results = Results::parse(&read(&comparison)?, &read(&suite)?)?;
-    let (page, charts) = (page(&read(Path::new(PAGE))?, &results)?, charts(&results)?);
-    fs::write(PAGE, page)?;
-    for (name, chart) in charts {
-        fs::write(Path::new("docs/images").join(name), chart)?;
+    let results = Results::read(|part| read(&directory.join(format!("{part}.json"))))?;
+    for (path, text) in files(&results, |page| read(Path::new(page)))? {
+        fs::write(path, text)?;
     }
     Ok(())
 }

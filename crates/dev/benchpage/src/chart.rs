@@ -3,19 +3,21 @@
 
 use anyhow::Result;
 
-use crate::results::{RANGES, Results, WORKLOADS};
-use crate::sections::{number, time};
+use crate::format::number;
+use crate::results::{APPLICATIONS, LOADS, Results, WORKLOADS};
 
 // Dimensions in pixels.
-const WIDTH: f64 = 720.0;
+const WIDTH: f64 = 780.0;
 const TOP: f64 = 64.0;
-const ROW_HEIGHT: f64 = 30.0;
+const ROW_HEIGHT: f64 = 24.0;
 /// The left edge of the plot, to the right of the row labels.
-const LEFT: f64 = 160.0;
+const LEFT: f64 = 270.0;
 /// The width of the plot, without the space for the values beside the longest bars.
 const PLOT_WIDTH: f64 = 420.0;
 
+const GREY: &str = "#8c959f";
 const BLUE: &str = "#1f6feb";
+const LIGHT_BLUE: &str = "#80b3ff";
 const ORANGE: &str = "#c2570c";
 
 /// A bar from the chart's axis to `end`, which is a fraction of the plot's width.
@@ -34,10 +36,13 @@ pub(crate) fn etcd(results: &Results) -> Result<String> {
         let [_, median, _] = results.cell(workload, clients)?.cpu_ratio;
         ratios.push((label, median));
     }
+    for name in APPLICATIONS {
+        ratios.push((name, results.measured(&format!("{name} / etcd"))?.value));
+    }
     let longest = ratios.iter().map(|(_, ratio)| ratio.ln().abs()).fold(1.0, f64::max);
     let bar = |(label, ratio): (&str, f64)| Bar {
         label: label.to_owned(),
-        end: 0.6 + 0.5 * ratio.ln() / longest,
+        end: 0.55 + 0.45 * ratio.ln() / longest,
         value: format!("{}×", number(ratio)),
         colour: if ratio <= 1.0 { BLUE } else { ORANGE },
     };
@@ -45,22 +50,29 @@ pub(crate) fn etcd(results: &Results) -> Result<String> {
     let version = &results.comparison.etcd_version;
     let title = format!("CPU time per operation, relative to {version}");
     let note = "Left of the line, Holdfast needs less CPU time than etcd. Logarithmic scale.";
-    Ok(draw(&title, note, 0.6, &bars))
+    Ok(draw(&title, note, 0.55, &bars))
 }
 
-/// Draws the CPU time of a put by the number of ranges.
-pub(crate) fn ranges(results: &Results) -> Result<String> {
-    let times = RANGES.iter().map(|&ranges| results.figure("CPU per put", ranges));
-    let times = times.collect::<Result<Vec<f64>>>()?;
-    let longest = times.iter().copied().fold(1.0, f64::max);
-    let bar = |(ranges, micros): (u32, f64)| Bar {
-        label: if ranges == 1 { "1 range".to_owned() } else { format!("{ranges} ranges") },
-        end: micros / longest,
-        value: time(micros),
-        colour: BLUE,
+/// Draws the capacity of 6 and 12 nodes, relative to that of 3.
+pub(crate) fn capacity(results: &Results) -> Result<String> {
+    let mut bars = Vec::new();
+    let mut add = |label, end, colour| {
+        bars.push(Bar { label, end, value: format!("{}×", number(end)), colour });
     };
-    let bars: Vec<Bar> = RANGES.into_iter().zip(times).map(bar).collect();
-    Ok(draw("CPU time per put", "Sum of three nodes, 64 clients. Lower is better.", 0.0, &bars))
+    add("3 nodes".to_owned(), 1.0, GREY);
+    for load in LOADS {
+        for (nodes, colour) in [(6, LIGHT_BLUE), (12, BLUE)] {
+            let label = format!("{load}, {nodes} nodes");
+            let gain = results.measured(&format!("{label} / 3 nodes"))?.value;
+            add(label, gain, if gain < 1.0 { ORANGE } else { colour });
+        }
+    }
+    let longest = bars.iter().map(|bar| bar.end).fold(4.0, f64::max);
+    for bar in &mut bars {
+        bar.end /= longest;
+    }
+    let note = "Operations per CPU second of the busiest node. Linear growth would be 2× and 4×.";
+    Ok(draw("Capacity by number of nodes", note, 0.0, &bars))
 }
 
 /// Draws `bars` from a vertical line at `axis`, which is a fraction of the plot's width.

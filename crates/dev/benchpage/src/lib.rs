@@ -1,8 +1,9 @@
-//! The figures and charts of `docs/benchmarks.md`, generated from the results of one run.
+//! The figures and charts of `docs/benchmarks.md` and `docs/how-to/plan-capacity.md`, generated
+//! from the results of one build.
 //!
-//! The prose of the page is written by hand and contains no figures. Each generated section stands
-//! between the lines `<!-- begin NAME -->` and `<!-- end NAME -->`. `make bench-report` measures,
-//! and then runs the example `update`.
+//! The prose of the pages contains no results. Each generated section stands between the lines
+//! `<!-- begin NAME -->` and `<!-- end NAME -->`. `make bench-report` measures, and then runs the
+//! example `update`.
 //!
 //! Owns: the choice of rows, their labels, the charts.
 //! Must never know: how anything is measured.
@@ -10,6 +11,8 @@
 //! * A run with a failed or missing measurement changes nothing.
 
 mod chart;
+mod format;
+mod plan;
 mod results;
 mod sections;
 
@@ -17,21 +20,25 @@ use anyhow::{Context, Result};
 
 pub use results::Results;
 
-/// Returns `page` with all generated sections replaced.
+/// Returns the path and the new text of each page and chart. `read` returns the text of a page.
 ///
 /// # Errors
-/// A measurement is missing, or the page lacks the marks of a section.
-pub fn page(page: &str, results: &Results) -> Result<String> {
-    let sections = sections::all(results)?;
-    sections.iter().try_fold(page.to_owned(), |page, (name, text)| replace(&page, name, text))
-}
-
-/// Returns the file name and the SVG text of each chart.
-///
-/// # Errors
-/// A measurement is missing.
-pub fn charts(results: &Results) -> Result<[(&'static str, String); 2]> {
-    Ok([("etcd.svg", chart::etcd(results)?), ("ranges.svg", chart::ranges(results)?)])
+/// A measurement is missing, or a page cannot be read or lacks the marks of a section.
+pub fn files(
+    results: &Results,
+    read: impl Fn(&str) -> Result<String>,
+) -> Result<[(&'static str, String); 4]> {
+    let page = |path: &'static str, sections: &[(&str, String)]| {
+        let mut sections = sections.iter();
+        let page = sections.try_fold(read(path)?, |page, (name, text)| replace(&page, name, text));
+        anyhow::Ok((path, page.context(path)?))
+    };
+    Ok([
+        page("docs/benchmarks.md", &sections::all(results)?)?,
+        page("docs/how-to/plan-capacity.md", &plan::all(results)?)?,
+        ("docs/images/etcd.svg", chart::etcd(results)?),
+        ("docs/images/capacity.svg", chart::capacity(results)?),
+    ])
 }
 
 fn replace(page: &str, name: &str, text: &str) -> Result<String> {

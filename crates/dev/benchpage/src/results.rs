@@ -1,7 +1,8 @@
-//! The results of `bench/etcd` and of `holdfast bench suite`, as they write them in JSON.
+//! The results of `bench/etcd`, `bench/sdk` and `holdfast bench suite`, as they write them in JSON.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 /// The published workloads: label, name in `bench/etcd`, and number of clients.
 pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
@@ -11,7 +12,50 @@ pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
     ("Compare-and-swap", "txn CAS", 64),
     ("Linearizable get", "range linearizable", 64),
     ("Serializable get", "range serializable", 64),
-    ("Watch event", "watch", 64),
+    ("Watch event, 64 watches", "watch", 64),
+];
+
+/// The published workloads of `bench/sdk`, each of which has a file of results.
+const SDK_PARTS: [&str; 12] = [
+    "bystanders",
+    "delivery",
+    "key-watches",
+    "prefix-watches",
+    "renewals",
+    "queue",
+    "scans",
+    "forwarding",
+    "idle",
+    "backup",
+    "capacity",
+    "growth",
+];
+
+/// The figures of `bench/sdk` whose CPU time is compared with etcd's.
+pub(crate) const APPLICATIONS: [&str; 11] = [
+    "Watch event, 1,000 watches",
+    "Put beside 10,000 key watches",
+    "Put beside 10,000 prefix watches",
+    "Lone renewal",
+    "Steady renewal",
+    "Streamed renewal",
+    "Head of a queue",
+    "Full scan, 1 range",
+    "Full scan, 256 ranges",
+    "Small scan, 1 range",
+    "Small scan, 256 ranges",
+];
+
+/// The clients and requests whose capacity is measured.
+pub(crate) const LOADS: [&str; 8] = [
+    "Rust put",
+    "Go put",
+    "Python put",
+    "REST put",
+    "Rust get",
+    "Go get",
+    "Python get",
+    "REST get",
 ];
 
 /// The numbers of ranges that the suite compares.
@@ -22,6 +66,27 @@ pub(crate) const RANGES: [u32; 4] = [1, 8, 64, 256];
 pub struct Results {
     pub(crate) comparison: Comparison,
     figures: Vec<Figure>,
+    measured: Vec<Measured>,
+}
+
+/// One workload of `bench/sdk`.
+#[derive(Deserialize)]
+struct SdkPart {
+    figures: Vec<Measured>,
+    failure: Option<String>,
+}
+
+/// One figure of `bench/sdk`: the median, lowest and highest value of its rounds.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Measured {
+    name: String,
+    pub unit: String,
+    pub value: f64,
+    pub low: f64,
+    pub high: f64,
+    pub at_most: Option<f64>,
+    pub at_least: Option<f64>,
+    pub verdict: Option<String>,
 }
 
 /// The results of `bench/etcd`.
@@ -29,10 +94,9 @@ pub struct Results {
 pub(crate) struct Comparison {
     pub holdfast_version: String,
     pub etcd_version: String,
+    pub built: String,
     pub cores: u32,
     pub processor: String,
-    pub rounds: u32,
-    pub seconds: f64,
     cells: Vec<Cell>,
     outages: Vec<Outage>,
     failed: u32,
@@ -82,17 +146,30 @@ struct Figure {
 }
 
 impl Results {
-    /// Reads the JSON output of `bench/etcd` and of `holdfast bench suite`.
+    /// Reads the results. `read` returns the JSON output of a part of `bench/report`.
     ///
     /// # Errors
-    /// One of them is malformed, or a measurement has failed.
-    pub fn parse(comparison: &str, suite: &str) -> Result<Self> {
-        let comparison: Comparison =
-            serde_json::from_str(comparison).context("cannot read the results of bench/etcd")?;
-        let Suite { figures } =
-            serde_json::from_str(suite).context("cannot read the results of the suite")?;
+    /// A part is missing or malformed, or a measurement has failed.
+    pub fn read(read: impl Fn(&str) -> Result<String>) -> Result<Self> {
+        let comparison: Comparison = parse("etcd", &read)?;
         ensure!(comparison.failed == 0, "{} measurements of bench/etcd failed", comparison.failed);
-        Ok(Self { comparison, figures })
+        let Suite { figures } = parse("suite", &read)?;
+        let mut measured = Vec::new();
+        for name in SDK_PARTS {
+            let part: SdkPart = parse(name, &read)?;
+            if let Some(failure) = part.failure {
+                bail!("the part {name} failed: {failure}");
+            }
+            measured.extend(part.figures);
+        }
+        Ok(Self { comparison, figures, measured })
+    }
+
+    /// Returns a figure of `bench/sdk`. For a comparison of A with B, the figure of B is named
+    /// "A: B", and their ratio "A / B".
+    pub(crate) fn measured(&self, name: &str) -> Result<&Measured> {
+        let found = self.measured.iter().find(|figure| figure.name == name);
+        found.with_context(|| format!("{name:?} was not measured"))
     }
 
     /// Returns a workload with clients on all nodes, or with its only client on the leader.
@@ -116,4 +193,8 @@ impl Results {
         let value = found.filter(|figure| figure.errors == 0).and_then(|figure| figure.value);
         value.with_context(|| format!("{what:?} with {ranges} ranges is missing or had errors"))
     }
+}
+
+fn parse<T: DeserializeOwned>(part: &str, read: &dyn Fn(&str) -> Result<String>) -> Result<T> {
+    serde_json::from_str(&read(part)?).with_context(|| format!("cannot read the part {part}"))
 }

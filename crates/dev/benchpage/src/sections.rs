@@ -1,16 +1,21 @@
-//! The generated sections of the page, as Markdown.
+//! The generated sections of the benchmarks page, as Markdown.
 
 use anyhow::Result;
 
-use crate::results::{Comparison, RANGES, Results, WORKLOADS};
+use crate::format::{bold_if, figure, number, ratio, table, target, time};
+use crate::results::{APPLICATIONS, Comparison, LOADS, RANGES, Results, WORKLOADS};
 
 const MIB: f64 = 1024.0 * 1024.0;
 
 /// Returns the name and the text of each section.
-pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 6]> {
+pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 10]> {
     Ok([
         ("machine", machine(&results.comparison)),
         ("etcd", workloads(results)?),
+        ("applications", applications(results)?),
+        ("capacity", capacity(results)?),
+        ("overheads", overheads(results)?),
+        ("large", large(results)?),
         ("resources", resources(results)?),
         ("failover", failover(results)?),
         ("ranges", ranges(results)?),
@@ -18,44 +23,11 @@ pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 6]> {
     ])
 }
 
-/// Formats a measurement with up to three significant digits, at most two decimals, and thousands
-/// separators.
-pub(crate) fn number(value: f64) -> String {
-    if value < 9.995 {
-        return format!("{value:.2}");
-    } else if value < 99.95 {
-        return format!("{value:.1}");
-    }
-    let unit = 10f64.powf(value.log10().floor() - 2.0).max(1.0);
-    let mut digits = format!("{:.0}", (value / unit).round() * unit);
-    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
-        digits.insert(at, ',');
-    }
-    digits
-}
-
-/// Formats a time in microseconds, or in milliseconds if it is long.
-pub(crate) fn time(micros: f64) -> String {
-    match micros < 999.5 {
-        true => format!("{} µs", number(micros)),
-        false => format!("{} ms", number(micros / 1e3)),
-    }
-}
-
-/// Returns a table whose first column holds labels and whose other columns hold figures.
-fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
-    let rule = format!("|---|{}", "--:|".repeat(heads.len() - 1));
-    let rows = rows.iter().map(|row| format!("\n| {} |", row.join(" | ")));
-    format!("| {} |\n{rule}{}", heads.join(" | "), rows.collect::<String>())
-}
-
 fn machine(run: &Comparison) -> String {
     format!(
-        "* Holdfast {}, built with `--profile dist`, and {}.\n\
-         * Default settings, except that the storage quota of etcd is raised.\n\
-         * One machine with {} cores ({}), shared by all nodes and the client.\n\
-         * Each workload is the median of {} rounds of {} s, in which the systems alternate.",
-        run.holdfast_version, run.etcd_version, run.cores, run.processor, run.rounds, run.seconds,
+        "* Holdfast {} ({}) and {}.\n\
+         * One machine with {} cores ({}), shared by all nodes and clients.",
+        run.holdfast_version, run.built, run.etcd_version, run.cores, run.processor,
     )
 }
 
@@ -63,12 +35,11 @@ fn workloads(results: &Results) -> Result<String> {
     let mut rows = Vec::new();
     for (label, workload, clients) in WORKLOADS {
         let cell = results.cell(workload, clients)?;
-        let [low, median, high] = cell.cpu_ratio.map(number);
         let (ours, etcd) = (&cell.holdfast, &cell.etcd);
         rows.push(vec![
             label.to_owned(),
             format!("{} / {}", time(ours.cpu_us), time(etcd.cpu_us)),
-            format!("{median} ({low}–{high})"),
+            ratio(cell.cpu_ratio),
             format!("{} / {}", number(ours.per_second), number(etcd.per_second)),
             format!("{} / {}", number(ours.p99_ms), number(etcd.p99_ms)),
         ]);
@@ -77,23 +48,103 @@ fn workloads(results: &Results) -> Result<String> {
     Ok(table(&heads, &rows))
 }
 
+fn applications(results: &Results) -> Result<String> {
+    let mut rows = Vec::new();
+    for name in APPLICATIONS {
+        let to_etcd = results.measured(&format!("{name} / etcd"))?;
+        rows.push(vec![
+            name.to_owned(),
+            figure(results.measured(name)?),
+            figure(results.measured(&format!("{name}: etcd"))?),
+            ratio([to_etcd.low, to_etcd.value, to_etcd.high]),
+        ]);
+    }
+    Ok(table(&["CPU time", "Holdfast", "etcd", "Ratio"], &rows))
+}
+
+/// Returns a row with the figures whose names consist of `stem` and each of the `endings`.
+fn row_of(results: &Results, label: &str, stem: &str, endings: &[&str]) -> Result<Vec<String>> {
+    let mut row = vec![label.to_owned()];
+    for ending in endings {
+        row.push(figure(results.measured(&format!("{stem}{ending}"))?));
+    }
+    Ok(row)
+}
+
+fn capacity(results: &Results) -> Result<String> {
+    let endings = [", 3 nodes", ", 12 nodes", ", 12 nodes / 3 nodes", ", 12 nodes, busiest node"];
+    let rows = LOADS.iter().map(|load| row_of(results, load, load, &endings));
+    let heads = ["Capacity", "3 nodes", "12 nodes", "Ratio", "Share of the busiest of 12"];
+    Ok(table(&heads, &rows.collect::<Result<Vec<_>>>()?))
+}
+
+fn overheads(results: &Results) -> Result<String> {
+    let names = [
+        "Put beside 10,000 key watches / no watches",
+        "Put beside 10,000 prefix watches / no watches",
+        "Peak memory with 100,000 key watches",
+        "Peak memory with 5,000 prefix watches",
+        "Latency of a lone renewal / a put",
+        "Renewals on one stream / etcd",
+        "Full scan, 256 ranges / 1 range",
+        "Forwarded get / direct",
+        "Idle node among 12 / among 3",
+        "Put p99 during a backup / no backup",
+    ];
+    let mut rows = Vec::new();
+    for name in names {
+        let measured = results.measured(name)?;
+        rows.push(vec![name.replace('/', "÷"), figure(measured), target(measured)]);
+    }
+    Ok(table(&["Measurement", "Result", "Target"], &rows))
+}
+
+fn large(results: &Results) -> Result<String> {
+    let phases = [
+        ("Batched load", "load"),
+        ("Batched overwrite", "batch put"),
+        ("Single overwrite", "put"),
+        ("Batched get", "batch get"),
+        ("Single get", "get"),
+    ];
+    let endings = [": a million keys", "", " / a million keys"];
+    let mut rows = Vec::new();
+    for (label, phase) in phases {
+        rows.push(row_of(results, label, &format!("Large node, {phase}"), &endings)?);
+    }
+    let of = |name: &str| results.measured(&format!("Large node, {name}")).map(figure);
+    let keys = format!("{} keys", of("keys")?);
+    Ok(format!(
+        "{}\n\nMemory peaks at {}. A restart takes {}, or {} after `SIGKILL`.",
+        table(&["CPU time per key", "1,000,000 keys", &keys, "Ratio"], &rows),
+        of("peak memory")?,
+        of("restart after a graceful stop")?,
+        of("restart after SIGKILL")?,
+    ))
+}
+
+/// Returns a row with the costs of both systems.
+fn costs(label: &str, ours: f64, etcd: f64, unit: &str) -> Vec<String> {
+    let cell = |value| format!("{} {unit}", number(value));
+    vec![label.to_owned(), bold_if(ours > etcd, cell(ours)), cell(etcd)]
+}
+
 fn resources(results: &Results) -> Result<String> {
     let puts = results.cell("put", 64)?;
-    let row = |label: &str, ours: f64, etcd: f64| {
-        let size = |bytes: f64| format!("{} MiB", number(bytes / MIB));
-        vec![label.to_owned(), size(ours), size(etcd)]
-    };
+    let (ours, etcd) = (&puts.holdfast, &puts.etcd);
+    let watch = "Memory per key watch";
+    let etcd_watch = results.measured(&format!("{watch}: etcd"))?.value;
     let rows = [
-        row("Memory during puts", puts.holdfast.memory_bytes, puts.etcd.memory_bytes),
-        row("Disk space after puts", puts.holdfast.disk_bytes, puts.etcd.disk_bytes),
+        costs("Memory during puts", ours.memory_bytes / MIB, etcd.memory_bytes / MIB, "MiB"),
+        costs("Disk space after puts", ours.disk_bytes / MIB, etcd.disk_bytes / MIB, "MiB"),
+        costs(watch, results.measured(watch)?.value, etcd_watch, "KiB"),
     ];
-    Ok(table(&["Sum of three nodes", "Holdfast", "etcd"], &rows))
+    Ok(table(&["Sum of all nodes", "Holdfast", "etcd"], &rows))
 }
 
 fn failover(results: &Results) -> Result<String> {
     let row = |label: &str, fault: &str| -> Result<Vec<String>> {
-        let outage = |system| results.outage(fault, system).map(|s| format!("{} s", number(s)));
-        Ok(vec![label.to_owned(), outage("Holdfast")?, outage("etcd")?])
+        Ok(costs(label, results.outage(fault, "Holdfast")?, results.outage(fault, "etcd")?, "s"))
     };
     let rows = [
         row("The leader is killed", "leader killed")?,

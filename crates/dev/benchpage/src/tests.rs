@@ -2,11 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::results::{RANGES, WORKLOADS};
-use crate::sections::number;
-use crate::{Results, charts, page};
+use crate::format::number;
+use crate::results::{APPLICATIONS, LOADS, RANGES, WORKLOADS};
+use crate::{Results, files};
 
-const PAGE: &str = include_str!("../../../../docs/benchmarks.md");
+const PAGES: [&str; 2] = [
+    include_str!("../../../../docs/benchmarks.md"),
+    include_str!("../../../../docs/how-to/plan-capacity.md"),
+];
 
 /// Holdfast takes a quarter of etcd's CPU time, and four times as much for watches.
 fn comparison() -> Value {
@@ -24,7 +27,7 @@ fn comparison() -> Value {
         ["etcd", "Holdfast"].map(|system| json!({"fault": fault, "system": system, "seconds": 1}))
     });
     json!({"holdfast_version": "9.9.9", "etcd_version": "etcd 3", "cores": 2, "processor": "CPU",
-        "rounds": 3, "seconds": 4, "cells": cells, "outages": outages.concat(), "failed": 0})
+        "built": "make", "cells": cells, "outages": outages.concat(), "failed": 0})
 }
 
 fn suite(errors: u64) -> Value {
@@ -44,26 +47,107 @@ fn suite(errors: u64) -> Value {
     json!({"figures": figures.collect::<Vec<_>>()})
 }
 
-fn results(comparison: &Value, suite: &Value) -> anyhow::Result<Results> {
-    Results::parse(&comparison.to_string(), &suite.to_string())
+/// Every figure is 100 µs, every baseline 50 µs, and every ratio misses its target.
+fn sdk() -> Value {
+    let others = [
+        "Peak memory with 100,000 key watches",
+        "Peak memory with 5,000 prefix watches",
+        "Memory per key watch",
+        "Latency of a lone renewal",
+        "Renewals on one stream",
+        "Forwarded get",
+        "Forwarded put",
+        "Idle node among 12",
+        "Put p99 during a backup",
+    ];
+    let large = [
+        "keys",
+        "load",
+        "put",
+        "get",
+        "batch put",
+        "batch get",
+        "peak memory",
+        "restart after SIGKILL",
+        "restart after a graceful stop",
+        "table files of the largest node",
+        "batch put, written to disk",
+        "get, network traffic",
+        "batch get, network traffic",
+    ];
+    let mut names: Vec<String> = APPLICATIONS.into_iter().chain(others).map(String::from).collect();
+    names.extend(large.map(|name| format!("Large node, {name}")));
+    for nodes in ["3 nodes", "6 nodes", "12 nodes", "12 nodes, busiest node"] {
+        names.extend(LOADS.map(|load| format!("{load}, {nodes}")));
+    }
+    let baselines = "etcd,no watches,a put,1 range,direct,among 3,no backup,3 nodes,a million keys";
+    let time = |name: &str, us: u32| {
+        json!({"name": name, "unit": "µs",
+            "value": us, "low": us, "high": us})
+    };
+    let mut figures = Vec::new();
+    for name in names {
+        figures.push(time(&name, 100));
+        for baseline in baselines.split(',') {
+            figures.push(time(&format!("{name}: {baseline}"), 50));
+            figures.push(json!({"name": format!("{name} / {baseline}"), "unit": "×", "value": 2,
+                "low": 1, "high": 3, "at_most": 1.5, "verdict": "missed"}));
+        }
+    }
+    json!({"figures": figures})
+}
+
+/// Returns the pages and charts, with the results of one part replaced if it is given.
+fn generate(pages: [&str; 2], replaced: Option<(&str, Value)>) -> anyhow::Result<[String; 4]> {
+    let part = |name: &str| match (name, &replaced) {
+        (_, Some((part, results))) if *part == name => results.clone(),
+        ("etcd", _) => comparison(),
+        ("suite", _) => suite(0),
+        ("capacity", _) => sdk(),
+        _ => json!({"figures": []}),
+    };
+    let results = Results::read(|name| Ok(part(name).to_string()))?;
+    let files = files(&results, |path| Ok(pages[usize::from(path.contains("plan"))].to_owned()))?;
+    Ok(files.map(|(_, text)| text))
 }
 
 #[test]
 fn figures_are_replaced_and_prose_is_kept() {
-    let results = results(&comparison(), &suite(0)).unwrap();
-    let updated = page(PAGE, &results).unwrap();
-    assert!(updated.contains("| Put | 100 µs / 400 µs | 0.25 (0.25–0.25) | 12,300 / 12,300 |"));
-    assert!(updated.contains("| Watch event | 1.60 ms / 400 µs | 4.00 "));
-    assert_eq!(updated.matches("| Put |").count(), 1);
-    assert!(PAGE.lines().filter(|line| line.starts_with('#')).all(|line| updated.contains(line)));
-    assert_eq!(page(&updated, &results).unwrap(), updated);
+    let updated = generate(PAGES, None).unwrap();
+    let [page, plan, ..] = &updated;
+    assert!(page.contains("| Put | 100 µs / 400 µs | 0.25 (0.25–0.25) | 12,300 / 12,300 |"));
+    assert_eq!(page.matches("| Put |").count(), 1);
+    assert!(PAGES[0].lines().filter(|line| line.starts_with('#')).all(|line| page.contains(line)));
+    assert_eq!(generate([page, plan], None).unwrap(), updated);
+}
+
+#[test]
+fn losses_and_missed_targets_are_bold() {
+    let [page, ..] = generate(PAGES, None).unwrap();
+    assert!(page.contains("| Watch event, 64 watches | 1.60 ms / 400 µs | **4.00** "));
+    assert!(page.contains("| Lone renewal | 100 µs | 50.0 µs | **2.00** (1.00–3.00) |"));
+    assert!(page.contains("| Forwarded get ÷ direct | **2.00** | ≤1.5 |"));
+}
+
+#[test]
+fn page_has_at_most_1500_words() {
+    let [page, ..] = generate(PAGES, None).unwrap();
+    let words = page.split_whitespace().count();
+    assert!(words <= 1_500, "{words}");
+}
+
+#[test]
+fn example_adds_replication_and_forwarding_to_single_requests() {
+    let [_, plan, ..] = generate(PAGES, None).unwrap();
+    assert!(plan.contains("| Busy cores | 1,250 | 1,750 | 1,200 |"));
+    assert!(plan.contains("| Nodes with 12 cores | 261 | 366 | 252 |"));
 }
 
 #[test]
 fn wins_and_losses_by_the_same_factor_have_equal_bars() {
-    let [(_, chart), _] = charts(&results(&comparison(), &suite(0)).unwrap()).unwrap();
-    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#1f6feb\"").count(), 6);
-    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#c2570c\"").count(), 1);
+    let [_, _, chart, _] = generate(PAGES, None).unwrap();
+    assert_eq!(chart.matches("width=\"189.0\" height=\"20\" fill=\"#1f6feb\"").count(), 6);
+    assert_eq!(chart.matches("width=\"189.0\" height=\"20\" fill=\"#c2570c\"").count(), 1);
 }
 
 #[test]
@@ -71,9 +155,15 @@ fn failed_and_missing_measurements_are_rejected() {
     let (mut failed, mut missing) = (comparison(), comparison());
     failed["failed"] = 1.into();
     missing["cells"].as_array_mut().unwrap().pop();
-    assert!(results(&failed, &suite(0)).is_err());
-    assert!(page(PAGE, &results(&missing, &suite(0)).unwrap()).is_err());
-    assert!(page(PAGE, &results(&comparison(), &suite(1)).unwrap()).is_err());
+    for part in [
+        ("etcd", failed),
+        ("etcd", missing),
+        ("suite", suite(1)),
+        ("capacity", json!({"figures": []})),
+        ("queue", json!({"figures": [], "failure": "wrong head"})),
+    ] {
+        assert!(generate(PAGES, Some(part)).is_err());
+    }
 }
 
 #[test]

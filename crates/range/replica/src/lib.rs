@@ -56,7 +56,9 @@ pub use force::{Force, highest_term};
 pub use health::Failure;
 pub use holdfast_journal::GroupId;
 pub use holdfast_lsm::DefragmentState;
-pub use holdfast_watch::{HubItem, LockWaiter, WatchError, WatchFilter, WatchHistory, WatchStream};
+pub use holdfast_watch::{
+    HubItem, LockWaiter, MemorySlots, WatchError, WatchFilter, WatchHistory, WatchStream,
+};
 pub use hosted::{Hosted, role_name};
 pub use inbound::SnapshotReceiver;
 pub use landing::Landing;

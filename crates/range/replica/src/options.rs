@@ -109,8 +109,6 @@ pub struct ReplicaOptions {
     pub in_flight_bytes_max: u64,
     /// Log kept for followers that are down or behind, bytes; beyond it they get a snapshot.
     pub retention_bytes: u64,
-    /// Maximum number of watches on this replica.
-    pub watches_max: usize,
     /// Events buffered for one watch before it falls back to reading history, bytes.
     pub watch_buffer_bytes: usize,
     /// Events buffered for all watches of this replica together, bytes; beyond it a watch gets live
@@ -137,7 +135,6 @@ impl ReplicaOptions {
             timings: Timings::default(),
             in_flight_bytes_max: 32 << 20,
             retention_bytes: 64 << 20,
-            watches_max: holdfast_env::squeezed!("watches", 10_000, 6),
             watch_buffer_bytes: 1 << 20,
             watch_total_bytes: 32 << 20,
         }
@@ -170,7 +167,6 @@ impl ReplicaOptions {
                 "in_flight_bytes_max",
                 "must be at least 64 KiB",
             ),
-            (self.watches_max > 0, "watches_max", "must be greater than 0"),
             (self.watch_buffer_bytes >= 4 << 10, "watch_buffer_bytes", "must be at least 4 KiB"),
             (
                 self.watch_total_bytes >= self.watch_buffer_bytes,

@@ -3,6 +3,9 @@
 //! A lease that was renewed a moment ago is answered at once. Before that moment is over it is
 //! renewed after the answer, so that a client that renews continually never waits.
 //!
+//! Any other renewal is proposed at once, with all that arrived during the previous entry. Only a
+//! steady flow from independent clients makes the collector pause between entries ([`Pauses`]).
+//!
 //! Owns: the collector of renewals, and the decision which of them need no entry.
 //! Invariants:
 //! * No answer promises more time than the log holds: a new leader, which knows nothing but the
@@ -30,10 +33,20 @@ use crate::error::ProposeError;
 use crate::replica::{Inner, Replica};
 use crate::request_queue;
 
-/// Time for which renewals are collected into one entry.
+/// Time for which renewals are collected into one entry while no caller waits for them.
 const COLLECT: Duration = Duration::from_millis(100);
+/// Half of a pause between two entries.
+const HALF_PAUSE: Duration = Duration::from_millis(10);
+/// Number of renewals that make the fixed cost of their entry negligible.
+const LARGE_BATCH: usize = 64;
+/// Number of entries without a pause after the first pause that gained nothing.
+const UNPAUSED_MIN: u32 = 2;
+/// That number doubles with each further such pause, up to this.
+const UNPAUSED_MAX: u32 = 512;
 /// Renewals that may wait, per range.
 const RENEWALS_WAITING_MAX: usize = 10_000;
+/// Time for which a fresh lease waits for committed entries to be applied, before it takes its own.
+const APPLY_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Time a proposal of renewals may take.
 const PROPOSAL_MAX: Duration = Duration::from_secs(5);
 /// A lease that the log renewed less than this fraction of its TTL ago is not renewed again: the
@@ -124,7 +137,7 @@ struct Fresh {
 }
 
 impl Replica {
-    /// Renews leases, together with all that other callers renew within a tenth of a second.
+    /// Renews leases, together with all that other callers renew at the same time.
     ///
     /// Leases that an entry has just renewed need no other: while a quorum has answered this leader
     /// within its lease, the answer is the time that they have left.
@@ -176,9 +189,11 @@ impl Inner {
         // Joining a round is only worth it if the leases are fresh.
         self.fresh(leases)?;
         let found = deadline.limit(self.lease_rounds.join()).await.ok()?.ok()?;
-        // The index will be applied a little later, but renewing by an entry takes no longer.
         if *self.progress.applied.borrow() < found.index && !defect!(LEASE_READ_SKIPS_APPLY) {
-            return None;
+            // Renewing by an entry instead would make the next caller find one in flight too.
+            let mut applied = self.progress.applied.subscribe();
+            let soon = deadline.min(Deadline::after(APPLY_WAIT_MAX));
+            soon.limit(applied.wait_for(|index| *index >= found.index)).await.ok()?.ok()?;
         }
         let Fresh { renewals, due, point } = self.fresh(leases)?;
         self.renewals.renew_behind(&self.reader, due);
@@ -249,8 +264,40 @@ impl Age {
     }
 }
 
-/// Collects renewals into one entry every tenth of a second: one task of the replica.
+/// Decides whether the collector pauses after a small entry.
+///
+/// Clients that renew on timers would cause an entry each, and share one after a pause. But a
+/// client that waits for each response before its next renewal is only slowed down. A pause tells
+/// them apart, because only the renewals of timers keep arriving throughout it.
+struct Pauses {
+    /// The number of entries before the next pause.
+    unpaused: u32,
+    /// The value of `unpaused` after the next pause, if that gains nothing.
+    backoff: u32,
+}
+
+impl Pauses {
+    async fn after_entry(&mut self, waiting: &mpsc::Receiver<Box<Renewing>>) {
+        if self.unpaused > 0 {
+            self.unpaused -= 1;
+            return;
+        }
+        for _ in 0..2 {
+            let before = waiting.len();
+            sleep(HALF_PAUSE).await;
+            if waiting.len() == before {
+                self.unpaused = self.backoff;
+                self.backoff = (self.backoff * 2).min(UNPAUSED_MAX);
+                return;
+            }
+        }
+        self.backoff = UNPAUSED_MIN;
+    }
+}
+
+/// Collects renewals into entries, one at a time: one task of the replica.
 pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<Renewing>>) {
+    let mut pauses = Pauses { unpaused: UNPAUSED_MAX, backoff: UNPAUSED_MAX };
     let mut carried = None;
     loop {
         let first = match carried.take() {
@@ -261,14 +308,15 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
             },
         };
         inner.renewals.is_collecting.store(true, Ordering::Relaxed);
-        // A backlog that fills an entry gains nothing from waiting.
-        if waiting.len() < RENEW_LEASES_MAX {
-            sleep(COLLECT).await;
-        }
-        inner.renewals.is_collecting.store(false, Ordering::Relaxed);
+        let collected = Deadline::after(COLLECT);
+        let mut is_awaited = first.answer.is_some();
         let mut count = first.leases.len();
         let mut batch = vec![first];
-        while let Ok(next) = waiting.try_recv() {
+        while let Some(next) = match is_awaited {
+            true => waiting.try_recv().ok(),
+            false => collected.limit(waiting.recv()).await.ok().flatten(),
+        } {
+            is_awaited |= next.answer.is_some();
             count += next.leases.len();
             if count > RENEW_LEASES_MAX {
                 carried = Some(*next);
@@ -276,8 +324,12 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
             }
             batch.push(*next);
         }
+        inner.renewals.is_collecting.store(false, Ordering::Relaxed);
         // Behind a pointer: most ranges have no leases, and all have this task.
         Box::pin(renew_batch(&inner, batch)).await;
+        if is_awaited && count + waiting.len() < LARGE_BATCH {
+            pauses.after_entry(&waiting).await;
+        }
     }
 }
 

@@ -11,8 +11,8 @@ pub enum WatchError {
         /// The oldest revision a watch may begin with.
         oldest: Revision,
     },
-    /// The range has reached its limit of watches.
-    #[error("the range has reached the limit of {limit} watches")]
+    /// The range has reached its limit of waiters for locks.
+    #[error("the range has reached the limit of {limit} waiters for locks")]
     TooMany {
         /// The limit.
         limit: usize,

@@ -70,11 +70,14 @@ impl WatchFilter {
 
     /// Returns the part of a revision that this watch wants; `None` if it wants nothing.
     pub(crate) fn cut(&self, revision: &RevisionEvents) -> Option<RevisionEvents> {
-        let mut events: Vec<_> =
-            revision.events.iter().filter(|e| self.wants(e)).cloned().collect();
-        if !self.previous {
-            events.iter_mut().for_each(|event| event.previous = Previous::OnDemand);
-        }
+        let wanted = revision.events.iter().filter(|event| self.wants(event));
+        // Most revisions have one event, for which a growing list would allocate four.
+        let mut events = Vec::with_capacity(wanted.clone().count());
+        events.extend(wanted.map(|event| Event {
+            kind: event.kind,
+            entry: event.entry.clone(),
+            previous: if self.previous { event.previous.clone() } else { Previous::OnDemand },
+        }));
         (!events.is_empty()).then_some(RevisionEvents { revision: revision.revision, events })
     }
 }

@@ -12,7 +12,8 @@
 //!   room. Pages taken out of a part do not keep it in memory.
 //! * No part or page holds the long values of a large revision.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -211,8 +212,8 @@ pub struct ReplicaHistory {
 /// The watches that wait for a part.
 #[derive(Default)]
 struct Waiters {
-    /// The revisions after which watches want to go on, one for each watch.
-    since: Vec<Revision>,
+    /// The revisions after which watches want to continue, with the number of those watches.
+    since: BTreeMap<Revision, usize>,
     /// Number of revisions in the last part.
     span: u64,
 }
@@ -222,7 +223,7 @@ struct Waiter<'a>(&'a Mutex<Waiters>, Revision);
 
 impl<'a> Waiter<'a> {
     fn new(waiters: &'a Mutex<Waiters>, since: Revision) -> Self {
-        waiters.lock().since.push(since);
+        *waiters.lock().since.entry(since).or_default() += 1;
         Self(waiters, since)
     }
 
@@ -231,16 +232,18 @@ impl<'a> Waiter<'a> {
     fn start(&self) -> Revision {
         let waiters = self.0.lock();
         let earliest = Revision(self.1.0.saturating_sub(waiters.span / 2));
-        let near = waiters.since.iter().filter(|since| **since >= earliest);
-        near.min().copied().unwrap_or(self.1)
+        waiters.since.range(earliest..).next().map_or(self.1, |(since, _)| *since)
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut waiters = self.0.lock();
-        if let Some(at) = waiters.since.iter().position(|since| *since == self.1) {
-            waiters.since.swap_remove(at);
+        if let Entry::Occupied(mut count) = waiters.since.entry(self.1) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
         }
     }
 }

@@ -22,4 +22,5 @@ pub use error::WatchError;
 pub use filter::WatchFilter;
 pub use history::{ReplicaHistory, WatchHistory};
 pub use hub::{Hub, HubItem, LockWaiter, WatchLimits, WatchStream};
+pub use memory_slots::MemorySlots;
 pub use outline::HELD_IN_PLACE_BYTES;

@@ -26,7 +26,7 @@ const HOLD_MAX: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The slots that watches share.
-pub(crate) struct MemorySlots {
+pub struct MemorySlots {
     free: Arc<Semaphore>,
     /// Notified of each slot that is released.
     released: Arc<Notify>,
@@ -55,7 +55,7 @@ impl MemorySlots {
     /// Does `work` in a slot and returns its result; `None` if it panicked. Cancel safe.
     ///
     /// The work is done again if this is not polled for a while once it is done.
-    pub(crate) async fn run<T, W>(&self, work: impl Fn() -> W) -> Option<T>
+    pub async fn run<T, W>(&self, work: impl Fn() -> W) -> Option<T>
     where
         T: Send + 'static,
         W: Future<Output = T> + Send + 'static,

@@ -23,7 +23,7 @@ const KEYSPACE_HEADER: &str = "holdfast-keyspace";
 /// Asks the server to refuse a call if no leader is known, and to end a stream that loses it.
 const LEADER_HEADER: &str = "hasleader";
 /// Names the version of the API that the client speaks.
-const VERSION_HEADER: &str = "client-api-version";
+pub(crate) const VERSION_HEADER: &str = "client-api-version";
 /// Interval at which streams that want a leader check for one: etcd's election timeout.
 const LEADER_LOOK: Duration = Duration::from_secs(1);
 /// Number of checks in a row without a leader after which a stream ends.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{
     Answer, AnswerHeld, ApiError, Lease as _, LeaseGrant, LeaseRemaining, Operation, RequiredRole,
 };
+use holdfast_grpc::in_batches;
 use holdfast_model::limits::{LEASE_TTL_MAX, LEASES_LISTED_MAX};
 use holdfast_model::{LeaseId, millis};
 use holdfast_wire::etcd::etcdserverpb::{
@@ -23,8 +24,6 @@ use crate::kv::answered;
 /// Minimum time to live, to which shorter ones are raised: one and a half election timeouts
 /// of etcd's default.
 const TTL_MIN: Duration = Duration::from_secs(2);
-/// Maximum number of concurrent renewals of one stream; further ones wait in the stream.
-const RENEWALS_AT_ONCE_MAX: usize = 256;
 /// Maximum number of leases in a list.
 const LISTED_MAX: usize = 1_000_000;
 /// Memory that a lease takes in a list, bytes.
@@ -70,12 +69,13 @@ impl lease_server::Lease for Service {
         let asked = self.asked(&request)?;
         let service = self.clone();
         let renewing = asked.clone();
-        let answers = request.into_inner().map(move |request| {
-            let service = service.clone();
-            let asked = renewing.clone();
-            async move { service.renew_one(asked, request?.id).await }
-        });
-        let answers = answers.buffered(RENEWALS_AT_ONCE_MAX).boxed();
+        let renew = move |batch| service.clone().renew_batch(renewing.clone(), batch).boxed();
+        let (gateway, caller) = (self.gateway.clone(), asked.clone());
+        let together = move |a: &LeaseKeepAliveRequest, b: &LeaseKeepAliveRequest| {
+            let ids = [a.id, b.id].map(|id| LeaseId(id.cast_unsigned()));
+            gateway.renews_together(&caller.call, &caller.keyspace, ids)
+        };
+        let answers = in_batches(request.into_inner(), together, renew);
         Ok(Response::new(self.while_led(&asked, until_failed(answers))))
     }
 
@@ -128,35 +128,40 @@ impl Service {
         })
     }
 
-    /// Renews one lease of a stream, with the deadline that a unary call would have.
-    async fn renew_one(
-        &self,
+    /// Renews leases of a stream, with the deadline that a unary call would have.
+    async fn renew_batch(
+        self,
         mut asked: KeyspaceCall,
-        id: i64,
-    ) -> Result<LeaseKeepAliveResponse, Status> {
+        batch: Vec<LeaseKeepAliveRequest>,
+    ) -> Vec<Result<LeaseKeepAliveResponse, Status>> {
         let started = self.gateway.now();
         asked.call.deadline = self.deadline_of_one();
         // Taken before the renewal, so that no answer says that a lease lives at a revision at
         // which it was revoked.
         let before = self.gateway.keyspace_status(&asked.keyspace).header;
-        let renewed = match lease_id(id) {
-            Ok(id) => self.gateway.renew(&asked.call, &asked.keyspace, id).await,
+        let ids: Result<Vec<_>, _> = batch.iter().map(|request| lease_id(request.id)).collect();
+        let results = match ids {
+            Ok(ids) => self.gateway.renew_batch(&asked.call, &asked.keyspace, &ids).await,
             // No lease has this id, but only callers who may know of the keyspace learn that.
             Err(_) => {
                 let role = RequiredRole::User;
                 let allowed = self.gateway.require(&asked.call, &asked.keyspace, role).await;
-                allowed.and(Err(ApiError::LeaseNotFound))
+                vec![allowed.and(Err(ApiError::LeaseNotFound)); batch.len()]
             }
         };
-        self.gateway.finished(Operation::Lease, None, renewed.as_ref().err(), started);
-        let (header, ttl) = match renewed {
-            Ok(Answer { header, value: LeaseRemaining { ttl_ms: 0, .. } }) => (header, 0),
-            Ok(Answer { header, value }) => (header, seconds(value.granted_ms)),
-            Err(ApiError::LeaseNotFound) => (self.gateway.plain_header(), 0),
-            Err(error) => return Err(crate::error_of(&error)),
-        };
-        let header = Some(self.answers(&asked).header(&before.unwrap_or(header)));
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        let answers = self.answers(&asked);
+        let responses = batch.iter().zip(results).map(|(request, renewed)| {
+            self.gateway.finished(Operation::Lease, None, renewed.as_ref().err(), started);
+            let (header, ttl) = match renewed {
+                Ok(Answer { header, value: LeaseRemaining { ttl_ms: 0, .. } }) => (header, 0),
+                Ok(Answer { header, value }) => (header, seconds(value.granted_ms)),
+                Err(ApiError::LeaseNotFound) => (self.gateway.plain_header(), 0),
+                Err(error) => return Err(crate::error_of(&error)),
+            };
+            let header = Some(answers.header(&before.unwrap_or(header)));
+            Ok(LeaseKeepAliveResponse { header, id: request.id, ttl })
+        });
+        responses.collect()
     }
 
     /// Returns the state of a lease, and the memory that is reserved for it if it has many keys.

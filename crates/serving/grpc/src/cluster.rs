@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use holdfast_gateway::MapUpdate;
 use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, Reply};
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_wire::v1;
@@ -46,8 +47,11 @@ impl v1::cluster_server::Cluster for Service {
     ) -> Result<Response<Self::WatchMapStream>, Status> {
         let call = self.call(&request, false).map_err(|error| error.status())?;
         let service = self.clone();
-        let maps = self.gateway.watch_map(&call).map(move |map| match map {
-            Ok(map) => Ok(service.map_message(&map)),
+        let updates = self.gateway.watch_map(&call, request.get_ref().differences);
+        let maps = updates.map(move |update| match update {
+            Ok(MapUpdate { map, is_difference }) => {
+                Ok(v1::MapResponse { difference: is_difference, ..service.map_message(&map) })
+            }
             Err(error) => Err(error.status()),
         });
         Ok(Response::new(maps.boxed()))

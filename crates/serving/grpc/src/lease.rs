@@ -1,6 +1,6 @@
 //! Service `Lease`.
 
-use futures_util::StreamExt;
+use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
     Answer, ApiError, Call, Lease, LeaseGrant, LeaseRemaining, LeaseState, Operation,
@@ -11,10 +11,7 @@ use holdfast_wire::v1;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::call::until_sent;
-use super::{Service, messages};
-
-/// Renewals of one stream that are in progress at the same time; further ones wait in the stream.
-const RENEWALS_AT_ONCE_MAX: usize = 256;
+use super::{Service, in_batches, messages};
 
 #[async_trait]
 impl v1::lease_server::Lease for Service {
@@ -48,18 +45,14 @@ impl v1::lease_server::Lease for Service {
         request: Request<Streaming<v1::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, Status> {
         let call = self.call(&request, false).map_err(|error| error.status())?;
+        let (gateway, caller) = (self.gateway.clone(), call.clone());
+        let together = move |a: &v1::LeaseKeepAliveRequest, b: &v1::LeaseKeepAliveRequest| {
+            let ids = [a.lease_id, b.lease_id].map(LeaseId);
+            a.keyspace == b.keyspace && gateway.renews_together(&caller, &a.keyspace, ids)
+        };
         let service = self.clone();
-        let answers = request.into_inner().map(move |asked| {
-            let service = service.clone();
-            let call = call.clone();
-            async move {
-                match asked {
-                    Ok(asked) => Ok(service.renew_one(call, asked).await),
-                    Err(status) => Err(status),
-                }
-            }
-        });
-        Ok(Response::new(answers.buffered(RENEWALS_AT_ONCE_MAX).boxed()))
+        let renew = move |batch| service.clone().renew_batch(call.clone(), batch).boxed();
+        Ok(Response::new(in_batches(request.into_inner(), together, renew)))
     }
 
     async fn revoke(
@@ -100,32 +93,42 @@ impl v1::lease_server::Lease for Service {
 }
 
 impl Service {
-    /// Carries out one renewal of a stream, with the deadline that a unary call would have.
-    async fn renew_one(
-        &self,
+    /// Carries out renewals of a stream, with the deadline that a unary call would have.
+    async fn renew_batch(
+        self,
         mut call: Call,
-        asked: v1::LeaseKeepAliveRequest,
-    ) -> v1::LeaseKeepAliveResponse {
+        batch: Vec<v1::LeaseKeepAliveRequest>,
+    ) -> Vec<Result<v1::LeaseKeepAliveResponse, Status>> {
         let started = self.gateway.now();
         call.deadline = answer_by(self.gateway.limits().deadline(None));
-        let result = match lease(asked.lease_id) {
-            Ok(id) => self.gateway.renew(&call, &asked.keyspace, id).await,
-            Err(error) => Err(error),
+        let ids: Result<Vec<_>, _> = batch.iter().map(|request| lease(request.lease_id)).collect();
+        let results = match ids {
+            Ok(ids) => self.gateway.renew_batch(&call, &batch[0].keyspace, &ids).await,
+            Err(error) => vec![Err(error); batch.len()],
         };
-        self.gateway.finished(Operation::Lease, None, result.as_ref().err(), started);
-        let lease_id = asked.lease_id;
-        match result {
-            Ok(Answer { header, value: LeaseRemaining { ttl_ms, .. } }) => {
-                let header = Some(convert::header(&header));
-                v1::LeaseKeepAliveResponse { header, lease_id, ttl_ms, error: None }
-            }
-            Err(ApiError::LeaseNotFound) => {
-                v1::LeaseKeepAliveResponse { lease_id, ..Default::default() }
-            }
-            Err(error) => {
-                let error = Some(error.info());
-                v1::LeaseKeepAliveResponse { lease_id, error, ..Default::default() }
-            }
+        let responses = batch.iter().zip(results).map(|(request, result)| {
+            self.gateway.finished(Operation::Lease, None, result.as_ref().err(), started);
+            Ok(renewal_response(request.lease_id, result))
+        });
+        responses.collect()
+    }
+}
+
+fn renewal_response(
+    lease_id: u64,
+    result: Result<Answer<LeaseRemaining>, ApiError>,
+) -> v1::LeaseKeepAliveResponse {
+    match result {
+        Ok(Answer { header, value: LeaseRemaining { ttl_ms, .. } }) => {
+            let header = Some(convert::header(&header));
+            v1::LeaseKeepAliveResponse { header, lease_id, ttl_ms, error: None }
+        }
+        Err(ApiError::LeaseNotFound) => {
+            v1::LeaseKeepAliveResponse { lease_id, ..Default::default() }
+        }
+        Err(error) => {
+            let error = Some(error.info());
+            v1::LeaseKeepAliveResponse { lease_id, error, ..Default::default() }
         }
     }
 }

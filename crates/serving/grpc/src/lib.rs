@@ -12,6 +12,7 @@
 mod addressed;
 mod auth;
 mod backup;
+mod batches;
 mod call;
 mod cluster;
 mod kv;
@@ -36,6 +37,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
+pub use batches::in_batches;
 pub use call::{identity, timeout};
 pub use transport::{
     Direct, Guard, Guarded, Leaving, LongMessages, Port, Reconnect, Splice, Wording,

@@ -17,7 +17,7 @@ use holdfast_gateway::api::{
 use holdfast_gateway::{answer_by, convert};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::request::{Panicked, contain};
-use holdfast_runtime::spawn;
+use holdfast_runtime::{spawn, yield_now};
 use holdfast_wire::v1::{self, watch_request::Request as Asked};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -30,6 +30,9 @@ const ANSWERS_WAITING_MAX: usize = 16;
 const WAITING_BYTES_MAX: u32 = 1024 * 1024;
 /// Bytes of events of one part of an answer; a single event may be larger.
 const PART_BYTES: usize = 1024 * 1024;
+/// Items of one watch in a row after which other tasks run. Thousands of busy streams would
+/// otherwise delay the heartbeats of their reactor.
+const ITEMS_PER_TURN: usize = 4;
 
 type Answer = Result<v1::WatchResponse, Status>;
 /// The room that an answer takes until it has been sent.
@@ -148,6 +151,7 @@ struct Multiplexer {
 impl Multiplexer {
     async fn run(mut self, mut requests: Streaming<v1::WatchRequest>) {
         let mut reading = true;
+        let (mut last_id, mut in_a_row) = (0, 0);
         while reading || !self.watches.is_empty() {
             let is_full = self.answers.is_full();
             let answers = tokio::select! {
@@ -167,6 +171,8 @@ impl Multiplexer {
                 // The next event may be as large, and is not in memory before it is asked for.
                 () = self.answers.have_room(), if is_full => Vec::new(),
                 Some(given) = self.items.next(), if !is_full && !self.items.is_empty() => {
+                    in_a_row = if given.id == last_id { in_a_row + 1 } else { 1 };
+                    last_id = given.id;
                     self.given(given)
                 }
                 () = self.answers.closed() => return,
@@ -175,6 +181,10 @@ impl Multiplexer {
                 if self.answers.send(Ok(answer)).await.is_err() {
                     return;
                 }
+            }
+            if in_a_row == ITEMS_PER_TURN {
+                in_a_row = 0;
+                yield_now().await;
             }
         }
     }
@@ -255,7 +265,8 @@ fn with_id(id: u64, items: Abortable<Items<WatchItem>>) -> BoxStream<'static, Gi
 fn watch_of(create: v1::WatchCreate, progress: watch::Receiver<u64>) -> Watch {
     Watch {
         keyspace: create.keyspace,
-        key: create.key,
+        // A slice would keep the whole receive buffer in memory while the watch is open.
+        key: create.key.to_vec().into(),
         prefix: create.prefix,
         end: None,
         from: Revision(create.from_revision),
@@ -264,6 +275,7 @@ fn watch_of(create: v1::WatchCreate, progress: watch::Receiver<u64>) -> Watch {
         no_puts: create.no_puts,
         no_deletes: create.no_deletes,
         no_tokens: false,
+        compact_tokens: true,
         range: RangeId(create.range_id),
         progress: Some(progress),
         needs_leader: true,

@@ -1,4 +1,4 @@
-//! The load of the node's reactors and ranges in the last minute, for splits by load.
+//! The load of the node's reactors and ranges in the last minute, for splits and balancing.
 //!
 //! The time for which a reactor is busy comes from its runtime, and the requests from the sample
 //! that finds hot keys. Neither follows from the seed of a simulation, so a simulated node measures
@@ -11,10 +11,10 @@ use std::time::Duration;
 use holdfast_cluster::{Loads, RangeLoad};
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_model::{RangeId, Span};
+use holdfast_model::{NodeId, RangeId, Span};
+use holdfast_placement::{Traffic, reactor_of};
 use holdfast_runtime::{Reactors, Stop};
 
-use crate::peers::reactor_of;
 use crate::registry::Registry;
 
 /// Interval at which the busy times are read.
@@ -29,12 +29,16 @@ type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
 /// Returns the requests of the last minute to the ranges with the given spans.
 type RequestSample = dyn Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync;
 
+/// Returns the requests per second of each range in the last minute.
+type RateSample = dyn Fn() -> BTreeMap<RangeId, u32> + Send + Sync;
+
 /// The [`Loads`] of a node.
 pub(crate) struct NodeLoads {
     registry: Registry,
     /// The oldest first. Locked for moments only.
     readings: Mutex<VecDeque<Reading>>,
     requests: OnceLock<Box<RequestSample>>,
+    rates: OnceLock<Box<RateSample>>,
 }
 
 /// The time for which each reactor had been busy at one moment.
@@ -45,14 +49,21 @@ struct Reading {
 
 impl NodeLoads {
     pub(crate) fn new(registry: Registry) -> Arc<Self> {
-        Arc::new(Self { registry, readings: Mutex::default(), requests: OnceLock::new() })
+        Arc::new(Self {
+            registry,
+            readings: Mutex::default(),
+            requests: OnceLock::new(),
+            rates: OnceLock::new(),
+        })
     }
 
     /// Sets the source of the requests. The gateway is created after the users of the loads.
     pub(crate) fn attach(
         &self,
         requests: impl Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync + 'static,
+        rates: impl Fn() -> BTreeMap<RangeId, u32> + Send + Sync + 'static,
     ) {
+        self.rates.get_or_init(|| Box::new(rates));
         self.requests.get_or_init(|| Box::new(requests));
     }
 
@@ -88,6 +99,11 @@ impl Loads for NodeLoads {
         let hosted = self.registry.hosted();
         let spans = hosted.iter().filter_map(|(id, one)| Some((*id, one.range_config()?.span)));
         range_loads(&busy, &requests(&spans.collect()))
+    }
+
+    fn traffic(&self, node: NodeId) -> Option<Traffic> {
+        let reactors = u32::try_from(busy_milli(&self.readings.lock())?.len()).ok()?;
+        Some(Traffic { rates: self.rates.get()?(), reactors: [(node, reactors)].into() })
     }
 }
 

@@ -37,7 +37,7 @@ pub struct Api {
     gateways: OnceLock<Gateways>,
     places: Arc<Semaphore>,
     names: Arc<Names>,
-    /// The thread for long documents, started by the first one.
+    /// The threads for long documents, started by the first one.
     thread: OnceLock<Reactors>,
 }
 
@@ -147,15 +147,13 @@ impl Api {
         if effect == Effect::None { held(response, gateway).await } else { Ok(response) }
     }
 
-    /// Handles a request on the thread for long documents.
+    /// Handles a request on a thread for long documents.
     async fn apart(
         &self,
         handled: impl Future<Output = Result<Response, Problem>> + Send + Unpin + 'static,
         effect: Effect,
     ) -> Result<Response, Problem> {
-        // If no thread can be started, the one that receives the request has to do it.
-        let start = || Reactors::start("rest", 1).unwrap_or_else(|_| Reactors::current(1));
-        let thread = self.thread.get_or_init(start).handle(0);
+        let thread = self.thread.get_or_init(|| Reactors::start_or_current("rest")).next_handle();
         let mut serving = Serving(spawn_on(thread, contain(handled)));
         match (&mut serving.0).await {
             Ok(Ok(answer)) => answer,

@@ -6,7 +6,7 @@
 //! the calls is in the table. Rates are those of a window that slides over two such tables.
 //!
 //! The same sample shows how the requests of the last minute are divided among the ranges, and
-//! between the halves of each. Splits by load are decided on that.
+//! between the halves of each. Splits by load and balancing are decided on that.
 //!
 //! Invariants:
 //! * A rate contains only calls on that key, not the count of the key that it replaced.
@@ -186,6 +186,18 @@ impl HotKeys {
             (count > 0).then_some((*range, (count, parted)))
         };
         spans.iter().filter_map(of_range).collect()
+    }
+
+    /// Returns the requests per second of each range that got any in the last minute.
+    pub fn rates(&mut self, now: Duration) -> BTreeMap<RangeId, u32> {
+        self.turn(now);
+        let mut counts: BTreeMap<RangeId, u64> = BTreeMap::new();
+        for (range, requests) in self.recent.iter().flat_map(|(_, ranges)| ranges) {
+            *counts.entry(*range).or_default() += requests.count * CALLS_PER_SAMPLE;
+        }
+        let covered_ms = MINUTE_MS + millis(now) % WINDOW_MS;
+        let rate = |count: u64| u32::try_from(count * 1_000 / covered_ms).unwrap_or(u32::MAX);
+        counts.into_iter().map(|(range, count)| (range, rate(count))).collect()
     }
 
     /// Returns the keys that get more than one in `KEYS_MAX` of the calls, the hottest first, and

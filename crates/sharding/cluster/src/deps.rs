@@ -12,6 +12,7 @@ use futures_util::stream::BoxStream;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId, millis};
+use holdfast_placement::Traffic;
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
@@ -171,14 +172,18 @@ pub trait RecoveringReplicas: Send + Sync + 'static {
     fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// The load of this node in the last minute, on which splits by load are decided. Shares are in
-/// thousandths. Both methods are called for each report, about once a second, and must not block.
+/// The load of this node in the last minute, on which splits and placement depend. Shares are in
+/// thousandths. All methods are called for each report, about once a second, and must not block.
 pub trait Loads: Send + Sync + 'static {
     /// Returns the busy share of the least busy reactor; `None` before a whole minute has passed.
     fn idlest_busy_milli(&self) -> Option<u32>;
 
     /// Returns the load of the ranges that got requests.
     fn ranges(&self) -> BTreeMap<RangeId, RangeLoad>;
+
+    /// Returns the part of the cluster's traffic that this `node` has served, including that of
+    /// ranges which it no longer has; `None` before a whole minute has passed.
+    fn traffic(&self, node: NodeId) -> Option<Traffic>;
 }
 
 /// The load of one range in the last minute, in thousandths.

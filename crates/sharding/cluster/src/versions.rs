@@ -15,7 +15,7 @@
 //! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
-//! behaviour 3, with which they can split.
+//! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -60,6 +60,9 @@ pub(crate) const SCHEDULE_CONDITIONS: u32 = 6;
 pub(crate) const STALE_LEASES: u32 = 6;
 /// The first version in which range 0 records recoveries and restores.
 pub(crate) const LINEAGE: u32 = 6;
+/// The first version in which placement spreads each keyspace and follows requests. All nodes must
+/// want the same leaders, or they would transfer them back and forth.
+pub(crate) const SPREADING: u32 = 6;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.
@@ -69,6 +72,8 @@ pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
 /// nodes must have reached it.
 pub const SUMMARIES: u32 = 5;
+/// The first version in which forwarded reads share a stream.
+pub const READ_STREAMS: u32 = 6;
 
 /// The remedy for a cluster whose version does not know of moves.
 pub(crate) const OLD_VERSION: &str =

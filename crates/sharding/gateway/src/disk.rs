@@ -1,23 +1,29 @@
 //! Reads that may wait for the disk: how they share threads, and when they are given up.
 //!
-//! A few threads do them for all requests. Each kind of read gets fewer than all of them, so that
-//! no kind blocks the others. A read ends when its request does, whether that was answered, was
-//! cancelled or ran out of time.
+//! Each kind of read has its own threads, so that no kind blocks the others. A read ends when its
+//! request does, whether that was answered, was cancelled or ran out of time.
 
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_runtime::request::RequestId;
-use holdfast_runtime::{BoxFuture, Deadline, Pool, PoolError, Wanted};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use holdfast_runtime::{BoxFuture, Deadline, Pool, PoolError, Priority, Wanted, Workers};
 
 use crate::api::ApiError;
 
-/// Threads for the reads of requests: they wait for the disk most of the time, and a disk serves
-/// several reads at once.
-pub const READ_THREADS: usize = 8;
-/// Reads of all kinds that may be running or waiting.
+/// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
+/// many reads at once.
+const LOOKUP_THREADS_PER_REACTOR: usize = 8;
+/// Threads for walks, per reactor. They mostly need CPU time, so this is one per core by default.
+const WALK_THREADS_PER_REACTOR: usize = 2;
+/// Minimum number of threads for lookups and for walks, so that a few long ones delay no others.
+const THREADS_MIN: usize = 4;
+/// Maximum number of threads for one kind of read.
+const THREADS_MAX: usize = 128;
+/// Threads for the pages of backups.
+pub(crate) const BACKUP_THREADS: usize = 2;
+/// Reads of one kind that may wait for a thread.
 pub const READS_MAX: usize = 4_096;
 /// Time that a caller should wait after it was refused because of [`READS_MAX`].
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -31,60 +37,53 @@ pub(crate) enum Effort {
     Walk,
     /// Reads everything a range holds.
     Everything,
+    /// Reads a page of a backup, with the CPU time that clients leave.
+    Backup,
 }
 
-/// The reads that may run at the same time, by kind.
+/// Runs reads on the threads that may wait for the disk.
 #[derive(Debug)]
-struct ReadSlots {
-    all: Arc<Semaphore>,
-    lookups: Arc<Semaphore>,
-    walks: Arc<Semaphore>,
-    everything: Arc<Semaphore>,
+pub struct DiskReader {
+    lookups: Pool,
+    walks: Pool,
+    everything: Pool,
+    backups: Pool,
 }
 
-impl Default for ReadSlots {
-    fn default() -> Self {
-        let of = |threads| Arc::new(Semaphore::new(threads));
-        Self {
-            all: of(READS_MAX),
-            lookups: of(READ_THREADS - 1),
-            walks: of(READ_THREADS / 2),
-            everything: of(1),
-        }
+impl DiskReader {
+    /// Starts the threads for a node with this number of `reactors`.
+    ///
+    /// # Errors
+    /// The system gives no further thread.
+    pub fn start(workers: &Workers, reactors: usize) -> io::Result<Self> {
+        let threads = |each: usize| (each * reactors).clamp(THREADS_MIN, THREADS_MAX);
+        let low = Priority::Background;
+        Ok(Self {
+            lookups: workers.pool("reads", threads(LOOKUP_THREADS_PER_REACTOR), READS_MAX)?,
+            walks: workers.pool("scans", threads(WALK_THREADS_PER_REACTOR), READS_MAX)?,
+            everything: workers.pool("counts", 1, READS_MAX)?,
+            backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
+        })
     }
-}
 
-impl ReadSlots {
-    fn of(&self, effort: Effort) -> &Arc<Semaphore> {
+    /// Uses `pool` for all kinds of reads.
+    #[cfg(test)]
+    pub(crate) fn sharing(pool: Pool) -> Self {
+        Self { lookups: pool.clone(), walks: pool.clone(), everything: pool.clone(), backups: pool }
+    }
+
+    /// Returns the number of reads that wait for a thread.
+    pub fn queued(&self) -> usize {
+        [&self.lookups, &self.walks, &self.everything, &self.backups].map(Pool::queued).iter().sum()
+    }
+
+    fn of(&self, effort: Effort) -> &Pool {
         match effort {
             Effort::Lookup => &self.lookups,
             Effort::Walk => &self.walks,
             Effort::Everything => &self.everything,
+            Effort::Backup => &self.backups,
         }
-    }
-
-    /// Waits for a slot, which is taken until the returned permits are dropped.
-    async fn take(&self, effort: Effort) -> Result<[OwnedSemaphorePermit; 2], ApiError> {
-        let full = |_| ApiError::Overloaded {
-            what: format!("{READS_MAX} reads are waiting for the disk"),
-            retry_after: RETRY_AFTER,
-        };
-        let place = self.all.clone().try_acquire_owned().map_err(full)?;
-        let slot = self.of(effort).clone().acquire_owned().await;
-        let slot = slot.map_err(|_| ApiError::NotReady("the node is stopping".into()))?;
-        Ok([place, slot])
-    }
-}
-
-/// Runs reads on the threads that may wait for the disk.
-pub(crate) struct DiskReader {
-    pool: Pool,
-    slots: ReadSlots,
-}
-
-impl DiskReader {
-    pub(crate) fn new(pool: Pool) -> Self {
-        Self { pool, slots: ReadSlots::default() }
     }
 
     /// Runs `job` on `reader` in a thread that may wait for the disk, until `deadline` at most.
@@ -103,15 +102,15 @@ impl DiskReader {
     ) -> BoxFuture<'_, Result<T, ApiError>> {
         let reader = reader.clone();
         let read = async move {
-            let slot = self.slots.take(effort).await?;
             let job = move |wanted: &Wanted| {
                 let wanted = wanted.clone();
-                let answer = job(&reader.while_wanted(move || wanted.is_wanted()));
-                // The request may have ended earlier, but the thread is free only now.
-                drop(slot);
-                answer
+                job(&reader.while_wanted(move || wanted.is_wanted()))
             };
-            let answer = self.pool.answer(job).await.map_err(|error| match error {
+            let answer = self.of(effort).answer(job).await.map_err(|error| match error {
+                PoolError::Full => ApiError::Overloaded {
+                    what: format!("{READS_MAX} reads are waiting for the disk"),
+                    retry_after: RETRY_AFTER,
+                },
                 PoolError::Panicked => ApiError::Defect(RequestId::current_or_new()),
                 error => ApiError::NotReady(format!("cannot read from disk: {error}")),
             })?;
@@ -139,22 +138,21 @@ pub(crate) fn engine_error(error: kv::Error) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
+    use std::sync::{Arc, Barrier};
 
     use super::*;
 
     #[test]
-    fn no_kind_of_read_takes_every_thread_and_each_gets_its_slot_back() {
-        let slots = ReadSlots::default();
-        for effort in [Effort::Lookup, Effort::Walk, Effort::Everything] {
-            let mut taken = Vec::new();
-            while let Some(slot) = slots.take(effort).now_or_never() {
-                taken.push(slot.unwrap());
+    fn reads_of_all_kinds_run_at_once_and_more_of_them_with_more_reactors() {
+        let pools = DiskReader::start(&Workers::Threads, 3).unwrap();
+        let kinds =
+            [(Effort::Lookup, 24), (Effort::Walk, 6), (Effort::Everything, 1), (Effort::Backup, 2)];
+        let running = Arc::new(Barrier::new(1 + kinds.iter().map(|kind| kind.1).sum::<usize>()));
+        for (effort, count) in kinds {
+            for running in std::iter::repeat_n(running.clone(), count) {
+                pools.of(effort).execute(move || _ = running.wait()).unwrap();
             }
-            assert!((1..READ_THREADS).contains(&taken.len()), "{effort:?}: {}", taken.len());
-            drop(taken);
-            assert!(slots.take(effort).now_or_never().is_some());
         }
-        assert_eq!(slots.all.available_permits(), READS_MAX);
+        running.wait();
     }
 }

@@ -43,6 +43,7 @@ mod gateway;
 mod keys;
 mod local;
 mod map;
+mod map_feed;
 mod memory;
 mod parts;
 mod permissions;
@@ -57,14 +58,17 @@ mod topology;
 mod transactions;
 mod validation;
 mod watch;
+mod watch_budget;
 
 use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 
 pub use arrivals::{Arrival, Arrivals};
-pub use disk::{READ_THREADS, READS_MAX};
+pub use disk::{DiskReader, READS_MAX};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
 pub use holdfast_access::lingering::Lingering;
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
+pub use map_feed::MapUpdate;
 pub use router::{ShownRevisions, answer_by};
 pub use transactions::{BlockedPart, BlockedParts};
+pub use watch_budget::WatchBudget;

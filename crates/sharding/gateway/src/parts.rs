@@ -13,11 +13,13 @@ use holdfast_wire::v1::Availability;
 
 use crate::api::{ApiError, ClusterAdmin, Observer, Point, Usage};
 use crate::audit::Audit;
+use crate::disk::DiskReader;
 use crate::forward::ForwardSender;
 use crate::limits::Limits;
 use crate::map::MapCache;
 use crate::roles::Roles;
 use crate::users::Settings;
+use crate::watch_budget::WatchBudget;
 
 /// The services of the node that the gateway needs.
 pub trait LocalNode: Send + Sync + Debug + 'static {
@@ -63,6 +65,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// Whether the disk of this node has written nothing for a moment although data waits.
     fn is_disk_silent(&self) -> bool {
         false
+    }
+
+    /// The percentage of their rate that backups may use now; less than 100 while writes suffer.
+    fn background_percent(&self) -> u64 {
+        100
     }
 
     /// Whether this node is about to hand the leadership of `range` to one with more disk space.
@@ -117,10 +124,12 @@ pub struct GatewayParts {
     /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
     /// applies separately to the large answers that are on their way to clients.
     pub arriving_bytes_max: usize,
+    /// The memory for open watches.
+    pub watch_budget: WatchBudget,
     /// Rate at which the replicas of this node are read for backups.
     pub backup_bytes_per_second: u64,
     /// Threads that may block, used only for the reads of requests from disk.
-    pub pool: Pool,
+    pub disk: Arc<DiskReader>,
     /// Threads that hash passwords, up to [`HASH_THREADS_MAX`](crate::users::HASH_THREADS_MAX).
     pub password_pool: Pool,
     /// Runs the work on transactions that outlives requests. It must stop only after the replicas.

@@ -1,8 +1,9 @@
 //! Moves that even out the loads of the nodes.
 //!
-//! A move needs a giver well above its share and a taker well below, by number or by bytes, and it
-//! must lower the common measure of [`Loads::changes`]. The first keeps a calm cluster calm; the
-//! second makes balance end, since the measure never rises again.
+//! A move needs a giver well above its share and a taker well below: by the replicas of one
+//! keyspace, or by the number, bytes or requests of all. Whatever its reason, it must also lower
+//! the one common measure of [`Loads::change`]. The first keeps a calm cluster calm. The second
+//! means that no sequence of moves returns to an earlier placement, so the rules cannot fight.
 //!
 //! The load of a node whose weight was changed has to follow, so it is compared with that of each
 //! other node. The first condition is weaker then. Nothing moves for [`WEIGHTS_PAUSE`] after the
@@ -15,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::loads::{Load, Loads, SNAPSHOTS_MAX, sum};
 use crate::plan::Planner;
@@ -47,6 +48,14 @@ const APART: f64 = 1.25;
 /// second, for each of these pairs. They are a quarter of a share apart, which is the size of the
 /// largest half that does not split again: such a half does not go back and forth.
 const HALVES_APART: [(f64, f64); 2] = [(1.2, 0.95), (1.05, 0.8)];
+
+/// A replica moves because of requests only if its node is this many times busier than the taker
+/// will be with it. Otherwise the move would copy a range just to shift the problem.
+const RELIEF_MIN: f64 = 1.33;
+
+/// The least part of the possible relief that such a move must bring. Otherwise a node with one
+/// very busy range would give away all others that get any requests.
+const NOTICEABLE: f64 = 0.1;
 
 /// The least improvement worth a move. It bounds the number of moves.
 const GAIN_MIN: f64 = 1e-9;
@@ -106,9 +115,13 @@ impl Planner<'_> {
                 }
             }
         }
+        // Keyspaces come first, since spreading them usually evens out the totals too.
+        let mut keyspaces: Vec<KeyspaceId> = self.loads.keyspaces.keys().copied().collect();
         // Each move takes a slot of its taker.
         for _ in 0..self.loads.nodes.len() * SNAPSHOTS_MAX {
-            let next = next_move(&self.loads, &mut movable);
+            let nodes = emptiest_first(&self.loads);
+            let next = next_spreading(&self.loads, &nodes, &mut keyspaces, &mut movable)
+                .or_else(|| next_move(&self.loads, &nodes, &mut movable));
             let Some(((id, range, replica), to)) = next else { return };
             if let Some(left) = view.weights_pause() {
                 self.put_off(id, Reason::WeightsMayChange(left));
@@ -122,8 +135,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the replica to move next, and its new node.
-fn next_move<'a>(loads: &Loads, movable: &mut Movable<'a>) -> Option<(Held<'a>, NodeId)> {
+/// Returns the nodes that take replicas, ordered by the measure in which each is fullest.
+fn emptiest_first(loads: &Loads) -> Vec<&Load> {
     let fullness = |load: &Load| {
         let ratios = loads.held_and_share(load).map(|(held, share)| held / share);
         ratios.into_iter().fold(0.0, f64::max)
@@ -131,19 +144,57 @@ fn next_move<'a>(loads: &Loads, movable: &mut Movable<'a>) -> Option<(Held<'a>, 
     let mut nodes: Vec<(f64, &Load)> =
         loads.nodes.iter().filter(|load| load.takes_replicas).map(|l| (fullness(l), l)).collect();
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
-    for (_, taker) in nodes.iter().filter(|(_, load)| load.is_ready()) {
-        for (_, giver) in nodes.iter().rev() {
+    nodes.into_iter().map(|(_, load)| load).collect()
+}
+
+/// Returns the replica to move next to spread one of `keyspaces`, and its new node. Drops the
+/// keyspaces for which it finds none.
+fn next_spreading<'a>(
+    loads: &Loads,
+    nodes: &[&Load],
+    keyspaces: &mut Vec<KeyspaceId>,
+    movable: &mut Movable<'a>,
+) -> Option<(Held<'a>, NodeId)> {
+    while let Some(&id) = keyspaces.last() {
+        let spread = &loads.keyspaces[&id];
+        let belongs = |range: &Range| range.keyspace == Some(id) && !range.is_pinned;
+        for (giver, taker) in spread.uneven_pairs(nodes) {
+            let ranges = movable.for_zone_of(loads, giver, taker);
+            if let Some(found) = best(loads, ranges, giver, taker, &belongs) {
+                return Some((found, taker.id));
+            }
+        }
+        keyspaces.pop();
+    }
+    None
+}
+
+/// Returns the replica to move next to even out the totals, and its new node.
+fn next_move<'a>(
+    loads: &Loads,
+    nodes: &[&Load],
+    movable: &mut Movable<'a>,
+) -> Option<(Held<'a>, NodeId)> {
+    for taker in nodes.iter().filter(|load| load.is_ready()) {
+        for giver in nodes.iter().rev() {
             let uneven = uneven(loads, giver, taker);
             let for_halves = match movable.has_halves {
                 true => uneven_for_halves(loads, giver, taker, uneven),
                 false => uneven,
             };
-            if for_halves == [false; 2] {
+            let rate_max = rate_to_shed(loads, giver, taker);
+            if for_halves == [false; 2] && rate_max.is_none() {
                 continue;
             }
             let ranges = movable.for_zone_of(loads, giver, taker);
-            let uneven = |range: &Range| if range.has_split { for_halves } else { uneven };
-            if let Some(found) = best(loads, ranges, giver, taker, uneven) {
+            let helps = |range: &Range| {
+                let [by_number, by_bytes] = if range.has_split { for_halves } else { uneven };
+                let by_rate = rate_max.is_some_and(|max| is_worth_shedding(range, max));
+                let changes =
+                    sum(loads.changes(giver, range, -1.0), loads.changes(taker, range, 1.0));
+                (by_number && changes[0] < 0.0) || (by_bytes && changes[1] < 0.0) || by_rate
+            };
+            if let Some(found) = best(loads, ranges, giver, taker, &helps) {
                 return Some((found, taker.id));
             }
         }
@@ -151,16 +202,32 @@ fn next_move<'a>(loads: &Loads, movable: &mut Movable<'a>) -> Option<(Held<'a>, 
     None
 }
 
-/// Returns for both measures whether a giver and a taker are far enough apart.
+/// Returns the most requests per second that may go from a giver to a taker in one move, if the two
+/// are far enough apart.
+fn rate_to_shed(loads: &Loads, giver: &Load, taker: &Load) -> Option<f64> {
+    let [.., (given, its_share)] = loads.held_and_share(giver);
+    let [.., (taken, own_share)] = loads.held_and_share(taker);
+    let is_uneven = given > HIGH * its_share && taken < LOW * own_share;
+    is_uneven.then(|| given / its_share / RELIEF_MIN * own_share - taken)
+}
+
+/// Whether `range` has at most `rate_max` requests per second, and a noticeable part of that.
+fn is_worth_shedding(range: &Range, rate_max: f64) -> bool {
+    let rate = f64::from(range.rate);
+    !range.is_pinned && rate <= rate_max && rate > NOTICEABLE * rate_max
+}
+
+/// Returns for number and bytes whether a giver and a taker are far enough apart.
 fn uneven(loads: &Loads, giver: &Load, taker: &Load) -> [bool; 2] {
     let has_joined = taker.has_joined;
+    let high = HIGH * giver.zone_burden;
     let are_compared = giver.weight_was_changed || taker.weight_was_changed;
     let giver = loads.held_and_share(giver);
     let taker = loads.held_and_share(taker);
     [0, 1].map(|measure| {
         let [(given, its_share), (taken, own_share)] = [giver[measure], taker[measure]];
         let usual = loads.usual_replica[measure];
-        let is_high = given > HIGH * its_share + usual;
+        let is_high = given > high * its_share + usual;
         let is_short = own_share - taken >= SHORTAGE_MIN * usual;
         let is_very_low = match has_joined {
             true => taken < VERY_LOW * own_share,
@@ -183,27 +250,22 @@ fn uneven_for_halves(loads: &Loads, giver: &Load, taker: &Load, uneven: [bool; 2
 }
 
 /// Returns the one of `giver`'s replicas `ranges` that helps most on `taker`, if any does. It must
-/// help in a measure that is uneven, and in both together.
+/// lower the common measure, and be one that `helps` with what is uneven.
 fn best<'a>(
     loads: &Loads,
     ranges: &[Held<'a>],
     giver: &Load,
     taker: &Load,
-    uneven: impl Fn(&Range) -> [bool; 2],
+    helps: &dyn Fn(&Range) -> bool,
 ) -> Option<Held<'a>> {
-    let change = |range: &Range| {
-        let changes = sum(loads.changes(giver, range, -1.0), loads.changes(taker, range, 1.0));
-        let helps =
-            changes.iter().zip(uneven(range)).any(|(change, uneven)| uneven && *change < 0.0);
-        if helps { changes.into_iter().sum() } else { 0.0 }
-    };
+    let change = |range| loads.change(giver, range, -1.0) + loads.change(taker, range, 1.0);
     let may_move = |(_, range, _): &&Held<'a>| {
         let source = range.leader.and_then(|leader| loads.get(leader));
         source.is_none_or(|source| source.outgoing < SNAPSHOTS_MAX)
             && taker.has_room(range)
             && !range.occupies(taker.id)
     };
-    let with_change = ranges.iter().map(|held| (change(held.1), held));
+    let with_change = ranges.iter().filter(|held| helps(held.1)).map(|held| (change(held.1), held));
     let helpful = with_change.filter(|(change, held)| *change < -GAIN_MIN && may_move(held));
     helpful.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, held)| *held)
 }

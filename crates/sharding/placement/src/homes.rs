@@ -1,4 +1,4 @@
-//! The first nodes of new ranges, chosen by the measure of balance, so that it has nothing to do.
+//! The first nodes of new ranges, chosen so that balance has nothing to do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,12 +7,15 @@ use holdfast_model::{NodeId, RangeId};
 
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
+use crate::spread::Spread;
 use crate::vote::majority;
 use crate::{ClusterView, Node, Range};
 
 /// Returns the nodes of the first voters of new, empty ranges, each given with its number of
 /// replicas. A silent node gets replicas if the range can begin without it, and one that is full or
 /// counts as lost only if the others are too few.
+///
+/// The ranges are spread over the nodes as one keyspace. Other load decides among equal nodes.
 ///
 /// If only two nodes can hold a replica, a range begins with two voters: acknowledged data is on
 /// two disks. It stands still while either node is away.
@@ -31,19 +34,23 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
         only(|node| node.takes_replicas(Duration::MAX) && node.silent_for.is_zero());
     let mut all = only(|node| node.takes_replicas(Duration::MAX));
     all.nodes.iter_mut().for_each(|load| load.room = u64::MAX);
+    let takers = all.nodes.iter().filter(|load| load.takes_replicas).count();
+    let replicas = ranges.iter().map(|(_, wanted)| takers.min(*wanted)).sum();
+    let mut spread = Spread::new(view.nodes.len(), replicas, 0.0);
     let mut homes = BTreeMap::new();
     for (id, wanted) in ranges {
         let mut nodes = Vec::new();
-        fill(&mut nodes, &usual, *id, *wanted);
-        fill(&mut nodes, &all, *id, *wanted);
+        fill(&mut nodes, &usual, &spread, *id, *wanted);
+        fill(&mut nodes, &all, &spread, *id, *wanted);
         let answers = |node: &&NodeId| usual.get(**node).is_some_and(|load| load.is_connected);
         if nodes.iter().filter(answers).count() < majority(nodes.len()) {
             nodes.clear();
-            fill(&mut nodes, &answering, *id, *wanted);
+            fill(&mut nodes, &answering, &spread, *id, *wanted);
         }
         for loads in [&mut usual, &mut answering, &mut all] {
             nodes.iter().for_each(|node| loads.add(*node, &Range::default()));
         }
+        nodes.iter().filter_map(|node| usual.get(*node)).for_each(|load| spread.carry(load, 1.0));
         if !nodes.is_empty() {
             homes.insert(*id, nodes);
         }
@@ -52,13 +59,14 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
 }
 
 /// Adds nodes for a new range until there are `wanted` or no more, those that answer first.
-fn fill(nodes: &mut Vec<NodeId>, loads: &Loads, id: RangeId, wanted: usize) {
+fn fill(nodes: &mut Vec<NodeId>, loads: &Loads, spread: &Spread, id: RangeId, wanted: usize) {
     let empty = Range::default();
     while nodes.len() < wanted {
-        let found = candidates(loads, &empty, nodes).unwrap_or_default();
+        let mut found = candidates(loads, &empty, nodes).unwrap_or_default();
         let is_any_answering = found.iter().any(|load| load.is_connected);
-        let found = found.into_iter().filter(|load| load.is_connected || !is_any_answering);
-        let Some(node) = least_loaded(loads, id, &empty, found) else { return };
+        found.retain(|load| load.is_connected || !is_any_answering);
+        spread.keep_first(&mut found);
+        let Some(node) = least_loaded(loads, id, &empty, found.into_iter()) else { return };
         nodes.push(node);
     }
 }

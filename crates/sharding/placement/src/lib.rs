@@ -12,7 +12,8 @@
 //! first nodes of new ranges ([`homes()`]), moves by hand ([`manual_move()`]), which nodes can
 //! leave ([`can_drain`], [`can_remove`]), the verdict on replicas whose contents differ
 //! ([`judge()`]), the steps after a lost majority ([`recovery`]), the ranges that split
-//! ([`split`]), and the reasons why something has to wait ([`Reason`]).
+//! ([`split`]), the load that replicas and leaders follow ([`Traffic`]), and the reasons why
+//! something has to wait ([`Reason`]).
 //! Must never know: async, files, sockets, openraft, protobuf; it reads no clock.
 //! Invariants:
 //! * A replica enters memberships once, on the position it was planned on; evidence against it is
@@ -44,7 +45,9 @@ mod rule;
 mod shortage;
 mod silence;
 pub mod split;
+mod spread;
 mod step;
+mod traffic;
 mod view;
 mod vote;
 
@@ -58,4 +61,5 @@ pub use plan::{Decision, Plan, plan_moves};
 pub use reason::Reason;
 pub use records::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
 pub use step::{Leading, MoveStep, Peer, step};
+pub use traffic::{Drift, Traffic, reactor_of};
 pub use view::{ClusterView, DEAD_AFTER_DEFAULT, Node, Range, WEIGHTS_PAUSE};

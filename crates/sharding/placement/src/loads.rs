@@ -1,10 +1,12 @@
 //! The load of every node, measured against its share, with everything that is under way.
 
+use std::array::from_fn;
 use std::collections::BTreeMap;
 
-use holdfast_model::{NodeId, ReplicaId};
+use holdfast_model::{KeyspaceId, NodeId, ReplicaId};
 use holdfast_ring::{REPLICA, Zone, zone_shares};
 
+use crate::spread::Spread;
 use crate::{ClusterView, Range};
 
 /// Snapshots that a node may receive at once, and that it may send.
@@ -13,10 +15,15 @@ pub(crate) const SNAPSHOTS_MAX: usize = 2;
 /// The least bytes per node that are worth a look: below it, sizes do not matter.
 const BYTES_MIN: f64 = (1u64 << 30) as f64;
 
+/// The same for the requests per second to the ranges of which a node has a replica.
+const RATE_MIN: f64 = 2_000.0;
+
 /// The load of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub id: NodeId,
+    /// Its place in [`Loads::nodes`].
+    pub index: usize,
     pub zone: usize,
     /// Whether it may hold more replicas, now or soon.
     pub takes_replicas: bool,
@@ -24,7 +31,9 @@ pub(crate) struct Load {
     pub has_joined: bool,
     pub weight_was_changed: bool,
     /// Part of all loads that it should carry; 0 if it takes no replicas.
-    share: f64,
+    pub share: f64,
+    /// The multiple of its share that it has to hold because its zone is small; at least 1.
+    pub zone_burden: f64,
     held: Amounts,
     /// Room that is not spoken for.
     pub room: u64,
@@ -40,12 +49,14 @@ pub(crate) struct Loads {
     /// have a zone and others none, it is 1: each is about to get its own in a rolling restart.
     pub zones: usize,
     total: Amounts,
-    /// The amounts of the average replica, weighted by bytes. Empty ranges do not change it.
-    pub usual_replica: Amounts,
+    /// The number and bytes of the average replica, weighted by bytes. Empty ranges do not count.
+    pub usual_replica: [f64; 2],
+    /// The keyspaces that have several ranges.
+    pub keyspaces: BTreeMap<KeyspaceId, Spread>,
 }
 
-/// The two measures of a load: the number of replicas, and their bytes.
-pub(crate) type Amounts = [f64; 2];
+/// The measures of a load: the number of replicas, their bytes, and their requests per second.
+pub(crate) type Amounts = [f64; 3];
 
 impl Loads {
     pub fn new(view: &ClusterView) -> Self {
@@ -57,34 +68,38 @@ impl Loads {
         let weights: f64 = view.nodes.values().map(weight).sum();
         let parts = zone_parts(view);
         let part = |node: &crate::Node| parts.get(node.zone.as_str()).copied().unwrap_or(1.0);
-        let load = |(id, node): (&NodeId, &crate::Node)| Load {
+        let load = |(index, (id, node)): (usize, (&NodeId, &crate::Node))| Load {
             id: *id,
+            index,
             zone: names.partition_point(|name| *name < node.zone.as_str()),
             takes_replicas: takes(node),
             is_connected: node.silent_for.is_zero(),
             has_joined: node.has_joined,
             weight_was_changed: node.weight_changed_at.is_some(),
-            share: weight(node) / weights.max(1.0) * part(node),
-            held: [0.0; 2],
+            share: weight(node) / weights.max(1.0) * part(node).min(1.0),
+            zone_burden: part(node).max(1.0),
+            held: [0.0; 3],
             room: node.room_bytes,
             incoming: 0,
             outgoing: 0,
         };
-        let nodes: Vec<Load> = view.nodes.iter().map(load).collect();
+        let nodes: Vec<Load> = view.nodes.iter().enumerate().map(load).collect();
         let zones = parts.len();
         let sizes = || view.ranges.values().map(|range| amounts(range)[1]);
         let squares: f64 = sizes().map(|size| size * size).sum();
         let usual_replica = [1.0, squares / sizes().sum::<f64>().max(1.0)];
-        let mut loads = Self { nodes, zones, total: [0.0; 2], usual_replica };
+        let keyspaces = keyspaces(view);
+        let mut loads = Self { nodes, zones, total: [0.0; 3], usual_replica, keyspaces };
         view.ranges.values().for_each(|range| loads.count(view, range));
-        let empty = amounts(&Range::default());
+        let empty = Range::default();
         for node in view.unfounded.iter().flatten() {
-            loads.total = sum(loads.total, empty);
-            loads.carry(*node, empty);
+            loads.total = sum(loads.total, amounts(&empty));
+            loads.carry(*node, &empty, 1.0);
         }
-        let [replicas, bytes] = loads.total;
-        let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1);
-        loads.total = [replicas.max(1.0), bytes.max(BYTES_MIN * takers as f64)];
+        let [replicas, bytes, rate] = loads.total;
+        let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1) as f64;
+        loads.total =
+            [replicas.max(1.0), bytes.max(BYTES_MIN * takers), rate.max(RATE_MIN * takers)];
         loads
     }
 
@@ -99,12 +114,12 @@ impl Loads {
         };
         for (_, node) in range.copy.members.iter().filter(|(id, _)| stays(id)) {
             self.total = sum(self.total, amounts(range));
-            self.carry(*node, amounts(range));
+            self.carry(*node, range, 1.0);
         }
         for (id, node) in planned_move.iter().flat_map(|planned_move| &planned_move.add) {
             if !range.copy.members.contains_key(id) {
                 self.total = sum(self.total, amounts(range));
-                self.carry(*node, amounts(range));
+                self.carry(*node, range, 1.0);
             }
             let is_sent = is_led && !view.is_dead(*node);
             if is_sent && !range.copy.is_voter(*id) && !range.caught_up.contains(id) {
@@ -123,16 +138,19 @@ impl Loads {
         }
     }
 
-    fn carry(&mut self, node: NodeId, amounts: Amounts) {
-        if let Some(load) = self.get_mut(node) {
-            load.held = sum(load.held, amounts);
+    fn carry(&mut self, node: NodeId, range: &Range, sign: f64) {
+        let Some(index) = self.get(node).map(|load| load.index) else { return };
+        let load = &mut self.nodes[index];
+        load.held = sum(load.held, amounts(range).map(|amount| sign * amount));
+        if let Some(spread) = range.keyspace.and_then(|id| self.keyspaces.get_mut(&id)) {
+            spread.carry(load, sign);
         }
     }
 
     /// Notes that `node` gets a replica of `range`.
     pub fn add(&mut self, node: NodeId, range: &Range) {
         self.occupy(node, range.leader);
-        self.carry(node, amounts(range));
+        self.carry(node, range, 1.0);
         if let Some(load) = self.get_mut(node) {
             load.room = load.room.saturating_sub(room_needed(range.snapshot_bytes()));
         }
@@ -140,7 +158,7 @@ impl Loads {
 
     /// Notes that `node` loses its replica of `range`.
     pub fn remove(&mut self, node: NodeId, range: &Range) {
-        self.carry(node, amounts(range).map(|amount| -amount));
+        self.carry(node, range, -1.0);
     }
 
     pub fn get(&self, node: NodeId) -> Option<&Load> {
@@ -163,12 +181,11 @@ impl Loads {
     }
 
     /// Returns the amounts that the node holds, and those that it should.
-    pub fn held_and_share(&self, load: &Load) -> [(f64, f64); 2] {
-        let [replicas, bytes] = self.total.map(|total| total * load.share);
-        [(load.held[0], replicas), (load.held[1], bytes)]
+    pub fn held_and_share(&self, load: &Load) -> [(f64, f64); 3] {
+        from_fn(|measure| (load.held[measure], self.total[measure] * load.share))
     }
 
-    /// Returns how much both measures change if the node gets (`sign` 1) or loses (−1) a replica of
+    /// Returns how much the measures change if the node gets (`sign` 1) or loses (−1) a replica of
     /// `range`.
     ///
     /// A measure is the sum of load² ÷ share over all nodes, relative to the total. It is smallest
@@ -177,14 +194,41 @@ impl Loads {
         let part = |(held, share): (f64, f64), change: f64, total: f64| {
             (2.0 * held * change + change * change) / (share * total).max(f64::MIN_POSITIVE)
         };
-        let ([replicas, bytes], [one, size]) = (self.held_and_share(load), amounts(range));
-        [part(replicas, sign * one, self.total[0]), part(bytes, sign * size, self.total[1])]
+        let held = self.held_and_share(load);
+        let amounts = amounts(range);
+        from_fn(|measure| part(held[measure], sign * amounts[measure], self.total[measure]))
     }
 
-    /// Returns the change of both measures together.
+    /// Returns the change of the common measure: the sum of all measures, and a penalty for each
+    /// misplaced replica of a keyspace.
+    ///
+    /// The penalty is the gain of moving an average replica of the keyspace between nodes that are
+    /// a whole share apart by number, and a quarter of one by bytes. So spreading a keyspace may
+    /// make the totals somewhat uneven, which other keyspaces then make up for.
     pub fn change(&self, load: &Load, range: &Range, sign: f64) -> f64 {
-        self.changes(load, range, sign).into_iter().sum()
+        let spread = range.keyspace.and_then(|id| self.keyspaces.get(&id));
+        let penalty = spread.map_or(0.0, |spread| {
+            let each = 2.0 / self.total[0] + 0.5 * spread.range_bytes / self.total[1];
+            each * spread.change(load, sign)
+        });
+        self.changes(load, range, sign).into_iter().sum::<f64>() + penalty
     }
+}
+
+/// Returns the keyspaces that have several ranges, with no replica counted on any node.
+fn keyspaces(view: &ClusterView) -> BTreeMap<KeyspaceId, Spread> {
+    let mut keyspaces: BTreeMap<KeyspaceId, Vec<&Range>> = BTreeMap::new();
+    for range in view.ranges.values() {
+        if let Some(id) = range.keyspace {
+            keyspaces.entry(id).or_default().push(range);
+        }
+    }
+    let spread = |(id, ranges): (KeyspaceId, Vec<&Range>)| {
+        let replicas = ranges.iter().map(|range| range.voters().len()).sum();
+        let bytes: f64 = ranges.iter().map(|range| amounts(range)[1]).sum();
+        (id, Spread::new(view.nodes.len(), replicas, bytes / ranges.len() as f64))
+    };
+    keyspaces.into_iter().filter(|(_, ranges)| ranges.len() > 1).map(spread).collect()
 }
 
 /// Returns the zones to spread over (see [`Loads::zones`]), each with the part of its share by
@@ -213,7 +257,7 @@ fn zone_parts(view: &ClusterView) -> BTreeMap<&str, f64> {
     let all: Vec<Zone> = zones.values().copied().collect();
     let shares = zone_shares(&all, &wanted).into_iter().zip(&all);
     // A share may be rounded down by one unit.
-    let parts = shares.map(|(share, zone)| ((share + 1) as f64 / by_weight(zone)).min(1.0));
+    let parts = shares.map(|(share, zone)| (share + 1) as f64 / by_weight(zone));
     zones.keys().copied().zip(parts).collect()
 }
 
@@ -230,11 +274,11 @@ impl Load {
 
 /// Returns what a replica of `range` adds to a load.
 fn amounts(range: &Range) -> Amounts {
-    [1.0, range.bytes.unwrap_or_default() as f64]
+    [1.0, range.bytes.unwrap_or_default() as f64, f64::from(range.rate)]
 }
 
 pub(crate) fn sum(a: Amounts, b: Amounts) -> Amounts {
-    [a[0] + b[0], a[1] + b[1]]
+    from_fn(|measure| a[measure] + b[measure])
 }
 
 /// Returns the bytes that a new replica of a range with `data_bytes` needs, with what is written

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::vote::majority;
 use crate::{Membership, NodeState, RangeRecords, silence};
@@ -77,6 +77,13 @@ impl Node {
 /// A range, as published and as heard of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Range {
+    /// The keyspace with whose other ranges it is spread; `None` while that is being created.
+    pub keyspace: Option<KeyspaceId>,
+    /// Its requests per second in the recorded [`Traffic`](crate::Traffic).
+    pub rate: u32,
+    /// Whether an operator has placed one of its members. It then moves neither to spread its
+    /// keyspace nor because of requests.
+    pub is_pinned: bool,
     /// The number of replicas wanted; ignored for range 0, which follows the number of nodes.
     pub replicas_wanted: usize,
     /// The published copy of its membership.

@@ -28,8 +28,7 @@ pub fn leaders(placement: &Placement, healthy: &BTreeSet<NodeId>) -> BTreeMap<Ra
     let mut layout = Layout::preferred(placement, healthy);
     layout.even_out();
     layout.prefer();
-    let led = layout.ranges.iter().zip(&layout.leader);
-    led.map(|(range, leader)| (range.id, layout.nodes[range.candidates[*leader]])).collect()
+    layout.leaders().collect()
 }
 
 /// A range with the nodes that can lead it, most preferred first.
@@ -39,7 +38,8 @@ struct Candidates {
     candidates: Vec<usize>,
 }
 
-struct Layout {
+/// The leaders of some ranges. Nodes are given by their index among the healthy ones.
+pub(crate) struct Layout {
     nodes: Vec<NodeId>,
     ranges: Vec<Candidates>,
     /// By range: the index of the candidate that leads.
@@ -50,13 +50,13 @@ struct Layout {
 
 /// A possible move of a leadership: range `range` to its candidate `candidate`.
 #[derive(Clone, Copy)]
-struct Transfer {
+pub(crate) struct Transfer {
     range: usize,
     candidate: usize,
 }
 
 impl Layout {
-    fn preferred(placement: &Placement, healthy: &BTreeSet<NodeId>) -> Self {
+    pub fn preferred(placement: &Placement, healthy: &BTreeSet<NodeId>) -> Self {
         let nodes: Vec<NodeId> = healthy.iter().copied().collect();
         let mut led = vec![BTreeSet::new(); nodes.len()];
         let mut ranges = Vec::new();
@@ -71,6 +71,16 @@ impl Layout {
         Self { nodes, leader: vec![0; ranges.len()], ranges, led }
     }
 
+    pub fn leaders(&self) -> impl Iterator<Item = (RangeId, NodeId)> {
+        let led = self.ranges.iter().zip(&self.leader);
+        led.map(|(range, leader)| (range.id, self.nodes[range.candidates[*leader]]))
+    }
+
+    /// Returns the number of ranges that `node` leads.
+    pub fn load(&self, node: usize) -> usize {
+        self.led[node].len()
+    }
+
     fn node_of(&self, step: Transfer) -> usize {
         self.ranges[step.range].candidates[step.candidate]
     }
@@ -79,7 +89,7 @@ impl Layout {
         self.ranges[range].candidates[self.leader[range]]
     }
 
-    fn take(&mut self, step: Transfer) {
+    pub fn take(&mut self, step: Transfer) {
         let from = self.leader_of(step.range);
         self.led[from].remove(&step.range);
         self.leader[step.range] = step.candidate;
@@ -97,20 +107,29 @@ impl Layout {
     }
 
     /// Evens out the loads. Every path followed lowers the sum of squared loads, so the loop ends.
-    fn even_out(&mut self) {
+    pub fn even_out(&mut self) {
         loop {
             let mut by_load: Vec<usize> = (0..self.nodes.len()).collect();
             by_load.sort_by_key(|node| std::cmp::Reverse(self.led[*node].len()));
-            let Some(path) = by_load.into_iter().find_map(|node| self.path_to_idler(node)) else {
-                return;
-            };
+            let path_from = |node| self.paths_to_idlers(node, 2, 1).pop();
+            let Some((_, path)) = by_load.into_iter().find_map(path_from) else { return };
             path.into_iter().for_each(|step| self.take(step));
         }
     }
 
-    /// Returns a shortest path from `busy` to a node that leads at least two ranges less.
-    fn path_to_idler(&self, busy: usize) -> Option<Vec<Transfer>> {
-        let load = self.led[busy].len();
+    /// Returns the nearest `count` nodes that lead at least `less` ranges less than `busy`, each
+    /// with a shortest path to it.
+    pub fn paths_to_idlers(
+        &self,
+        busy: usize,
+        less: usize,
+        count: usize,
+    ) -> Vec<(usize, Vec<Transfer>)> {
+        let mut paths = Vec::new();
+        let is_idler = |node| self.load(node) + less <= self.load(busy);
+        if self.load(busy) < less || !(0..self.nodes.len()).any(is_idler) {
+            return paths;
+        }
         let mut reached: Vec<Option<Transfer>> = vec![None; self.nodes.len()];
         let mut open = VecDeque::from([busy]);
         while let Some(node) = open.pop_front() {
@@ -120,13 +139,16 @@ impl Layout {
                     continue;
                 }
                 reached[next] = Some(step);
-                if self.led[next].len() + 2 <= load {
-                    return Some(self.path_back(&reached, busy, next));
+                if is_idler(next) {
+                    paths.push((next, self.path_back(&reached, busy, next)));
+                }
+                if paths.len() == count {
+                    return paths;
                 }
                 open.push_back(next);
             }
         }
-        None
+        paths
     }
 
     /// The steps of the path from `start` to `end`, in reverse order.

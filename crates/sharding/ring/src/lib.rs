@@ -6,7 +6,8 @@
 //! above the average and ignores zones; skipping nodes on the walk corrects both.
 //!
 //! Owns: tokens ([`Ring`]), preferred replicas ([`Ring::place`]), what each zone should hold
-//! ([`zone_shares`]), leader targets ([`leaders`]), the moves between two placements ([`moves`]).
+//! ([`zone_shares`]), leader targets ([`leaders_by_keyspace`]), the moves between two placements
+//! ([`moves`]).
 //! Must never know: clocks, sockets, current leaders.
 //! Invariants:
 //! * The same input gives the same output on every machine: no float, no hash-map order.
@@ -16,6 +17,7 @@
 //! Source: Karger et al. 1997 (consistent hashing); Mirrokni, Thorup, Zadimoghaddam 2016 (bounded
 //! loads); Harvey et al. 2003 (optimal semi-matchings, for leaders).
 
+mod keyspaces;
 mod leaders;
 mod moves;
 mod ring;
@@ -25,6 +27,7 @@ use std::collections::BTreeMap;
 
 use holdfast_model::{NodeId, RangeId};
 
+pub use keyspaces::{Keyspaces, leaders_by_keyspace};
 pub use leaders::leaders;
 pub use moves::{Move, moves};
 pub use ring::{Ring, RingNode, TOKENS_PER_WEIGHT};

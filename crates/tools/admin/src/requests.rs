@@ -214,7 +214,7 @@ pub async fn status(address: &str, timeout: Duration) -> Result<v1::StatusRespon
 /// Returns the cluster of the node at `address`; `None` if it is unreachable or reports none. Needs
 /// no permission, and does not send the token.
 pub async fn cluster_at(address: &str, timeout: Duration) -> Option<ClusterId> {
-    let mut request = tonic::Request::new(v1::MapRequest {});
+    let mut request = tonic::Request::new(v1::MapRequest::default());
     request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(cluster_id::NO_CLUSTER));
     match connect(address, timeout).await.ok()?.map(request).await {
         Ok(map) => ClusterId::from_bytes(&map.get_ref().cluster_id),
@@ -232,7 +232,7 @@ pub async fn moves(address: &str, timeout: Duration) -> Result<v1::MovesResponse
 /// Returns the cluster map of the node at `address`.
 pub async fn map_of(address: &str, timeout: Duration) -> Result<ClusterMap> {
     let mut client = connect(address, timeout).await?;
-    map_in(address, client.map(within(timeout, v1::MapRequest {})).await)
+    map_in(address, client.map(within(timeout, v1::MapRequest::default())).await)
 }
 
 fn map_in(
@@ -280,7 +280,7 @@ pub async fn fetch_map(endpoints: &[String], timeout: Duration) -> Result<Fetche
 async fn fetch_from(address: &str, timeout: Duration) -> Result<FetchedMap> {
     let mut client = connect(address, timeout).await?;
     let end = tokio::time::Instant::now() + timeout;
-    let request = within(CONFIRM_TIMEOUT.min(timeout / 2), v1::MapRequest {});
+    let request = within(CONFIRM_TIMEOUT.min(timeout / 2), v1::MapRequest::default());
     let is_old = match client.current_map(request).await {
         Err(status) if status.code() != Code::Unauthenticated => {
             matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
@@ -288,7 +288,7 @@ async fn fetch_from(address: &str, timeout: Duration) -> Result<FetchedMap> {
         answer => return Ok(FetchedMap { map: map_in(address, answer)?, unconfirmed_by: None }),
     };
     let left = end.saturating_duration_since(tokio::time::Instant::now());
-    let map = map_in(address, client.map(within(left, v1::MapRequest {})).await)?;
+    let map = map_in(address, client.map(within(left, v1::MapRequest::default())).await)?;
     Ok(FetchedMap { map, unconfirmed_by: (!is_old).then(|| address.to_owned()) })
 }
 

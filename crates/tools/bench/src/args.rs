@@ -55,6 +55,9 @@ pub struct BenchArgs {
     /// 5000000].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub overwrites: Option<u64>,
+    /// Load the keys of `scale` in random order instead of ascending order.
+    #[arg(long)]
+    pub random_order: bool,
     /// Internal: run the echo server that the suite uses as its baseline.
     #[arg(long, hide = true, value_name = "ADDRESS")]
     pub serve_echo: Option<String>,

@@ -115,10 +115,12 @@ fn check(arguments: &BenchArgs) -> Result<()> {
     }
     let is_scaled = arguments.nodes.is_some()
         || arguments.cache_bytes.is_some()
-        || arguments.overwrites.is_some();
+        || arguments.overwrites.is_some()
+        || arguments.random_order;
     if is_scaled && arguments.workload != Workload::Scale {
         return Err(refused(
-            "--nodes, --cache-bytes and --overwrites apply only to `holdfast bench scale`",
+            "--nodes, --cache-bytes, --overwrites and --random-order apply only to \
+             `holdfast bench scale`",
         ));
     }
     if arguments.only.is_empty() || arguments.workload == Workload::Suite {
@@ -148,6 +150,7 @@ mod tests {
         assert!(check(&read("bench suite --keep-keys")).is_err());
         assert!(check(&read("bench scale --nodes 3 --cache-bytes 8GiB")).is_ok());
         assert!(check(&read("bench put --nodes 3")).is_err());
+        assert!(check(&read("bench put --random-order")).is_err());
         let units = read("bench put --seconds 2m --value-bytes 4KiB --key-bytes 32");
         assert_eq!((units.seconds, units.value_bytes, units.key_bytes), (120, 4096, 32));
     }

@@ -397,7 +397,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::WATCH_KEEPS_ITS_PLACE,
-        &or_simulations(replica("watches", "a_watch_that_has_ended_makes_room_for_another")),
+        &[gateway("watch_budget::tests", "closed_and_refused_watches_return_their_memory")],
     ),
     (
         d::POOL_REFUSAL_ENDS_REPLICA,

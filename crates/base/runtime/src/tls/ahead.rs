@@ -18,7 +18,7 @@ const READ_MAX: usize = 32 * 1024;
 /// left, since most connections are idle.
 #[derive(Debug)]
 pub(super) struct Ahead {
-    carrier: Carrier,
+    pub(super) carrier: Carrier,
     /// Bytes that were read and not asked for yet.
     bytes: Vec<u8>,
     /// The number of these that have been handed on since.

@@ -12,6 +12,7 @@ use super::ahead::Ahead;
 use super::keyring::Material;
 use super::open::Shown;
 use super::problems;
+use crate::carrier::Carrier;
 
 /// An encrypted connection. It fails once the certificate of its other end is no longer accepted.
 #[derive(Debug)]
@@ -26,6 +27,11 @@ pub(crate) struct Encrypted {
 impl Encrypted {
     pub(super) fn new(stream: TlsStream<Ahead>, shown: Option<Arc<Shown>>, own: &Material) -> Self {
         Self { stream, shown, own_problem: own.own_problem.clone() }
+    }
+
+    /// Returns the connection below the encryption.
+    pub(crate) fn carrier(&mut self) -> &mut Carrier {
+        &mut self.stream.get_mut().0.carrier
     }
 
     /// Returns the stream, if the other end may still use it.

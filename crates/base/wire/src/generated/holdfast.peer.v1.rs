@@ -653,6 +653,9 @@ pub struct NodeReport {
     /// Those of them that have so many such tables that splits and moves wait.
     #[prost(message, repeated, tag = "11")]
     pub rewrites: ::prost::alloc::vec::Vec<Rewrite>,
+    /// Its reactors, and the requests that it has served in the last minute; absent = unknown.
+    #[prost(message, optional, tag = "12")]
+    pub traffic: ::core::option::Option<super::super::system::v1::TrafficRecord>,
 }
 /// The rewrite of a replica's tables after a split.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -999,6 +1002,7 @@ pub struct Hello {
     pub from_node: u64,
     #[prost(uint64, tag = "3")]
     pub to_node: u64,
+    /// The lane. Each node serves it on this reactor, modulo the number of its reactors.
     #[prost(uint32, tag = "4")]
     pub from_reactor: u32,
     #[prost(uint32, tag = "5")]
@@ -1034,6 +1038,9 @@ pub mod hello {
         Replication = 1,
         Control = 2,
         Forward = 3,
+        /// Forwarded reads; large responses arrive in pieces. From cluster version 6 on.
+        /// A `session_end` with the ID of a read cancels it.
+        Read = 4,
     }
     impl Class {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1046,6 +1053,7 @@ pub mod hello {
                 Self::Replication => "CLASS_REPLICATION",
                 Self::Control => "CLASS_CONTROL",
                 Self::Forward => "CLASS_FORWARD",
+                Self::Read => "CLASS_READ",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1055,6 +1063,7 @@ pub mod hello {
                 "CLASS_REPLICATION" => Some(Self::Replication),
                 "CLASS_CONTROL" => Some(Self::Control),
                 "CLASS_FORWARD" => Some(Self::Forward),
+                "CLASS_READ" => Some(Self::Read),
                 _ => None,
             }
         }
@@ -1117,7 +1126,7 @@ pub mod message {
         /// The receiver does not host that replica, or could not serve the message.
         #[prost(message, tag = "30")]
         Refusal(super::Refusal),
-        /// A part of a request of a replication session that is too large for one frame.
+        /// A part of a large replication request, or of a large response to a read.
         #[prost(message, tag = "31")]
         Piece(super::Piece),
         /// From reactor to reactor: one heartbeat for all ranges that sleep. Older nodes do not answer.
@@ -2237,6 +2246,9 @@ pub struct ForwardWatchResponse {
     /// With an error: continue from this revision elsewhere; 0 = it cannot be continued.
     #[prost(uint64, tag = "4")]
     pub resume_revision: u64,
+    /// The last change of the cluster's users that the sender knows.
+    #[prost(uint64, tag = "6")]
+    pub users_revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FoundRequest {

@@ -232,6 +232,9 @@ pub struct ReplicaRecord {
     /// was dropped, and no entry will ever have it.
     #[prost(uint64, optional, tag = "5")]
     pub removed_at: ::core::option::Option<u64>,
+    /// Whether an operator has requested the move that created it. From cluster version 6 on.
+    #[prost(bool, tag = "6")]
+    pub is_pinned: bool,
 }
 /// Nested message and enum types in `ReplicaRecord`.
 pub mod replica_record {
@@ -274,6 +277,32 @@ pub mod replica_record {
                 _ => None,
             }
         }
+    }
+}
+/// `sys/traffic`: the load that replicas and leaders follow. From cluster version 6 on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficRecord {
+    /// The ranges that get requests.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<traffic_record::Range>,
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<traffic_record::Node>,
+}
+/// Nested message and enum types in `TrafficRecord`.
+pub mod traffic_record {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Range {
+        #[prost(uint64, tag = "1")]
+        pub id: u64,
+        #[prost(uint32, tag = "2")]
+        pub requests_per_s: u32,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Node {
+        #[prost(uint64, tag = "1")]
+        pub id: u64,
+        #[prost(uint32, tag = "2")]
+        pub reactors: u32,
     }
 }
 /// `sys/moves/<range>`: a planned change of the replicas of one range. From cluster version 3 on.

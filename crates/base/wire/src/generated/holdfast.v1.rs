@@ -2695,7 +2695,11 @@ pub struct KeyspaceLimits {
     pub bytes_per_second: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MapRequest {}
+pub struct MapRequest {
+    /// Allows `WatchMap` to send differences after its first message. Versions before 0.3.0 ignore it.
+    #[prost(bool, tag = "1")]
+    pub differences: bool,
+}
 /// The cluster map.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MapResponse {
@@ -2723,6 +2727,10 @@ pub struct MapResponse {
     /// rise among the nodes that a recovery has declared lost.
     #[prost(uint64, tag = "9")]
     pub recoveries: u64,
+    /// Whether this message has only the ranges that were added or changed since the previous one, and
+    /// their keyspaces. They replace those with the same IDs. Besides them, only `revision` changes.
+    #[prost(bool, tag = "10")]
+    pub difference: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
@@ -3890,9 +3898,10 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "CurrentMap"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the complete cluster map, first immediately and then after every change. If the node is
-        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
-        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
+        /// Streams the cluster map, first immediately and then after changes. Changes of leaders and
+        /// replicas are combined for up to a second. If the node is cut off from the system range
+        /// (range 0) for several seconds, its map may be out of date, so the stream fails with
+        /// `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
         pub async fn watch_map(
             &mut self,
             request: impl tonic::IntoRequest<super::MapRequest>,
@@ -4438,9 +4447,10 @@ pub mod cluster_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the complete cluster map, first immediately and then after every change. If the node is
-        /// cut off from the system range (range 0) for several seconds, its map may be out of date, so the
-        /// stream fails with `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
+        /// Streams the cluster map, first immediately and then after changes. Changes of leaders and
+        /// replicas are combined for up to a second. If the node is cut off from the system range
+        /// (range 0) for several seconds, its map may be out of date, so the stream fails with
+        /// `ERROR_CODE_NO_QUORUM`. Reconnect to another node.
         async fn watch_map(
             &self,
             request: tonic::Request<super::MapRequest>,

@@ -732,6 +732,32 @@ fn a_range_with_transactions_on_untagged_keys_splits_by_itself() {
 }
 
 #[test]
+fn a_small_keyspace_spreads_over_six_nodes_and_then_stays() {
+    play(Options { nodes: 6, ..light() }, |stage| {
+        create_side(stage, 64, |admin| admin)?;
+        stage.ask(async |client| {
+            let eight = SplitChanges { ranges: Some(8), ..SplitChanges::default() };
+            let admin = client.cluster();
+            let altered =
+                admin.alter_keyspace_with_splits(KEYSPACE, KeyspaceChanges::default(), eight);
+            altered.await.unwrap();
+        })?;
+        stage.wait(45 * SECOND)?;
+        let map = stage.map();
+        let ranges = map.ranges_of(KEYSPACE).unwrap();
+        for node in map.nodes.keys() {
+            let replicas = ranges.iter().flat_map(|range| &range.replicas);
+            let held = replicas.filter(|replica| replica.node == *node).count();
+            let led = ranges.iter().filter(|range| range.leader == Some(*node)).count();
+            assert!((3..=5).contains(&held) && led <= 2, "{node} has {held} and leads {led}");
+        }
+        stage.wait(12 * SECOND)?;
+        assert_eq!(stage.map().ranges, map.ranges);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_range_splits_and_spreads_by_itself_when_three_nodes_grow_to_five() {
     play(Options { spares: 2, ..light() }, |stage| {
         // A quarter of this size is large enough to split for other nodes.

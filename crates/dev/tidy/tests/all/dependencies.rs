@@ -125,7 +125,7 @@ fn reaches_defects(package: &Package, name: &str) -> bool {
 #[test]
 fn no_verb_builds_what_is_shipped_with_seeded_defects() {
     let mut found = Vec::new();
-    let scripts = ["Makefile", "tests/run", ".ci/run", "tests/lib.sh", "deploy/build"];
+    let scripts = ["Makefile", "tests/run", ".ci/run", "tests/lib.sh", "bench/profile/guided"];
     for script in scripts {
         let text = std::fs::read_to_string(root().join(script)).expect("the script is there");
         let asks = |line: &&str| line.contains("--features") || line.contains("--all-features");

@@ -61,7 +61,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
         "tonic",
         &[
             "wire", "runtime", "client", "access", "terminal", "gateway", "grpc", "node", "etcd",
-            "console", "admin", "migrate", "bench", "cli", "testkit", "tests",
+            "console", "admin", "migrate", "bench", "cli", "testkit", "tests", "etcdload",
         ],
     ),
     ("tonic-prost-build", &["codegen"]),
@@ -86,6 +86,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
             "tests",
             "testkit",
             "benchpage",
+            "etcdload",
         ],
     ),
     ("tokio-rustls", &["runtime"]),

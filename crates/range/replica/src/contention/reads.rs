@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use holdfast_env::{defect, sometimes};
 use holdfast_kv::{Claims, ReadPoint, TxnPart};
-use holdfast_runtime::{BoxFuture, Deadline, stall_point};
+use holdfast_runtime::{BoxFuture, Deadline, spawn, stall_point};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::waiter::{Interruption, Waiter};
 use crate::error::ReadError;
@@ -40,10 +42,22 @@ impl Replica {
         deadline: Deadline,
         waited: &'a mut Duration,
     ) -> BoxFuture<'a, Result<ReadPoint, ReadError>> {
+        let replica = self.clone();
+        let mut wait: BoxFuture<'static, _> = Box::pin(async move {
+            let mut waiter = Waiter::new(&replica.inner, deadline);
+            let point = replica.await_claims(&mut waiter, Arc::new(claims), mode).await;
+            (point, waiter.waited)
+        });
         Box::pin(async move {
-            let mut waiter = Waiter::new(&self.inner, deadline);
-            let point = self.await_claims(&mut waiter, Arc::new(claims), mode).await;
-            *waited = waiter.waited;
+            let (point, duration) = match poll_immediate(&mut wait).await {
+                Some(done) => done,
+                // A forwarded read is not polled while its stream is congested. Without a task of
+                // its own, it would keep its turn and block the writes behind it.
+                None => {
+                    AbortOnDropHandle::new(spawn(wait)).await.map_err(|_| ReadError::Stopped)?
+                }
+            };
+            *waited = duration;
             point
         })
     }

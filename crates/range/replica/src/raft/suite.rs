@@ -41,8 +41,7 @@ use crate::split::seed::{Seeder, Seeding};
 
 const GROUP: GroupId = GroupId { range: RangeId(1), replica: ReplicaId(1000) };
 
-const WATCHES: WatchLimits =
-    WatchLimits { watches_max: 1, buffer_bytes_max: 4096, total_bytes_max: 4096 };
+const WATCHES: WatchLimits = WatchLimits { buffer_bytes_max: 4096, total_bytes_max: 4096 };
 
 /// Keeps a journal's writer thread running.
 pub(super) struct Guard {

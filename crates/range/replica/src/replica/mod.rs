@@ -156,7 +156,7 @@ impl Replica {
     ///
     /// # Errors
     /// [`WatchError::Compacted`] if `filter.from` is compacted, [`WatchError::Suspended`],
-    /// [`WatchError::TooMany`], [`WatchError::Stopped`].
+    /// [`WatchError::Stopped`].
     pub fn watch(&self, filter: WatchFilter) -> std::result::Result<WatchStream, WatchError> {
         let inner = &self.inner;
         inner.progress.hub.watch(inner.reader.clone(), inner.pool.clone(), filter)

@@ -309,7 +309,6 @@ fn new_progress(
 ) -> Arc<Progress> {
     let is_tiny = holdfast_env::buggify::is_chosen(holdfast_env::buggify::Variant::TinyWatchBuffer);
     let limits = WatchLimits {
-        watches_max: options.watches_max,
         buffer_bytes_max: if is_tiny { 0 } else { options.watch_buffer_bytes },
         total_bytes_max: options.watch_total_bytes,
     };

@@ -116,6 +116,21 @@ async fn writes_wait_outside_the_log_and_continue_in_order_of_arrival() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_that_is_not_polled_does_not_block_the_writes_behind_it() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let claims = Claims::reading(&[Bytes::from("a")], &[]);
+    let mut waited = Duration::ZERO;
+    let mut read = leader.replica.unclaimed_point(claims, ClaimWait::All, deadline(), &mut waited);
+    assert!(futures_util::future::poll_immediate(&mut read).await.is_none());
+    let write = queue(leader, put("a", "later")).await;
+    let finished = cluster.propose(&finish(5, Some(true))).await;
+    write.await.unwrap().unwrap();
+    assert!(read.await.unwrap().revision >= finished.point.revision);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn batch_keeps_its_order_per_key_and_times_out_per_item() {
     let cluster = claimed().await;
     let leader = cluster.leader().await;

@@ -1,12 +1,10 @@
 //! A range that may split accepts as much as eight that may not.
 
-use std::ops::Bound;
-
 use futures_util::FutureExt;
 use holdfast_kv::Command;
 use holdfast_kv::command::{APPLY_VERSION, Configure};
 use holdfast_model::{History, KeyspaceId, LeaseId, RangeEpoch, Span};
-use holdfast_replica::{ReadLevel, ReadRequest, WatchFilter};
+use holdfast_replica::{ReadLevel, ReadRequest};
 
 use crate::cluster::{Cluster, RANGE, deadline, put};
 
@@ -29,21 +27,18 @@ async fn start(may_split: bool) -> Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn range_that_may_split_has_the_watches_and_queues_of_eight() {
+async fn range_that_may_split_has_the_queues_of_eight() {
     for (may_split, factor) in [(false, 1), (true, 8)] {
         let cluster = start(may_split).await;
         let replica = &cluster.leader().await.replica;
-        let watch = |_| replica.watch(WatchFilter::range(Bound::Unbounded, Bound::Unbounded)).ok();
-        let watches: Vec<_> = (0..TRIES).map_while(watch).collect();
         let write = put("key", "value");
         let read = ReadRequest::new(ReadLevel::Linearizable, deadline());
         let accepted = [
-            watches.len(),
             queued(|| replica.propose(&write, deadline())),
             queued(|| replica.read(&read)),
             queued(|| replica.renew(vec![LeaseId(1)], deadline())),
         ];
-        assert_eq!(accepted, [10_000, 4_096, 16_384, 10_000].map(|limit| limit * factor));
+        assert_eq!(accepted, [4_096, 16_384, 10_000].map(|limit| limit * factor));
     }
 }
 

@@ -40,8 +40,7 @@ impl Range {
             EngineOptions::default(),
         );
         let machine = StateMachine::open(Arc::new(engine.unwrap())).unwrap();
-        let limits =
-            WatchLimits { watches_max: 9, buffer_bytes_max: 1 << 20, total_bytes_max: 1 << 20 };
+        let limits = WatchLimits { buffer_bytes_max: 1 << 20, total_bytes_max: 1 << 20 };
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(limits, history, machine.reader().point());
         let mut range = Self { machine, hub };

@@ -53,8 +53,7 @@ impl Busy {
     const READ: Duration = Duration::from_secs(1);
 
     fn new(reader: &Reader) -> Self {
-        let limits =
-            WatchLimits { watches_max: 20, buffer_bytes_max: 1 << 20, total_bytes_max: 1 << 20 };
+        let limits = WatchLimits { buffer_bytes_max: 1 << 20, total_bytes_max: 1 << 20 };
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(limits, history, reader.point());
         let pool = Workers::Tasks(Arc::new(|| Self::READ)).pool("reads", 4, 16).unwrap();
@@ -316,7 +315,6 @@ async fn a_thousand_watchers_that_never_read_hold_bounded_memory_while_100_mb_ar
             _ => WatchFilter::key(format!("k{}", i % 16).into()),
         };
         let mut watch = leader.replica.watch(filter).unwrap();
-        // Makes the watch live: one that was never read buffers nothing.
         watch.request_progress();
         assert!(matches!(next(&mut watch).await, HubItem::Progress(_)));
         watches.push(watch);
@@ -629,18 +627,11 @@ async fn a_watch_before_the_compacted_revision_is_refused_with_the_oldest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_that_has_ended_makes_room_for_another() {
-    const MOST: usize = 3;
-    let cluster = Cluster::start_tuned(1, |options| options.watches_max = MOST).await;
-    let leader = cluster.leader().await;
-    for round in 0..3 {
-        let begin = || leader.replica.watch(everything());
-        let mut watches: Vec<_> = (0..MOST).map(|_| begin().unwrap()).collect();
-        let refused = begin().map(drop);
-        assert_eq!(refused, Err(WatchError::TooMany { limit: MOST }), "round {round}");
-        watches[0].request_progress();
-        assert!(matches!(next(&mut watches[0]).await, HubItem::Progress(_)), "it is live");
-    }
+async fn watch_from_now_needs_no_history_if_a_write_precedes_its_first_poll() {
+    let cluster = Cluster::start(1).await;
+    let mut watch = cluster.leader().await.replica.watch(everything()).unwrap();
+    cluster.put("k", "v").await;
+    assert!(matches!(watch.next_ready(), Some(HubItem::Events(_))));
 }
 
 #[tokio::test(start_paused = true)]

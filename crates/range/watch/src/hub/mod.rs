@@ -14,28 +14,28 @@
 //!   held up by those that are not. Events that several watches wait for are stored once.
 //! * Large revisions that wait take a bounded part of the node's memory. If it has no more room for
 //!   them, their long values are read when their watch is next.
+//! * A write touches only the watches of its keys. All others progress with the hub's own point.
 //! * Progress never runs ahead of delivered events.
 //! * What is read for a watch is not lost if its caller stops waiting and asks again.
 
+mod feed;
+mod index;
 mod lock_waiters;
 mod stream;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
 use holdfast_kv::{Event, LockGrant, ReadPoint, RevisionEvents};
 use holdfast_model::Revision;
-use tokio::sync::mpsc;
 
 use crate::error::WatchError;
-use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
 use crate::outline::Outline;
-use crate::shared::{ByKey, Share, SharedRevision};
+use crate::shared::{ByKey, SharedRevision};
+use index::Index;
 use lock_waiters::LockWaiters;
 
 pub use lock_waiters::LockWaiter;
@@ -72,13 +72,15 @@ enum Waiting {
 
 /// All watches of one replica.
 pub struct Hub {
-    /// A lock, since watches begin on other threads than the one that applies; held for map
-    /// operations and non-blocking sends only.
+    /// A lock, since watches begin on other threads than the one that applies; held only for
+    /// operations on the index and the buffers.
     state: Mutex<HubState>,
     limits: WatchLimits,
     history: Arc<ReplicaHistory>,
     /// Bytes in all buffers.
     buffered: Arc<AtomicUsize>,
+    /// Items in all buffers.
+    items: Arc<AtomicUsize>,
     /// Whether the last changes were for many watches.
     wakes_many: AtomicBool,
 }
@@ -86,8 +88,6 @@ pub struct Hub {
 /// Limits for the watches of one replica.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
-    /// Number of watches, before the range's [factor](holdfast_kv::RangeConfig::limit_factor).
-    pub watches_max: usize,
     /// Events buffered for one watch, bytes; the last revision may exceed it.
     pub buffer_bytes_max: usize,
     /// Events buffered for all watches, bytes.
@@ -96,11 +96,7 @@ pub struct WatchLimits {
 
 #[derive(Default)]
 struct HubState {
-    live: BTreeMap<u64, Live>,
-    /// Live watches on a single key, by key.
-    by_key: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// All other live watches.
-    ranges: BTreeSet<u64>,
+    live: Index,
     next_id: u64,
     watches: usize,
     /// Everything up to here was published.
@@ -109,50 +105,13 @@ struct HubState {
     lock_waiters: LockWaiters,
 }
 
-struct Live {
-    filter: Arc<WatchFilter>,
-    /// Revisions below this one were delivered from history.
-    from: Revision,
-    items: mpsc::Sender<Waiting>,
-    buffered: Arc<AtomicUsize>,
-    /// Set when live delivery ends: everything up to this revision is in the buffer.
-    complete_to: Arc<AtomicU64>,
-}
-
-impl HubState {
-    /// Ends live delivery for a watch whose buffer holds all of its events up to `complete_to`.
-    fn remove_live(&mut self, id: u64, complete_to: Revision) {
-        let Some(live) = self.live.remove(&id) else { return };
-        live.complete_to.store(complete_to.0, Ordering::Release);
-        match live.filter.single_key() {
-            Some(key) => {
-                if let Some(ids) = self.by_key.get_mut(key) {
-                    ids.remove(&id);
-                    if ids.is_empty() {
-                        self.by_key.remove(key);
-                    }
-                }
-            }
-            None => drop(self.ranges.remove(&id)),
-        }
-    }
-
-    fn interested(&self, events: &[Event]) -> Vec<u64> {
-        let by_key = events.iter().filter_map(|e| self.by_key.get(&e.entry.key)).flatten();
-        let mut ids: Vec<_> = self.ranges.iter().chain(by_key).copied().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
-    }
-}
-
 impl Hub {
     /// Has no watches yet; everything up to `point` counts as published.
     pub fn new(limits: WatchLimits, history: ReplicaHistory, point: ReadPoint) -> Arc<Self> {
         let state = Mutex::new(HubState { point, ..HubState::default() });
         let (history, buffered, wakes_many) =
             (Arc::new(history), Arc::default(), AtomicBool::default());
-        Arc::new(Self { state, limits, history, buffered, wakes_many })
+        Arc::new(Self { state, limits, history, buffered, items: Arc::default(), wakes_many })
     }
 
     /// Bytes of events that wait for their watchers.
@@ -176,7 +135,7 @@ impl Hub {
     pub fn publish(&self, events: &[Event], grants: Vec<LockGrant>, point: ReadPoint) {
         let mut state = self.state.lock();
         let mut reached = 0;
-        if !state.live.is_empty() {
+        if state.live.count() > 0 {
             for (number, events) in Event::by_revision(events) {
                 reached += self.deliver(&mut state, number, events);
             }
@@ -188,43 +147,37 @@ impl Hub {
 
     /// Adds a revision to the buffers of the watches that want it; returns their number.
     fn deliver(&self, state: &mut HubState, number: Revision, events: &[Event]) -> usize {
-        let interested = state.interested(events);
+        let mut interested = Vec::new();
+        if let [event] = events {
+            state.live.find(&[&event.entry.key], &mut interested);
+        } else {
+            let mut keys: Vec<_> = events.iter().map(|event| &*event.entry.key).collect();
+            keys.sort_unstable();
+            state.live.find(&keys, &mut interested);
+        }
+        interested.retain(|feed| number >= feed.from);
         if interested.is_empty() {
             return 0;
         }
-        let mut live = interested.iter().filter_map(|id| state.live.get(id));
-        let previous = live.any(|live| live.filter.previous);
+        let previous = interested.iter().any(|feed| feed.filter.previous);
         let room = self.history.live_room();
         let revision = SharedRevision::detached(number, events, previous, &self.buffered, room);
         let by_key = ByKey::new(&revision);
-        let before_it = Revision(number.0 - 1);
         let mut reached = 0;
-        for id in interested {
-            let Some(live) = state.live.get(&id).filter(|live| number >= live.from) else {
-                continue;
-            };
-            let Some(Share { revision, bytes }) = by_key.share(&live.filter) else { continue };
-            let before = live.buffered.load(Ordering::Acquire);
-            // The revision itself does not count against the watch's bound: otherwise a removal of
-            // many keys would end live delivery for every watch that has anything in its buffer,
-            // and each of them would read it again. The total already includes the shared copy.
-            let fits = before <= self.limits.buffer_bytes_max
-                && self.buffered_bytes() <= self.limits.total_bytes_max;
-            if before != 0 && !fits {
-                if defect!(WATCH_LOSES_WHEN_FULL) {
-                    continue;
-                }
-                state.remove_live(id, before_it);
-                continue;
-            }
-            // Added before the item can be received, because the receiver subtracts it.
-            live.buffered.fetch_add(bytes, Ordering::AcqRel);
-            if live.items.try_send(Waiting::Shared(revision, bytes)).is_ok() {
+        let mut full = Vec::new();
+        for feed in interested {
+            let Some(share) = by_key.share(&feed.filter) else { continue };
+            // The total already includes the shared copy.
+            let fits = self.buffered_bytes() <= self.limits.total_bytes_max;
+            if feed.offer(share, if fits { self.limits.buffer_bytes_max } else { 0 }) {
                 reached += 1;
-            } else {
-                live.buffered.fetch_sub(bytes, Ordering::AcqRel);
-                state.remove_live(id, before_it);
+            } else if !defect!(WATCH_LOSES_WHEN_FULL) {
+                full.push(feed.clone());
             }
+        }
+        for feed in full {
+            state.live.remove(&feed);
+            feed.close(Revision(number.0 - 1));
         }
         reached
     }
@@ -235,11 +188,8 @@ impl Hub {
         let mut state = self.state.lock();
         // Every live watch is complete up to here, even one that had no event for long. It must not
         // go on from its last event: the history after that may be compacted.
-        let complete_to = state.point.revision.0;
-        let ended = std::mem::take(&mut state.live);
-        ended.values().for_each(|live| live.complete_to.store(complete_to, Ordering::Release));
-        state.by_key.clear();
-        state.ranges.clear();
+        let complete_to = state.point.revision;
+        state.live.drain(&|feed| feed.close(complete_to));
         state.point = point;
         // Callers that wait for a lock look at its state again.
         state.lock_waiters = LockWaiters::default();

@@ -4,23 +4,20 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 
 use holdfast_env::defect;
 use holdfast_kv::{Reader, RevisionEvents};
 use holdfast_model::{RangeEpoch, Revision};
 use holdfast_runtime::{BoxFuture, Pool};
-use tokio::sync::mpsc;
 
-use super::{Hub, HubItem, Live, Waiting};
+use super::feed::Feed;
+use super::{Hub, HubItem, HubState, Waiting};
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
 use crate::outline::{Outline, fill_previous};
 
-/// Items that may wait in one watch's buffer, in addition to the bound in bytes.
-const BUFFER_ITEMS_MAX: usize = 4_096;
 /// History read at a time for one watch, bytes: its share of what all watches may hold, within
 /// these bounds.
 const HISTORY_BYTES_MIN: usize = 4 << 10;
@@ -34,7 +31,7 @@ const CUT_HERE_EVENTS_MAX: usize = 1_000;
 enum Mode {
     /// Reading past revisions.
     History(History),
-    Live(LiveFeed),
+    Live(Arc<Feed>),
 }
 
 /// A part of history: the revisions read and not delivered yet, and the last one it covers.
@@ -42,14 +39,6 @@ enum Mode {
 struct History {
     revisions: VecDeque<Outline>,
     complete_to: Revision,
-}
-
-struct LiveFeed {
-    id: u64,
-    items: mpsc::Receiver<Waiting>,
-    buffered: Arc<AtomicUsize>,
-    /// Once `items` has ended: the revision up to which they were complete.
-    complete_to: Arc<AtomicU64>,
 }
 
 /// The access of one watch to what is not in memory.
@@ -107,11 +96,6 @@ impl Hub {
         if reader.is_suspended() {
             return Err(WatchError::Suspended);
         }
-        let limit = self.limits.watches_max.saturating_mul(reader.limit_factor());
-        if state.watches >= limit {
-            holdfast_env::sometimes!(WATCH_REFUSED);
-            return Err(WatchError::TooMany { limit });
-        }
         let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
         let oldest = reader.compacted();
         if next.0 < oldest.0 {
@@ -119,12 +103,13 @@ impl Hub {
             return Err(WatchError::Compacted { oldest });
         }
         state.watches += 1;
-        drop(state);
-        let history = self.history.clone();
         let filter = Arc::new(filter);
-        let source = Source { history, reader, pool, filter };
+        // At once: after the next write, it would have to read history first.
+        let feed = self.go_live(&mut state, &filter, next, false);
+        drop(state);
+        let mode = feed.map_or_else(|| Mode::History(History::default()), Mode::Live);
+        let source = Source { history: self.history.clone(), reader, pool, filter };
         let hub = self.clone();
-        let mode = Mode::History(History::default());
         let (progress, ended) = (false, false);
         Ok(WatchStream { hub, source, next, mode, reading: None, progress, ended })
     }
@@ -133,37 +118,22 @@ impl Hub {
     /// history to read first.
     fn go_live(
         &self,
+        state: &mut HubState,
         filter: &Arc<WatchFilter>,
         next: Revision,
         progress: bool,
-    ) -> Option<LiveFeed> {
-        let mut state = self.state.lock();
+    ) -> Option<Arc<Feed>> {
         if state.stopped || next <= state.point.revision {
             return None;
         }
-        let (items, receiver) = mpsc::channel(BUFFER_ITEMS_MAX);
-        let buffered = Arc::new(AtomicUsize::new(0));
-        let id = state.next_id;
+        let feed = Feed::new(state.next_id, filter.clone(), next, self.items.clone());
         state.next_id += 1;
-        match filter.single_key() {
-            Some(key) => drop(state.by_key.entry(key.clone()).or_default().insert(id)),
-            None => drop(state.ranges.insert(id)),
-        }
         if progress {
-            // The buffer is empty, so there is room.
-            let _ = items.try_send(Waiting::Item(HubItem::Progress(state.point)));
+            feed.report(state.point);
         }
-        let complete_to = Arc::new(AtomicU64::new(0));
-        let feed = LiveFeed {
-            id,
-            items: receiver,
-            buffered: buffered.clone(),
-            complete_to: complete_to.clone(),
-        };
-        let filter = filter.clone();
-        state.live.insert(id, Live { filter, from: next, items, buffered, complete_to });
-        assert!(state.live.len() <= state.watches, "every buffer belongs to a counted watch");
-        if state.live.len() == state.watches {
+        state.live.insert(feed.clone());
+        assert!(state.live.count() <= state.watches, "every buffer belongs to a counted watch");
+        if state.live.count() == state.watches {
             self.history.forget();
         }
         Some(feed)
@@ -171,17 +141,10 @@ impl Hub {
 
     /// Returns the first revision that was not published to a live watch; 0 if something waits in
     /// its buffer.
-    fn next_of(&self, feed: &LiveFeed) -> Revision {
+    fn next_of(&self, feed: &Feed) -> Revision {
         // While it is locked, nothing is added to the buffer.
         let state = self.state.lock();
-        if !feed.items.is_empty() {
-            return Revision(0);
-        }
-        let complete_to = match state.live.contains_key(&feed.id) {
-            true => state.point.revision.0,
-            false => feed.complete_to.load(Ordering::Acquire),
-        };
-        Revision(complete_to + 1)
+        Revision(feed.taken_to(state.point.revision).map_or(0, |taken| taken.0 + 1))
     }
 
     /// Returns how much history one watch may hold, bytes.
@@ -190,10 +153,10 @@ impl Hub {
         share.clamp(HISTORY_BYTES_MIN, HISTORY_BYTES_MAX)
     }
 
-    fn progress(&self, id: u64) -> bool {
+    fn progress(&self, feed: &Feed) -> bool {
+        // While it is locked, no later event can get ahead of the report.
         let state = self.state.lock();
-        let progress = Waiting::Item(HubItem::Progress(state.point));
-        state.live.get(&id).is_some_and(|live| live.items.try_send(progress).is_ok())
+        feed.report(state.point)
     }
 }
 
@@ -270,7 +233,7 @@ impl WatchStream {
     /// Requests a [`HubItem::Progress`], which is delivered once all events up to now are.
     pub fn request_progress(&mut self) {
         match &self.mode {
-            Mode::Live(feed) if self.hub.progress(feed.id) => {}
+            Mode::Live(feed) if self.hub.progress(feed) => {}
             _ => self.progress = true,
         }
     }
@@ -314,16 +277,10 @@ impl WatchStream {
     fn poll_in_memory(&mut self, context: &mut Context<'_>) -> Poll<Option<HubItem>> {
         while !self.ended && self.reading.is_none() {
             let waiting = match &mut self.mode {
-                Mode::Live(feed) => match ready!(feed.items.poll_recv(context)) {
-                    Some(waiting) => {
-                        if let Waiting::Shared(_, bytes) = &waiting {
-                            feed.buffered.fetch_sub(*bytes, Ordering::AcqRel);
-                        }
-                        waiting
-                    }
-                    None => {
-                        let complete_to = feed.complete_to.load(Ordering::Acquire);
-                        self.next = self.next.max(Revision(complete_to + 1));
+                Mode::Live(feed) => match ready!(feed.poll_take(context)) {
+                    Ok(waiting) => waiting,
+                    Err(complete_to) => {
+                        self.next = self.next.max(Revision(complete_to.0 + 1));
                         if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
                             self.next = self.source.filter.from.unwrap_or(Revision(1));
                         }
@@ -374,7 +331,9 @@ impl WatchStream {
 
     /// Switches to live events, or leaves the next part of history to `reading`.
     fn advance(&mut self) -> Result<(), WatchError> {
-        if let Some(feed) = self.hub.go_live(&self.source.filter, self.next, self.progress) {
+        let filter = &self.source.filter;
+        let feed = self.hub.go_live(&mut self.hub.state.lock(), filter, self.next, self.progress);
+        if let Some(feed) = feed {
             self.progress = false;
             self.mode = Mode::Live(feed);
         }
@@ -520,13 +479,11 @@ impl Source {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         let mut state = self.hub.state.lock();
-        if !defect!(WATCH_KEEPS_ITS_PLACE) {
-            state.watches -= 1;
-        }
+        state.watches -= 1;
         if let Mode::Live(feed) = &self.mode {
-            state.remove_live(feed.id, Revision(0));
+            state.live.remove(feed);
         }
-        if state.live.len() == state.watches {
+        if state.live.count() == state.watches {
             self.hub.history.forget();
         }
     }

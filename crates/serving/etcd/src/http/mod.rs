@@ -60,19 +60,17 @@ struct Arrived {
     routes: Routes,
 }
 
-/// Translator between JSON and the API's messages. Clones share its thread.
+/// Translator between JSON and the API's messages. Clones share its threads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Translator {
-    /// The thread that translates, started by the first request in JSON: translation may take long,
+    /// The threads that translate, started by the first request in JSON: translation may take long,
     /// and neither the health pages nor the replicas must wait for it.
     thread: Arc<OnceLock<Reactors>>,
 }
 
 impl Translator {
     fn thread(&self) -> &Reactors {
-        // If no thread can be started, the one that receives the request translates it.
-        let start = || Reactors::start("json", 1).unwrap_or_else(|_| Reactors::current(1));
-        self.thread.get_or_init(start)
+        self.thread.get_or_init(|| Reactors::start_or_current("json"))
     }
 }
 
@@ -261,7 +259,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
         drop((body, arrival));
         json::ask(routes, method, request, head.extensions.get().cloned()).await
     };
-    let thread = pages.translator.thread().handle(0);
+    let thread = pages.translator.thread().next_handle();
     let mut serving = Serving(spawn_on(thread, contain(Box::pin(asked))));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,

@@ -48,7 +48,10 @@ pub(super) fn happened(
     watch_id: i64,
     revisions: Vec<RevisionEvents>,
 ) -> WatchResponse {
-    let events = revisions.into_iter().flat_map(|revision| revision.events).map(event).collect();
+    let mut events = Vec::with_capacity(revisions.iter().map(|one| one.events.len()).sum());
+    for revision in revisions {
+        events.extend(revision.events.into_iter().map(event));
+    }
     WatchResponse { header: Some(header), watch_id, events, ..WatchResponse::default() }
 }
 
@@ -70,9 +73,8 @@ fn event(change: Change) -> Event {
 }
 
 /// Splits an answer into pieces that are each smaller than `bytes_max`, or hold one event.
-pub(super) fn fragments(answer: WatchResponse, bytes_max: Option<usize>) -> Vec<WatchResponse> {
-    let limit = bytes_max.unwrap_or(usize::MAX);
-    if answer.events.len() < 2 || answer.encoded_len() < limit {
+pub(super) fn fragments(answer: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
+    if answer.events.len() < 2 || answer.encoded_len() < bytes_max {
         return vec![answer];
     }
     let WatchResponse { events, .. } = answer;
@@ -83,7 +85,7 @@ pub(super) fn fragments(answer: WatchResponse, bytes_max: Option<usize>) -> Vec<
     for event in events {
         let event_bytes = field_bytes(event.encoded_len());
         let is_first = pieces.last().is_none_or(|piece| piece.events.is_empty());
-        if !is_first && weight + event_bytes >= limit {
+        if !is_first && weight + event_bytes >= bytes_max {
             pieces.push(frame.clone());
             weight = empty;
         }
@@ -139,7 +141,7 @@ mod tests {
     #[test]
     fn pieces_hold_every_event_once_and_all_but_the_last_say_that_more_comes() {
         let whole = answer(&[40, 40, 500, 10, 10, 10, 60]);
-        let pieces = fragments(whole.clone(), Some(120));
+        let pieces = fragments(whole.clone(), 120);
         assert!(pieces.len() > 2);
         let (last, before) = pieces.split_last().unwrap();
         assert!(!last.fragment && before.iter().all(|piece| piece.fragment));
@@ -152,10 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn without_a_bound_or_below_it_an_answer_stays_whole() {
-        for bytes_max in [None, Some(4096)] {
-            assert_eq!(fragments(answer(&[9; 20]), bytes_max), [answer(&[9; 20])]);
-        }
-        assert_eq!(fragments(answer(&[500]), Some(100)).len(), 1);
+    fn short_response_and_single_event_stay_whole() {
+        assert_eq!(fragments(answer(&[9; 20]), 4096), [answer(&[9; 20])]);
+        assert_eq!(fragments(answer(&[500]), 100).len(), 1);
     }
 }

@@ -7,6 +7,7 @@
 //! * The answer that a watch was created precedes all others about it, and none follows the answer
 //!   that it has ended.
 //! * Watches are reported as created in the order in which they were requested.
+//! * A watch that is refused gets the reason in its creation response.
 //! * A progress notification for all watches of a stream is not ahead of any event of any of them.
 //!
 //! If only this node can no longer serve a watch, the whole stream ends instead: clients open
@@ -15,8 +16,12 @@
 mod answer;
 mod open;
 mod progress;
+mod woken;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, pending};
@@ -29,17 +34,22 @@ use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_server,
 };
+use tokio::sync::watch;
+use tokio::task::coop::has_budget_remaining;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use crate::Answers;
-use crate::call::{Failure, KeyspaceCall, Service};
+use crate::call::{Failure, KeyspaceCall, Service, VERSION_HEADER};
 use crate::http::Translated;
 use answer::{ended, fragments, happened, refused};
 use open::{Given, OpenWatch, Opened, RequestedWatch, open};
 use progress::Round;
+use woken::Woken;
 
-/// Maximum number of watches on a stream. etcd has no limit.
-const WATCHES_MAX: usize = 10_000;
+/// Items that are sent in a row before the stream checks for requests again.
+const ITEMS_IN_A_ROW_MAX: usize = 64;
+/// Watches that are polled without finding an item before the stream lets other tasks run.
+const EMPTY_POLLS_MAX: usize = 1_024;
 /// The id in a request that leaves the choice of the watch id to the server.
 const AUTOMATIC_ID: i64 = 0;
 
@@ -61,6 +71,7 @@ impl watch_server::Watch for Service {
             service: self.clone(),
             asked: asked.clone(),
             is_json: request.extensions().get::<Translated>().is_some(),
+            drops_reasons: request.metadata().contains_key(VERSION_HEADER),
             requests: Some(SelectAll::from_iter([request.into_inner()])),
             opening: None,
             said: VecDeque::new(),
@@ -69,7 +80,9 @@ impl watch_server::Watch for Service {
             watches: BTreeMap::new(),
             has_begun: false,
             ending: None,
-            items: SelectAll::new(),
+            woken: Arc::default(),
+            items_in_a_row: 0,
+            ask: watch::Sender::new(0),
             next_id: 0,
             round: None,
             beat: interval(self.progress_notify_interval()),
@@ -89,6 +102,9 @@ struct Multiplexer {
     service: Service,
     asked: KeyspaceCall,
     is_json: bool,
+    /// Whether this is etcd's Go client. If an open watch is canceled for another reason than
+    /// compaction, it closes the channel of the watch without an error.
+    drops_reasons: bool,
     /// The client's requests; `None` once it only listens. In a set, because that polls only what
     /// was woken: each event has the whole stream polled three times.
     requests: Option<SelectAll<Streaming<WatchRequest>>>,
@@ -104,7 +120,11 @@ struct Multiplexer {
     has_begun: bool,
     /// The error with which the stream ends when it has nothing left to send.
     ending: Option<Status>,
-    items: SelectAll<BoxStream<'static, Given>>,
+    woken: Arc<Woken>,
+    /// Items since the last check for requests.
+    items_in_a_row: usize,
+    /// Every change of the value asks for the progress of the watches without their own channel.
+    ask: watch::Sender<u64>,
     /// The next id for a watch whose id the server chooses, unless it is taken.
     next_id: i64,
     /// The request for progress of all watches that is being answered.
@@ -129,7 +149,7 @@ impl Multiplexer {
                     // The last item of the stream.
                     (self.requests, self.opening, self.ending) = (None, None, None);
                     self.watches.clear();
-                    return Some(Err(status));
+                    self.said.push_back(Err(status));
                 }
             }
         }
@@ -144,6 +164,13 @@ impl Multiplexer {
             };
             self.splice.insert(messages).await;
         }
+        if self.items_in_a_row < ITEMS_IN_A_ROW_MAX
+            && let Poll::Ready(Some(given)) = next_ready(&self.woken, &mut self.watches)
+        {
+            self.items_in_a_row += 1;
+            return self.given(given);
+        }
+        self.items_in_a_row = 0;
         tokio::select! {
             request = asked(&mut self.requests), if self.opening.is_none() => match request {
                 Some(Ok(request)) => Ok(self.asked_for(request)),
@@ -158,7 +185,7 @@ impl Multiplexer {
                 self.opening = None;
                 self.opened(opened)
             }
-            Some(given) = self.items.next(), if !self.items.is_empty() => self.given(given),
+            given = next_item(&self.woken, &mut self.watches) => self.given(given),
             () = self.beat.tick() => {
                 self.ask_the_quiet();
                 Ok(Vec::new())
@@ -170,7 +197,8 @@ impl Multiplexer {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => match self.requested(create) {
                 Ok(requested) => {
-                    self.opening = Some(open(self.service.clone(), self.asked.clone(), requested));
+                    let (service, asked) = (self.service.clone(), self.asked.clone());
+                    self.opening = Some(open(service, asked, requested, self.ask.subscribe()));
                     Vec::new()
                 }
                 Err(reason) => vec![refused(self.header_now(), reason)],
@@ -192,11 +220,6 @@ impl Multiplexer {
     fn requested(&mut self, create: WatchCreateRequest) -> Result<RequestedWatch, String> {
         let id = create.watch_id;
         let mut requested = RequestedWatch::of(create)?;
-        if self.watches.len() >= WATCHES_MAX {
-            return Err(format!(
-                "etcdserver: too many watches on a stream (at most {WATCHES_MAX})"
-            ));
-        }
         requested.is_numbered_here = id == AUTOMATIC_ID;
         requested.id = match id {
             AUTOMATIC_ID => {
@@ -219,35 +242,47 @@ impl Multiplexer {
         let Opened { requested, begun } = opened;
         let (header, items) = match begun {
             Ok(begun) => begun,
-            Err(error) => {
-                let status = crate::error_of(&error);
-                if is_of_this_node(&status) {
-                    return Err(status);
-                }
-                let has_token = self.asked.call.identity.token().is_some();
-                if has_token && !self.is_json && status.code() == Code::Unauthenticated {
-                    // jetcd now closes its side and logs in again. If the stream then succeeded,
-                    // it would tell the application that the watch has completed.
-                    self.ending = Some(Status::unavailable(status.message()));
-                }
-                let reason = reason_of(&error, &status);
-                if error.is_about_caller() && requested.is_numbered_here {
-                    // etcd uses no id for a watch that is not allowed. No later id was given, since
-                    // watches are opened one after another.
-                    self.next_id = requested.id;
-                }
-                return Ok(vec![refused(self.header_now(), reason)]);
-            }
+            Err(error) => return self.refuse(&requested, &error),
         };
         self.has_begun = true;
+        let id = requested.id;
         let observer = self.service.gateway.observer().clone();
-        let (watch, items) = OpenWatch::new(&requested, items, observer);
-        self.watches.insert(requested.id, watch);
-        self.items.push(items);
-        let header = Some(self.service.answers(&self.asked).header(&header));
-        let watch_id = requested.id;
-        let created = true;
-        Ok(vec![WatchResponse { header, watch_id, created, ..WatchResponse::default() }])
+        let answers = self.service.answers(&self.asked);
+        let mut watch = OpenWatch::new(&requested, items, self.woken.waker(id), answers, observer);
+        watch.sent = requested.begins_after(header.revision);
+        let first = watch.next_ready();
+        if let Some(Ok(WatchItem::Canceled { error, .. }) | Err(error)) = &first
+            && !follows_creation(error)
+        {
+            return self.refuse(&requested, error);
+        }
+        self.watches.insert(id, watch);
+        let header = Some(answers.header(&header));
+        let created = WatchResponse { header, watch_id: id, created: true, ..Default::default() };
+        self.said.push_back(Ok(created));
+        first.map_or(Ok(Vec::new()), |item| self.given(Given { id, item }))
+    }
+
+    /// Refuses a watch in its creation response, or ends the stream if another node can serve it.
+    fn refuse(&mut self, requested: &RequestedWatch, error: &ApiError) -> Said {
+        let gateway = &self.service.gateway;
+        gateway.finished(Operation::Watch, None, Some(error), gateway.now());
+        let status = crate::error_of(error);
+        if is_of_this_node(&status) {
+            return Err(status);
+        }
+        let has_token = self.asked.call.identity.token().is_some();
+        if has_token && !self.is_json && status.code() == Code::Unauthenticated {
+            // jetcd now closes its side and logs in again. If the stream then succeeded, it would
+            // tell the application that the watch has completed.
+            self.ending = Some(Status::unavailable(status.message()));
+        }
+        if error.is_about_caller() && requested.is_numbered_here {
+            // etcd uses no id for a watch that is not allowed. No later id was given, since
+            // watches are opened one after another.
+            self.next_id = requested.id;
+        }
+        Ok(vec![refused(self.header_now(), reason_of(error, &status))])
     }
 
     fn cancel(&mut self, watch_id: i64) -> Vec<WatchResponse> {
@@ -264,14 +299,15 @@ impl Multiplexer {
     /// Returns the answers for an item of a watch.
     fn given(&mut self, given: Given) -> Said {
         let Given { id, item } = given;
-        // The client cancelled the watch: that was answered, and nothing may follow.
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(Vec::new()) };
-        let answers = self.service.answers(&self.asked);
+        let answers = watch.answers;
         match item {
             Ok(WatchItem::Created { .. }) => Ok(Vec::new()),
             Ok(WatchItem::Events { header, revisions, .. }) => {
                 watch.is_quiet = false;
-                let happened = happened(answers.header(&header), id, revisions);
+                let sent = answers.header(&header);
+                watch.sent = sent.revision;
+                let happened = happened(sent, id, revisions);
                 let limit = watch.fragment.then(|| self.service.message_bytes_max());
                 if watch.previous && self.service.lacks_previous(&self.asked, &happened) {
                     let (service, asked) = (self.service.clone(), self.asked.clone());
@@ -279,11 +315,23 @@ impl Multiplexer {
                     self.long = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
+                let Some(limit) = limit else {
+                    // The usual case allocates no list.
+                    self.said.push_back(Ok(happened));
+                    return Ok(Vec::new());
+                };
                 Ok(fragments(happened, limit))
             }
             Ok(WatchItem::Progress { header, .. }) => {
                 let own = watch.take_progress(header.revision);
+                let has_begun = watch.has_begun_by(header.revision);
                 let header = answers.header(&header);
+                if has_begun {
+                    watch.reported = header.revision;
+                }
+                if own {
+                    watch.sent = header.revision;
+                }
                 let own = own.then(|| WatchResponse {
                     header: Some(header),
                     watch_id: id,
@@ -296,7 +344,8 @@ impl Multiplexer {
         }
     }
 
-    /// Ends a watch that cannot continue, or the stream if another node can continue it.
+    /// Ends a watch that cannot continue, or the stream if another node can continue it or the
+    /// client would not report the reason.
     fn failed(&mut self, id: i64, error: &ApiError) -> Said {
         let gateway = &self.service.gateway;
         gateway.finished(Operation::Watch, None, Some(error), gateway.now());
@@ -309,6 +358,15 @@ impl Multiplexer {
         let header = ResponseHeader { revision: 0, ..self.header_now() };
         let ended = match error {
             ApiError::Compacted { oldest } => ended(header, id, Some(*oldest), String::new()),
+            // The client then requests its watches again, and reports those that are refused.
+            _ if self.drops_reasons && (error.is_about_caller() || is_overload(error)) => {
+                return Err(Status::unavailable(status.message()));
+            }
+            // An oversized response concerns only this watch, and the client would close them all.
+            _ if self.drops_reasons && !matches!(error, ApiError::Invalid(_)) => {
+                return Err(status);
+            }
+            _ if is_overload(error) => ended(header, id, None, reason_of(error, &status)),
             _ => ended(header, id, None, status.message().to_owned()),
         };
         let rest = self.left_round(id);
@@ -339,13 +397,51 @@ fn is_of_this_node(status: &Status) -> bool {
     status.code() == Code::Unavailable
 }
 
+/// Whether a watch that cannot begin is reported as created before it ends with `error`. etcd does
+/// that for compacted history, and the header identifies a suspended keyspace.
+fn follows_creation(error: &ApiError) -> bool {
+    matches!(error, ApiError::Compacted { .. } | ApiError::Suspended)
+}
+
+fn is_overload(error: &ApiError) -> bool {
+    error.retry_after().is_some()
+}
+
 /// Returns the reason why there is no watch. If the error is about the caller, etcd's clients
 /// expect the format in which their transport prints a whole error.
 fn reason_of(error: &ApiError, status: &Status) -> String {
     match error.is_about_caller() {
         true => format!("rpc error: code = {:?} desc = {}", status.code(), status.message()),
+        // etcd's text does not include the limit.
+        false if is_overload(error) => format!("{}: {}", status.message(), error.info().message),
         false => status.message().to_owned(),
     }
+}
+
+/// Returns the next item of any watch. Cancel safe.
+async fn next_item(woken: &Woken, watches: &mut BTreeMap<i64, OpenWatch>) -> Given {
+    poll_fn(|context| {
+        woken.register(context);
+        match next_ready(woken, watches) {
+            Poll::Ready(Some(given)) => return Poll::Ready(given),
+            Poll::Ready(None) => {}
+            Poll::Pending => context.waker().wake_by_ref(),
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+/// Returns an item of the first woken watch that has one; pending if the task has to yield first.
+fn next_ready(woken: &Woken, watches: &mut BTreeMap<i64, OpenWatch>) -> Poll<Option<Given>> {
+    // Once the task has used its budget, each watch would only wake itself again.
+    for _ in (0..EMPTY_POLLS_MAX).take_while(|_| has_budget_remaining()) {
+        let Some(id) = woken.pop() else { return Poll::Ready(None) };
+        if let Some(item) = watches.get_mut(&id).and_then(OpenWatch::next_ready) {
+            return Poll::Ready(Some(Given { id, item }));
+        }
+    }
+    Poll::Pending
 }
 
 /// Returns the client's next request; waits forever if the client only listens.

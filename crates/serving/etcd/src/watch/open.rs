@@ -1,10 +1,10 @@
 //! One watch of a stream: its request, its opening, its state.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
-use futures_util::future::{AbortHandle, Abortable, BoxFuture};
-use futures_util::stream::BoxStream;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{ApiError, Header, Items, Observer, Watch, WatchItem};
 use holdfast_model::Revision;
@@ -12,8 +12,9 @@ use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
 use holdfast_wire::etcd::etcdserverpb::watch_create_request::FilterType;
 use tokio::sync::watch;
 
-use crate::EtcdError;
+use super::woken::WatchWaker;
 use crate::call::{KeyspaceCall, Service};
+use crate::{Answers, EtcdError};
 
 /// Stands for "every key from here on" as the end of an interval, and for "the first key"
 /// as its start.
@@ -40,12 +41,13 @@ impl RequestedWatch {
         let has = |kind: FilterType| create.filters.contains(&kind.into());
         let no_puts = has(FilterType::Noput);
         let no_deletes = has(FilterType::Nodelete);
-        let key = if create.key.is_empty() { Bytes::from_static(ZERO) } else { create.key };
+        // Copies, because a slice would keep the whole receive buffer alive with the watch.
+        let key = Bytes::copy_from_slice(if create.key.is_empty() { ZERO } else { &create.key });
         let end = match create.range_end {
             end if end.is_empty() => None,
             end if end.as_ref() == ZERO => Some(Bytes::new()),
             end if end <= key => return Err("mvcc: watcher range is empty".to_owned()),
-            end => Some(end),
+            end => Some(Bytes::copy_from_slice(&end)),
         };
         let watch = Watch {
             key,
@@ -62,6 +64,11 @@ impl RequestedWatch {
         let fragment = create.fragment;
         Ok(Self { id: create.watch_id, is_numbered_here: false, notify, fragment, watch })
     }
+
+    /// Returns the revision after which the watch begins if it is created at `now`.
+    pub fn begins_after(&self, now: Revision) -> i64 {
+        i64::try_from(self.watch.from.0.checked_sub(1).unwrap_or(now.0)).unwrap_or(i64::MAX)
+    }
 }
 
 /// The result of opening a watch.
@@ -71,17 +78,18 @@ pub(super) struct Opened {
     pub begun: Result<(Header, Stream), ApiError>,
 }
 
-/// The items of a watch, and the channel to ask for its progress.
-pub(super) type Stream = (Items<WatchItem>, watch::Sender<u64>);
+/// The items of a watch, and the channel to ask for its progress if it has its own.
+pub(super) type Stream = (Items<WatchItem>, Option<watch::Sender<u64>>);
 
-/// Opens a watch.
+/// Opens a watch. Unless it wants notifications of its own, `progress` asks for its progress.
 pub(super) fn open(
     service: Service,
     asked: KeyspaceCall,
     requested: RequestedWatch,
+    progress: watch::Receiver<u64>,
 ) -> BoxFuture<'static, Opened> {
     async move {
-        let begun = begin(&service, &asked, &requested).await;
+        let begun = begin(&service, &asked, &requested, progress).await;
         Opened { requested, begun }
     }
     .boxed()
@@ -91,12 +99,13 @@ async fn begin(
     service: &Service,
     asked: &KeyspaceCall,
     requested: &RequestedWatch,
+    progress: watch::Receiver<u64>,
 ) -> Result<(Header, Stream), ApiError> {
     let mut call = asked.call.clone();
     call.deadline = service.deadline_of_one();
-    let (ask, progress) = watch::channel(0);
+    let (ask, own) = requested.notify.then(|| watch::channel(0)).unzip();
     let keyspace = asked.keyspace.clone();
-    let progress = Some(progress);
+    let progress = Some(own.unwrap_or(progress));
     let request = Watch { keyspace, progress, ..requested.watch.clone() };
     let is_from_now = request.from.0 == 0;
     let mut items = service.gateway.watch(&call, request);
@@ -124,16 +133,22 @@ pub(super) struct Given {
 
 /// An open watch; it ends, and is no longer counted, when this is dropped.
 pub(super) struct OpenWatch {
-    handle: AbortHandle,
+    items: Items<WatchItem>,
+    waker: WatchWaker,
+    /// Builds the headers of its responses.
+    pub answers: Answers,
     observer: Arc<dyn Observer>,
-    /// Every change of the value asks the watch for its progress.
-    ask: watch::Sender<u64>,
+    /// Every change of the value asks the watch for its progress; `None` unless it wants a
+    /// progress notification now and then.
+    ask: Option<watch::Sender<u64>>,
     /// First revision it wants; progress before it is not reported.
     from: Revision,
-    /// Whether it wants a progress notification now and then.
-    notify: bool,
     /// Whether it was asked for a progress notification of its own.
     is_asked: bool,
+    /// The revision of its last events or periodic notification, or else the one it began after.
+    pub sent: i64,
+    /// The revision of its last progress report since its first revision; 0 before that.
+    pub reported: i64,
     /// Whether it had no events since the last beat.
     pub is_quiet: bool,
     /// Whether its answers may be split.
@@ -143,38 +158,50 @@ pub(super) struct OpenWatch {
 }
 
 impl OpenWatch {
-    /// Creates a watch that has begun, and the stream of its items.
+    /// Creates a watch that has begun. It is woken only after [`OpenWatch::next_ready`].
     pub fn new(
         requested: &RequestedWatch,
         (items, ask): Stream,
+        waker: WatchWaker,
+        answers: Answers,
         observer: Arc<dyn Observer>,
-    ) -> (Self, BoxStream<'static, Given>) {
-        let (handle, registration) = AbortHandle::new_pair();
+    ) -> Self {
         observer.watch_opened();
-        let id = requested.id;
-        let items = Abortable::new(items, registration).map(move |item| Given { id, item });
-        let watch = Self {
-            handle,
+        Self {
+            items,
+            waker,
+            answers,
             observer,
             ask,
             from: requested.watch.from,
-            notify: requested.notify,
             is_asked: false,
+            sent: 0,
+            reported: 0,
             is_quiet: true,
             fragment: requested.fragment,
             previous: requested.watch.previous,
-        };
-        (watch, items.boxed())
+        }
     }
 
-    /// Asks for its progress.
+    /// Returns the next item if it is ready. The watch is queued again when it may have another.
+    pub fn next_ready(&mut self) -> Option<Result<WatchItem, ApiError>> {
+        let Poll::Ready(item) = self.items.poll_next_unpin(&mut self.waker.context()) else {
+            return None;
+        };
+        self.waker.enqueue();
+        Some(item.unwrap_or_else(|| Err(ApiError::NotHere("the watch was interrupted".into()))))
+    }
+
+    /// Asks for its progress, if it has its own channel for that.
     pub fn ask(&self) {
-        self.ask.send_modify(|count| *count += 1);
+        if let Some(ask) = &self.ask {
+            ask.send_modify(|count| *count += 1);
+        }
     }
 
     /// Asks for a notification of its own, if it wants them and had no events since the last beat.
     pub fn beat(&mut self) {
-        if self.notify && self.is_quiet {
+        if self.ask.is_some() && self.is_quiet {
             self.is_asked = true;
             self.ask();
         }
@@ -194,7 +221,6 @@ impl OpenWatch {
 
 impl Drop for OpenWatch {
     fn drop(&mut self) {
-        self.handle.abort();
         self.observer.watch_closed();
     }
 }

@@ -3,6 +3,9 @@
 //! A client that asks for progress gets one revision for all watches: that of the watch which is
 //! furthest behind, once every watch has reported. A watch that reads history reports when it
 //! has caught up.
+//!
+//! Clients resume after the last revision that they got. If one revision would take a watch back,
+//! or past events that it has yet to get, each watch therefore gets its own notification.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +54,7 @@ impl Multiplexer {
             return;
         }
         self.round = Some(Round::of(self.watches.keys().copied().collect()));
+        self.ask.send_modify(|count| *count += 1);
         for watch in self.watches.values() {
             watch.ask();
         }
@@ -64,31 +68,39 @@ impl Multiplexer {
     }
 
     /// Notes that a watch has reached `header`. Returns the answer for all watches once complete.
-    pub(super) fn reached(&mut self, id: i64, header: ResponseHeader) -> Option<WatchResponse> {
+    pub(super) fn reached(&mut self, id: i64, header: ResponseHeader) -> Vec<WatchResponse> {
         let revision = Revision(u64::try_from(header.revision).unwrap_or(0));
         let has_begun = self.watches.get(&id).is_some_and(|watch| watch.has_begun_by(revision));
-        let round = self.round.as_mut()?;
+        let Some(round) = &mut self.round else { return Vec::new() };
         if !has_begun && round.awaited.contains(&id) {
             // etcd does not answer while a watch waits for a future revision.
             self.round = None;
-            return None;
+            return Vec::new();
         }
         let is_over = round.reached(id, header);
         self.end_round(is_over)
     }
 
     /// Notes that a watch has ended. Returns the answer for the others once complete.
-    pub(super) fn left_round(&mut self, id: i64) -> Option<WatchResponse> {
-        let is_over = self.round.as_mut()?.left(id);
+    pub(super) fn left_round(&mut self, id: i64) -> Vec<WatchResponse> {
+        let is_over = self.round.as_mut().is_some_and(|round| round.left(id));
         self.end_round(is_over)
     }
 
-    fn end_round(&mut self, is_over: bool) -> Option<WatchResponse> {
-        if !is_over {
-            return None;
+    fn end_round(&mut self, is_over: bool) -> Vec<WatchResponse> {
+        let Some(Round { lowest: Some(lowest), .. }) = self.round.take_if(|_| is_over) else {
+            return Vec::new();
+        };
+        let notification = |watch_id, revision| {
+            let header = Some(ResponseHeader { revision, ..lowest });
+            WatchResponse { header, watch_id, ..WatchResponse::default() }
+        };
+        let revision = lowest.revision;
+        if self.watches.values().all(|watch| (watch.sent..=watch.reported).contains(&revision)) {
+            return vec![notification(BROADCAST_ID, revision)];
         }
-        let header = Some(self.round.take()?.lowest?);
-        Some(WatchResponse { header, watch_id: BROADCAST_ID, ..WatchResponse::default() })
+        let reported = self.watches.iter().filter(|(_, watch)| watch.reported >= revision);
+        reported.map(|(id, watch)| notification(*id, revision.max(watch.sent))).collect()
     }
 }
 

@@ -11,8 +11,9 @@ use holdfast_etcd::{Options, Pages};
 use holdfast_gateway::api::{ApiError, Call, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, WatchRequest,
 };
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, Permission};
@@ -89,6 +90,30 @@ async fn a_watch_ends_with_its_user_although_the_keyspace_has_got_users_of_its_o
     for mut items in [of_ben, of_own] {
         assert!(matches!(soon(items.next()).await, Some(Ok(WatchItem::Events { .. }))));
     }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn go_client_gets_the_reason_for_a_revoked_watch_in_a_creation_response() {
+    let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
+    let [_, anna, _] = enable_users(&running).await;
+    let watch = async |is_go: bool| {
+        let request_union = Some(RequestUnion::CreateRequest(super::watches::everything()));
+        let mut request = of(&anna, stream::iter([WatchRequest { request_union }]));
+        if is_go {
+            request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+        }
+        let mut responses = soon(running.watch().await.watch(request)).await.unwrap().into_inner();
+        (soon(responses.message()).await.unwrap().unwrap(), responses)
+    };
+    let (_, mut go) = watch(true).await;
+    let (_, mut other) = watch(false).await;
+    change(&running, Change::DeleteUser("anna".into())).await.unwrap();
+    let canceled = soon(other.message()).await.unwrap().unwrap();
+    assert!(canceled.canceled && !canceled.cancel_reason.is_empty(), "{canceled:?}");
+    assert_eq!(soon(go.message()).await.unwrap_err().code(), tonic::Code::Unavailable);
+    let (refused, _) = watch(true).await;
+    assert!(refused.created && !refused.cancel_reason.is_empty(), "{refused:?}");
     running.stop().await;
 }
 

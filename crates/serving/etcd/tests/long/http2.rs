@@ -1,4 +1,4 @@
-//! The pages of a client port over HTTP/2, which curl negotiates on TLS connections.
+//! HTTP/2 on a client port: its pages, for which curl negotiates it with TLS, and flow control.
 
 use std::future::poll_fn;
 
@@ -50,5 +50,22 @@ async fn a_proxy_probes_the_health_service_without_a_content_type() {
     ] {
         assert_eq!(ask(&running, what, &[], Body::empty()).await.0, status, "{what}");
     }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_of_renewals_with_one_frame_each_keeps_its_connection() {
+    const RENEWALS: usize = 40_000;
+    const OF_LEASE_7: &[u8] = &[0, 0, 0, 0, 2, 8, 7];
+    let running = Running::start().await;
+    let frames = std::iter::repeat_n(OF_LEASE_7, RENEWALS).map(std::io::Result::Ok);
+    let body = tonic::body::Body::new(Body::from_stream(tokio_stream::iter(frames)));
+    let request = Request::post("/etcdserverpb.Lease/LeaseKeepAlive").version(Version::HTTP_2);
+    let request = request.header("content-type", "application/grpc").body(body).unwrap();
+    let mut channel = running.channel().await;
+    poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+    let body = soon(channel.call(request)).await.unwrap().into_body();
+    let responses = to_bytes(Body::new(body), usize::MAX).await.unwrap();
+    assert_eq!(responses.len(), RENEWALS * (5 + usize::from(responses[4])));
     running.stop().await;
 }

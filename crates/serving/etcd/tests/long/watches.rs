@@ -200,6 +200,118 @@ async fn a_watch_that_cannot_be_is_refused_and_the_stream_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_stream_serves_more_than_ten_thousand_watches() {
+    const WATCHES: i64 = 10_100;
+    let running = Running::start().await;
+    let mut watching = Watching::begin(&running).await;
+    for first in (0..WATCHES).step_by(100) {
+        for id in first..first + 100 {
+            watching.ask(RequestUnion::CreateRequest(of(&format!("k{id}")))).await;
+        }
+        for id in first..first + 100 {
+            let created = watching.answer().await;
+            assert_eq!((created.watch_id, created.canceled), (id, false), "{created:?}");
+        }
+    }
+    let mut kv = running.kv().await;
+    for id in [1, WATCHES - 1] {
+        put(&mut kv, &format!("k{id}"), "v").await;
+        assert_eq!(watching.events(1).await[0].watch, id);
+    }
+    watching.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+    let progress = watching.answer().await;
+    assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 3));
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_is_never_behind_the_events_of_any_watch() {
+    // So many that writes are usually applied between the first report and the last.
+    const WATCHES: usize = 200;
+    const LAST: i64 = 40;
+    let running = Running::start().await;
+    let mut kv = running.kv().await;
+    let mut watching = Watching::begin(&running).await;
+    for id in 0..WATCHES {
+        watching.create(of(if id % 10 == 1 { "busy" } else { "quiet" })).await;
+    }
+    let write = async {
+        for _ in 2..=LAST {
+            put(&mut kv, "busy", "v").await;
+        }
+    };
+    let read = async {
+        let mut seen = [0; WATCHES];
+        while seen[0] < LAST {
+            watching.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+            loop {
+                let answer = watching.answer().await;
+                let revision = answer.header.unwrap().revision;
+                let ids = usize::try_from(answer.watch_id).map_or(0..WATCHES, |id| id..id + 1);
+                for seen in &mut seen[ids] {
+                    assert!(revision >= *seen, "after revision {seen}: {answer:?}");
+                    *seen = revision;
+                }
+                // The first watch has no events, so this is the response to the request.
+                if answer.watch_id <= 0 {
+                    break;
+                }
+            }
+        }
+    };
+    tokio::join!(write, read);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_request_does_not_move_a_watch_created_after_it() {
+    // So many that the next request is usually executed before all have reported.
+    const WATCHES: i64 = 1_000;
+    let running = Running::start().await;
+    let mut watching = Watching::begin(&running).await;
+    for id in 0..WATCHES {
+        watching.create(of(&format!("k{id}"))).await;
+    }
+    watching.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+    let late = WatchCreateRequest { start_revision: 100, ..of("late") };
+    watching.ask(RequestUnion::CreateRequest(late)).await;
+    let first = watching.answer().await;
+    if first.created {
+        for id in 0..WATCHES {
+            assert_eq!(watching.answer().await.watch_id, id);
+        }
+    } else {
+        assert_eq!(first.watch_id, -1);
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_above_the_memory_limit_is_refused_with_the_reason_until_another_is_canceled() {
+    let running = Running::start_with(&["admission.watch_bytes_max=1MiB"]).await;
+    let mut watching = Watching::begin(&running).await;
+    let mut count = 0;
+    let refused = loop {
+        let created = watching.create(of(&format!("k{count:04}"))).await;
+        if created.canceled {
+            break created;
+        }
+        count += 1;
+        assert!(count < 2_000, "watches are not charged");
+    };
+    assert!(count >= 200, "only {count} watches fit");
+    assert_eq!(refused.watch_id, -1);
+    assert!(refused.cancel_reason.starts_with("etcdserver: too many requests"), "{refused:?}");
+    assert!(refused.cancel_reason.contains("admission.watch_bytes_max"), "{refused:?}");
+    watching.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })).await;
+    assert!(watching.answer().await.canceled);
+    soon(async { while watching.create(of("other")).await.canceled {} }).await;
+    put(&mut running.kv().await, "k0001", "v").await;
+    assert_eq!(watching.events(1).await[0].watch, 1);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_watch_is_told_so_and_nothing_after() {
     let running = Running::start().await;
     let mut kv = running.kv().await;

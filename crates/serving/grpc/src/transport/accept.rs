@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::authority::Opening;
 use super::connection;
+use super::joining::Joining;
 use super::port::Port;
 
 impl Port {
@@ -41,6 +42,7 @@ struct Counted {
     stream: net::Stream,
     /// Set until the beginning of the connection has been read.
     opening: Option<Opening>,
+    joining: Joining,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -50,12 +52,15 @@ impl AsyncRead for Counted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, opening, .. } = &mut *self;
-        let Some(begun) = opening else { return Pin::new(stream).poll_read(context, buffer) };
-        let read = read_opening(begun, stream, context, buffer);
-        if begun.is_over() {
-            *opening = None;
-        }
+        let Self { stream, opening, joining, .. } = &mut *self;
+        let before = buffer.filled().len();
+        let read = match opening {
+            Some(begun) => read_opening(begun, stream, context, buffer),
+            None => Pin::new(stream).poll_read(context, buffer),
+        };
+        opening.take_if(|begun| begun.is_over());
+        let count = joining.join(&mut buffer.filled_mut()[before..]);
+        buffer.set_filled(before + count);
         read
     }
 }
@@ -115,7 +120,8 @@ fn counted(
         let stream = stream.opened_within(async move {
             stop.or(holdfast_runtime::sleep(net::OPENING_MAX)).await;
         });
-        Counted { stream, opening: Some(Opening::default()), _permit: place }
+        let opening = Some(Opening::default());
+        Counted { stream, opening, joining: Joining::default(), _permit: place }
     })
 }
 

@@ -3,7 +3,8 @@
 //! [`accept`] takes a connection, [`authority`] repairs its first request, and [`connection`] runs
 //! HTTP on it. [`port`] routes each request to its service, behind the checks of [`guard`].
 //! [`contained`] catches panics, [`leaving`] sends large responses, and [`ending`] closes streams
-//! when the node stops. [`reconnect`] closes a connection after certain errors.
+//! when the node stops. [`reconnect`] closes a connection after certain errors. [`joining`] lets
+//! flow control apply to bursts of small messages.
 
 mod accept;
 mod authority;
@@ -11,6 +12,7 @@ mod connection;
 mod contained;
 mod ending;
 mod guard;
+mod joining;
 mod leaving;
 mod port;
 mod reconnect;

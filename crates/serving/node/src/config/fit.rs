@@ -1,8 +1,8 @@
 //! Sizes that follow the machine unless they are configured.
 //!
-//! The defaults are made for [`MEMORY_BYTES`]. Caches grow and shrink with the memory of the
-//! machine. Other buffers only shrink: larger ones would lengthen recovery and speed up nothing. So
-//! the caches of three nodes on one machine fill a fifth of its memory.
+//! The defaults are made for [`MEMORY_BYTES`]. Caches and the limit on watches grow and shrink with
+//! the memory of the machine. Other buffers only shrink: larger ones would lengthen recovery and
+//! speed up nothing. So the caches of three nodes on one machine fill a fifth of its memory.
 
 use toml::Table;
 
@@ -53,10 +53,13 @@ fn fit_memory(memory: u64, config: &mut Config, given: &Table) {
     };
     let engine = &mut config.engine;
     let admission = &mut config.admission;
-    for (key, bytes) in
-        [("cache_bytes", &mut engine.cache_bytes), ("index_bytes", &mut engine.index_bytes)]
-    {
-        if !is_given("engine", key) {
+    let scaling = [
+        ("engine", "cache_bytes", &mut engine.cache_bytes),
+        ("engine", "index_bytes", &mut engine.index_bytes),
+        ("admission", "watch_bytes_max", &mut admission.watch_bytes_max),
+    ];
+    for (section, key, bytes) in scaling {
+        if !is_given(section, key) {
             *bytes = share(*bytes).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX);
         }
     }

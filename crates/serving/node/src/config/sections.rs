@@ -8,13 +8,14 @@ use holdfast_cluster::BootstrapSettings;
 use holdfast_gateway::audit::{Level, Settings, ShownKeys, WhenFull};
 use holdfast_model::limits::{PEER_MESSAGE_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
 use holdfast_model::{ClusterId, Splits};
+use holdfast_runtime::Reactors;
 use holdfast_wire::cluster_id;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, check_reachable};
 
 /// Maximum number of reactors of a node.
-pub const REACTORS_MAX: usize = 8;
+pub const REACTORS_MAX: usize = 64;
 pub(super) const MIB: u64 = 1024 * 1024;
 const GIB: u64 = 1024 * MIB;
 const TIB: u64 = 1024 * GIB;
@@ -263,18 +264,14 @@ impl RuntimeSection {
 
     /// Returns the number of reactors to start on this machine.
     pub fn reactor_count(&self) -> usize {
-        let half = half_of_cores();
+        let half = Reactors::default_count();
         if self.reactors == 0 { half.min(REACTORS_MAX) } else { self.reactors }
     }
 
     /// Returns the number of job threads to start on this machine.
     pub fn job_thread_count(&self) -> usize {
-        if self.job_threads == 0 { half_of_cores() } else { self.job_threads }
+        if self.job_threads == 0 { Reactors::default_count() } else { self.job_threads }
     }
-}
-
-fn half_of_cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)
 }
 
 /// Consensus timing.
@@ -469,16 +466,19 @@ pub struct AdmissionSection {
     pub node_bytes_max: u64,
     /// Bytes of proposals in flight, per range.
     pub range_bytes_max: u64,
+    /// Memory for the open watches of the node.
+    pub watch_bytes_max: u64,
 }
 
 impl Default for AdmissionSection {
     fn default() -> Self {
-        Self { node_bytes_max: 256 * MIB, range_bytes_max: 64 * MIB }
+        Self { node_bytes_max: 256 * MIB, range_bytes_max: 64 * MIB, watch_bytes_max: 2 * GIB }
     }
 }
 
 impl AdmissionSection {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        within("admission.watch_bytes_max", self.watch_bytes_max, MIB, 1024 * GIB)?;
         within("admission.range_bytes_max", self.range_bytes_max, 17 * MIB, GIB)?;
         within("admission.node_bytes_max", self.node_bytes_max, self.range_bytes_max, 64 * GIB)
     }

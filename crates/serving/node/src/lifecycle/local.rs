@@ -75,6 +75,10 @@ impl LocalNode for ThisNode {
         self.registry.is_disk_silent()
     }
 
+    fn background_percent(&self) -> u64 {
+        self.transport.background_percent()
+    }
+
     fn is_leaving_for_room(&self, range: RangeId) -> bool {
         self.system.transfers.is_leaving_for_room(range)
     }

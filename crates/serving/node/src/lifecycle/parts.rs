@@ -144,10 +144,11 @@ pub(super) fn metrics(
         clock: environment.clock.clone(),
         started: environment.clock.monotonic(),
         pool: prepared.pool.clone(),
-        read_pool: prepared.read_pool.clone(),
+        disk_reader: prepared.disk_reader.clone(),
         encryption: prepared.world.encryption.clone(),
         places: prepared.places.clone(),
         places_max: prepared.config.listen.connections_max,
+        watch_budget: prepared.watch_budget.clone(),
         audit: prepared.audit.clone(),
     })
 }
@@ -215,8 +216,9 @@ pub(super) fn gateway(
         limits: prepared.config.limits.clone(),
         users: prepared.world.users,
         arriving_bytes_max: arriving_bytes_max(&prepared.config),
+        watch_budget: prepared.watch_budget.clone(),
         backup_bytes_per_second: prepared.config.backup.bytes_per_second,
-        pool: prepared.read_pool.clone(),
+        disk: prepared.disk_reader.clone(),
         password_pool: prepared.password_pool.clone(),
         tasks: tasks.clone(),
         clock: transport.clock().clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use holdfast_gateway::audit::Audit;
 use holdfast_gateway::users::HASH_THREADS_MAX;
-use holdfast_gateway::{READ_THREADS, READS_MAX};
+use holdfast_gateway::{DiskReader, READS_MAX, WatchBudget};
 use holdfast_model::ClusterMap;
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{Pool, Priority, Reactors};
@@ -40,13 +40,15 @@ pub(super) struct Prepared {
     /// For snapshots and removed replicas: threads that answer callers take precedence.
     pub(super) transfer_pool: Pool,
     /// For the reads of requests: `pool` serves the state machines too.
-    pub(super) read_pool: Pool,
+    pub(super) disk_reader: Arc<DiskReader>,
     pub(super) password_pool: Pool,
     pub(super) identity_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
     pub(super) stopping: Pool,
     /// Free places for client connections.
     pub(super) places: Arc<Semaphore>,
+    /// The memory for open watches.
+    pub(super) watch_budget: WatchBudget,
     /// Records of calls, if there are any.
     pub(super) audit: Option<Arc<Audit>>,
     pub(super) clients: Vec<BoundPort>,
@@ -67,7 +69,7 @@ pub(super) async fn prepare(
     let transfer_pool = workers
         .pool_with_priority("transfers", Priority::Background, TRANSFER_THREADS, queue_max)
         .map_err(text)?;
-    let read_pool = workers.pool("reads", READ_THREADS, READS_MAX).map_err(text)?;
+    let disk_reader = DiskReader::start(workers, config.runtime.reactor_count()).map_err(text)?;
     // A client that guesses passwords keeps these threads busy, beside which others are served. So
     // there are no more than reactors, which is half the processors unless configured otherwise.
     // Their priority is low, but not that of the background: a login must end within the 5 s of
@@ -101,9 +103,10 @@ pub(super) async fn prepare(
     if single {
         check_single(&config, &map, identity.membership().is_some())?;
     }
-    let places = Arc::new(Semaphore::new(config.listen.connections_max));
-    let audit = Audit::new(config.audit.settings());
     Ok(Prepared {
+        places: Arc::new(Semaphore::new(config.listen.connections_max)),
+        watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
+        audit: Audit::new(config.audit.settings()),
         config,
         world,
         data_dir,
@@ -113,12 +116,10 @@ pub(super) async fn prepare(
         reactors,
         pool,
         transfer_pool,
-        read_pool,
+        disk_reader: Arc::new(disk_reader),
         password_pool,
         identity_pool,
         stopping,
-        places,
-        audit,
         clients,
         peer,
     })

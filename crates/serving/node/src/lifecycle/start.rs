@@ -121,7 +121,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
     system.participant.attach(gateway.shown_revisions());
     system.health.attach(gateway.blocked_parts());
-    loads.attach(gateway.range_requests());
+    loads.attach(gateway.range_requests(), gateway.range_rates());
     let Prepared { config, lock, identity, reactors, pool, stopping, places, .. } = prepared;
     let transfer_pool = prepared.transfer_pool;
     let clients = prepared.clients;

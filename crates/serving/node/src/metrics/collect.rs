@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use holdfast_cluster::{LimitedKeyspace as Limited, System};
 use holdfast_env::{Clock, Disk};
+use holdfast_gateway::DiskReader;
+use holdfast_gateway::WatchBudget;
 use holdfast_gateway::audit::Audit;
 use holdfast_journal::{SYNC_TIMES, SyncTimes};
 use holdfast_replica::{Role, role_name};
@@ -46,13 +48,15 @@ pub struct Sources {
     /// Threads for calls that block.
     pub pool: Pool,
     /// The same for the reads of requests.
-    pub read_pool: Pool,
+    pub disk_reader: Arc<DiskReader>,
     /// Certificates.
     pub encryption: Encryption,
     /// Free places for client connections.
     pub places: Arc<Semaphore>,
     /// All places for client connections.
     pub places_max: usize,
+    /// The memory for open watches.
+    pub watch_budget: WatchBudget,
     /// Records of calls, if there are any.
     pub audit: Option<Arc<Audit>>,
 }
@@ -193,10 +197,12 @@ impl Sources {
         page.gauge("connected_nodes", "Other nodes that are currently reachable", connected)?;
         let connections = self.places_max.saturating_sub(self.places.available_permits()) as u64;
         page.gauge("client_connections", "Open client connections", connections)?;
-        let queued = (self.pool.queued() + self.read_pool.queued()) as u64;
+        let queued = (self.pool.queued() + self.disk_reader.queued()) as u64;
         page.gauge("blocking_queue", "Blocking jobs waiting for a thread", queued)?;
         let usage = self.registry.usage();
         page.gauge("in_flight_bytes", "Size of in-flight proposals", usage.in_flight_bytes)?;
+        let watch_bytes = self.watch_budget.used_bytes() as u64;
+        page.gauge("watch_bytes", "Memory reserved for open watches", watch_bytes)?;
         let panics = holdfast_runtime::request::panics();
         page.counter("request_panics", "Requests that failed because of a bug", panics)?;
         let full = u64::from(usage.is_disk_full);

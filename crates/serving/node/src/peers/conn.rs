@@ -11,14 +11,16 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeId, ReplicaId, millis};
 use holdfast_replica::{PeerAddress, PeerError, SESSION_REQUESTS_MAX, Session};
 use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
-use holdfast_wire::peer::v1::{AppendResponse, ForwardRequest, Frame, Hello, Message};
+use holdfast_wire::peer::v1::{AppendResponse, ForwardRequest, Frame, Hello, Message, SessionEnd};
 use tokio::sync::{mpsc, oneshot};
 
 use super::credits::{Credits, SESSION_CREDITS};
 use super::outbox::{
     Envelope, Item, Lazy, OUTBOX_ITEMS_MAX, Outbox, OutboxOptions, SessionOut, weight,
 };
+use super::pieces::Assembly;
 use super::window::Window;
 
 /// Bytes of clients' operations that may wait for a stream. More would only wait longer.
@@ -36,9 +38,10 @@ pub(super) enum Urgency {
     Batched,
 }
 
-/// One stream that is up. When it breaks, everything that waits fails with it.
+/// One stream that is open or opening. When it breaks, everything that waits fails with it.
 #[derive(Debug)]
 pub(super) struct Conn {
+    class: Class,
     items: mpsc::Sender<Item>,
     lazy: Lazy,
     next_id: AtomicU64,
@@ -47,6 +50,8 @@ pub(super) struct Conn {
     /// Bytes of the requests of all replication sessions that wait for their answers.
     session_bytes: Arc<AtomicUsize>,
     window: Arc<Window>,
+    // Only the reader of the stream takes it.
+    pieces: Mutex<Assembly>,
     // At most two tasks meet here (a caller and the reader of the stream), for one map operation.
     waiting: Mutex<Waiting>,
 }
@@ -77,7 +82,7 @@ impl Waiting {
     }
 }
 
-/// Removes a waiting call when its caller drops it.
+/// Removes a waiting call when its caller drops it, and cancels it if it is a read.
 #[derive(Debug)]
 struct Forget {
     conn: Arc<Conn>,
@@ -86,7 +91,12 @@ struct Forget {
 
 impl Drop for Forget {
     fn drop(&mut self) {
-        self.conn.waiting.lock().calls.remove(&self.id);
+        let is_unanswered = self.conn.waiting.lock().calls.remove(&self.id).is_some();
+        if is_unanswered && self.conn.class == Class::Read {
+            let body = Some(Body::SessionEnd(SessionEnd::default()));
+            // If the outbox is full, the read stops at its deadline.
+            self.conn.post(Message { id: self.id, body, ..Message::default() }, Urgency::Now);
+        }
     }
 }
 
@@ -118,15 +128,18 @@ impl Conn {
     ) -> (Arc<Self>, Outbox) {
         let (items, receiver) = mpsc::channel(OUTBOX_ITEMS_MAX);
         let lazy = Lazy::default();
+        let class = hello.class();
         let window = Arc::new(Window::new(clock));
         let outbox = Outbox::new(receiver, lazy.clone(), hello, window.clone(), options);
         let conn = Self {
+            class,
             items,
             lazy,
             next_id: AtomicU64::new(1),
             forward_bytes: AtomicUsize::new(0),
             session_bytes: Arc::default(),
             window,
+            pieces: Mutex::default(),
             waiting: Mutex::new(Waiting::default()),
         };
         (Arc::new(conn), outbox)
@@ -267,6 +280,10 @@ impl Conn {
             Body::Refusal(refusal) => {
                 self.answer(message.id, Err(PeerError::Refused(refusal.reason)));
             }
+            Body::Piece(piece) => {
+                let Some(whole) = self.pieces.lock().add(&piece) else { return };
+                self.answer(message.id, whole.map_err(PeerError::Broken));
+            }
             body => self.answer(message.id, Ok(body)),
         }
     }
@@ -286,6 +303,31 @@ impl Conn {
         } else {
             // The replica has dropped the session or does not read it, so the session ends.
             waiting.remove_session(id);
+        }
+    }
+
+    /// Closes the sessions of the ranges that `is_chosen`; their replicas open new ones.
+    pub(super) fn close_sessions(&self, is_chosen: impl Fn(RangeId) -> bool) {
+        let mut waiting = self.waiting.lock();
+        let chosen = waiting.sessions.iter().filter(|(_, session)| is_chosen(session.key.0));
+        let ids: Vec<u64> = chosen.map(|(id, _)| *id).collect();
+        for id in ids {
+            waiting.remove_session(id);
+        }
+    }
+
+    /// Returns once the stream has had no request and no session for one `period`. It accepts none
+    /// from then on, so closing it leaves no outcome unknown.
+    pub(super) async fn retire_when_unused(&self, period: Duration) {
+        loop {
+            let next_id = self.next_id.load(Ordering::Relaxed);
+            holdfast_runtime::sleep(period).await;
+            let mut waiting = self.waiting.lock();
+            let is_idle = waiting.calls.is_empty() && waiting.sessions.is_empty();
+            if is_idle && next_id == self.next_id.load(Ordering::Relaxed) {
+                waiting.broken = Some(PeerError::Broken("the stream was closed".into()));
+                return;
+            }
         }
     }
 
@@ -358,9 +400,10 @@ mod tests {
     use holdfast_env::sim::{SimClock, SimTime};
     use holdfast_model::{ClusterId, NodeId};
     use holdfast_wire::peer::v1::forward_request::Work;
-    use holdfast_wire::peer::v1::{Frame, Refusal, SessionEnd, VoteRequest, VoteResponse};
+    use holdfast_wire::peer::v1::{Frame, Refusal, VoteRequest, VoteResponse};
 
     use super::*;
+    use crate::peers::cadence::Cadence;
 
     fn address() -> PeerAddress {
         PeerAddress {
@@ -375,7 +418,7 @@ mod tests {
     async fn conn() -> (Arc<Conn>, Outbox) {
         let options = OutboxOptions {
             heartbeat_batch: Duration::from_millis(20),
-            ping: Duration::from_secs(3600),
+            ping: Cadence::new(Duration::from_secs(3600)),
         };
         let clock = Arc::new(SimClock::new(SimTime::new()));
         let (conn, mut outbox) = Conn::new(Hello::default(), options, clock);

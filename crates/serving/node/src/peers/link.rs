@@ -1,30 +1,33 @@
-//! One outgoing stream to one node: connect, introduce, exchange, and reconnect after a break.
+//! Opening and reading a stream to a node, and keeping the [lead stream](is_lead) open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_model::{NodeId, millis};
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, Reach, Room};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::Channel;
-use tonic::{Request, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::addresses::Addresses;
 use super::agreement::own_ahead_ms;
 use super::conn::Conn;
 use super::introduce::{Signed, shake, shake_at};
+use super::lanes::Lanes;
+use super::outbox::Outbox;
 use super::transport::Inner;
 use super::walls::{PeerWall, Reading};
 use crate::identity::HeardEnd;
 
 /// Wait before the second attempt to connect.
-const RECONNECT_MIN: Duration = Duration::from_millis(50);
+pub(super) const RECONNECT_MIN: Duration = Duration::from_millis(50);
 /// Failed attempts before a warning: nodes that start or are founded together need a few.
 const ATTEMPTS_BEFORE_WARNING: u32 = 4;
 /// Interval between two comparisons of wall clocks on an open connection.
@@ -34,7 +37,7 @@ const MEASURE_AGAIN: Duration = Duration::from_secs(1);
 /// Silences of [`super::TransportOptions::silent_after`] after which a stream is given up.
 const SILENCES_MAX: u32 = 4;
 /// The error of a stream that is closed for that reason.
-const TIMED_OUT: &str = "the peer has not responded for too long";
+pub(super) const TIMED_OUT: &str = "the peer has not responded for too long";
 
 /// A node this node talks to.
 #[derive(Debug)]
@@ -42,8 +45,11 @@ pub(super) struct PeerNode {
     pub(super) id: NodeId,
     /// They take effect with the next connection.
     pub(super) addresses: Mutex<Addresses>,
-    /// Per reactor of this node: replication, control, forwarding.
-    pub(super) links: Vec<[Link; 3]>,
+    /// The lead stream; empty while it is down.
+    pub(super) lead: ArcSwapOption<Conn>,
+    pub(super) lanes: Lanes,
+    /// The start of the node that the last handshake of the lead stream has accepted.
+    pub(super) boot_id: AtomicU64,
     /// Whether it answers.
     pub(super) is_present: AtomicBool,
     /// Time at which it last began or ceased to answer, milliseconds of the monotonic clock.
@@ -64,9 +70,9 @@ pub(super) struct PeerNode {
     pub(super) map_revision: AtomicU64,
     /// The number of times it fell silent; watched by calls that wait for its answer.
     pub(super) silences: watch::Sender<u64>,
-    /// Notified when the [lead stream](is_lead) times out, so that the others reconnect too. They
+    /// Closes the other streams when the node has restarted, or the lead stream times out. They
     /// cannot detect that only their requests are lost, because they still receive pings.
-    pub(super) timed_out: Notify,
+    pub(super) reset: Notify,
     /// The readings of its wall clock.
     pub(super) wall: PeerWall,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
@@ -74,10 +80,11 @@ pub(super) struct PeerNode {
     pub(super) tasks: holdfast_runtime::Tasks,
 }
 
-/// The place of one stream; empty while the stream is down.
-#[derive(Debug, Default)]
-pub(super) struct Link {
-    pub(super) conn: ArcSwapOption<Conn>,
+/// The receiving half of a stream whose hello messages have been exchanged.
+pub(super) struct Opened {
+    first: Frame,
+    frames: Streaming<Frame>,
+    client: PeerClient<Channel>,
 }
 
 impl PeerNode {
@@ -96,79 +103,47 @@ impl PeerNode {
     pub(super) fn room(&self) -> Room {
         Room::try_from(self.room.load(Ordering::Relaxed)).unwrap_or_default()
     }
-
-    pub(super) fn link(&self, reactor: usize, class: Class) -> &Link {
-        let [replication, control, forward] = &self.links[reactor % self.links.len()];
-        match class {
-            Class::Replication => replication,
-            Class::Forward => forward,
-            Class::Control | Class::Unspecified => control,
-        }
-    }
-
-    /// Returns the stream's connection.
-    ///
-    /// # Errors
-    /// [`PeerError::Unreachable`] while it is down.
-    pub(super) fn conn(&self, reactor: usize, class: Class) -> Result<Arc<Conn>, PeerError> {
-        let conn = self.link(reactor, class).conn.load_full();
-        conn.ok_or_else(|| PeerError::Unreachable(format!("node {} is not connected", self.id.0)))
-    }
 }
 
 /// Whether this stream between two nodes is the one that shows whether they answer.
-pub(super) fn is_lead(reactor: usize, class: Class) -> bool {
-    reactor == 0 && class == Class::Control
+pub(super) fn is_lead(lane: usize, class: Class) -> bool {
+    lane == 0 && class == Class::Control
 }
 
-/// Keeps one stream open, from when this node may take part until the node's tasks stop.
-pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>, reactor: usize, class: Class) {
+/// Keeps the lead stream open, from when this node may take part until the node's tasks stop.
+pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
     let stop = node.tasks.stop_signal();
-    let is_lead = is_lead(reactor, class);
     let mut wait = RECONNECT_MIN;
     let mut trouble = Trouble::default();
     if stop.or(inner.accepted()).await.is_none() {
         return;
     }
     while !stop.is_wanted() {
-        let attempt = stop.or(connect(&inner, &node, reactor, class)).await;
-        match attempt {
+        match stop.or(connect(&inner, &node)).await {
             None => break,
-            Some(Ok((conn, frames, client))) => {
+            Some(Ok((conn, opened))) => {
                 wait = RECONNECT_MIN;
                 trouble = Trouble::default();
-                let link = node.link(reactor, class);
-                link.conn.store(Some(conn.clone()));
-                if is_lead {
-                    tracing::info!(node = %node.id, "connected to the node");
-                    inner.set_present(&node, true);
-                }
+                node.lead.store(Some(conn.clone()));
+                tracing::info!(node = %node.id, "connected to the node");
+                inner.set_present(&node, true);
+                let client = opened.client.clone();
                 let reading = async {
-                    let watching = async {
-                        if is_lead {
-                            return measure(&inner, &node, client).await;
-                        }
-                        node.timed_out.notified().await;
-                        TIMED_OUT.into()
-                    };
                     tokio::select! {
-                        problem = read(&inner, &node, &conn, frames, is_lead) => problem,
-                        problem = watching => problem,
+                        problem = read(&inner, &node, &conn, opened, true) => problem,
+                        problem = measure(&inner, &node, client) => problem,
                     }
                 };
                 let problem = stop.or(reading).await.unwrap_or_else(|| "stopping".into());
-                link.conn.store(None);
+                node.lead.store(None);
                 conn.fail(&PeerError::Broken(problem.clone()));
-                if is_lead {
-                    tracing::warn!(node = %node.id, problem, "lost the connection to the node");
-                    inner.set_present(&node, false);
-                }
+                tracing::warn!(node = %node.id, problem, "lost the connection to the node");
+                inner.set_present(&node, false);
             }
-            Some(Err(problem)) if is_lead => {
+            Some(Err(problem)) => {
                 node.addresses.lock().fail();
                 trouble.note(node.id, problem);
             }
-            Some(Err(_)) => {}
         }
         let introduced =
             holdfast_runtime::timeout(jittered(&inner, wait), node.introduced.notified());
@@ -200,17 +175,12 @@ impl Trouble {
 }
 
 /// Returns between half and all of `wait`, so that the streams of many nodes do not fall in step.
-fn jittered(inner: &Inner, wait: Duration) -> Duration {
+pub(super) fn jittered(inner: &Inner, wait: Duration) -> Duration {
     let half = u64::try_from(wait.as_micros() / 2).unwrap_or(u64::MAX).max(1);
     Duration::from_micros(half + inner.entropy.u64() % half)
 }
 
-async fn connect(
-    inner: &Arc<Inner>,
-    node: &PeerNode,
-    reactor: usize,
-    class: Class,
-) -> Result<(Arc<Conn>, Streaming<Frame>, PeerClient<Channel>), String> {
+async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Opened), String> {
     let limit = inner.options.connect_timeout;
     let address = node.addresses.lock().current().to_owned();
     let mut client = inner.dial(&address)?;
@@ -224,17 +194,52 @@ async fn connect(
     *node.sizes.lock() = answer.sizes;
     node.map_revision.store(answer.map_revision, Ordering::Relaxed);
     note_clock(inner, node, reading);
-    let hello = hello(inner, node.id, reactor, class);
-    let options = inner.outbox_options(reactor, class);
-    let (conn, outbox) = Conn::new(hello, options, inner.clock.clone());
+    node.lanes.fit(answer.reactors as usize);
+    if node.boot_id.swap(answer.boot_id, Ordering::Relaxed) != answer.boot_id {
+        node.reset.notify_waiters();
+    }
+    let (conn, outbox) = prepare(inner, node, 0, Class::Control);
+    Ok((conn, open(inner, node, client, outbox).await?))
+}
+
+/// Creates a stream that is not connected yet.
+pub(super) fn prepare(
+    inner: &Inner,
+    node: &PeerNode,
+    lane: usize,
+    class: Class,
+) -> (Arc<Conn>, Outbox) {
+    let hello = hello(inner, node.id, lane, class);
+    Conn::new(hello, inner.outbox_options(lane, class), inner.clock.clone())
+}
+
+/// Connects `outbox` to the node. After an error, none of its messages has been sent.
+pub(super) async fn open(
+    inner: &Inner,
+    node: &PeerNode,
+    mut client: PeerClient<Channel>,
+    mut outbox: Outbox,
+) -> Result<Opened, String> {
     let inbound = inner.inbound.get().cloned().ok_or("this node is starting")?;
-    let outbox = Signed::new(outbox, inbound);
-    let call = client.exchange(Request::new(outbox));
-    let response = holdfast_runtime::timeout(limit, call)
+    let (release, released) = oneshot::channel::<Outbox>();
+    let rest = released.map(stream::iter).flatten_stream().flatten();
+    let hello = outbox.next().await;
+    let requests = Signed::new(stream::iter(hello).chain(rest), inbound);
+    let greeted = async {
+        let mut frames = client.exchange(Request::new(requests)).await?.into_inner();
+        Ok::<_, Status>((frames.message().await?, frames))
+    };
+    let (first, frames) = holdfast_runtime::timeout(inner.options.connect_timeout, greeted)
         .await
-        .map_err(|_| format!("{address} did not open a stream in time"))?
+        .map_err(|_| format!("{} did not open a stream in time", node.address()))?
         .map_err(|status| status.message().to_owned())?;
-    Ok((conn, response.into_inner(), client))
+    let first = first.ok_or("the peer closed the stream")?;
+    let boot_id = node.boot_id.load(Ordering::Relaxed);
+    if first.hello.as_ref().is_none_or(|hello| hello.boot_id != boot_id) {
+        return Err("the peer has restarted since the handshake".into());
+    }
+    release.send(outbox).map_err(|_| "the peer closed the stream")?;
+    Ok(Opened { first, frames, client })
 }
 
 /// Compares wall clocks at intervals; returns why that failed, which ends the connection.
@@ -271,14 +276,14 @@ fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
     inner.compare_clocks();
 }
 
-pub(super) fn hello(inner: &Inner, to: NodeId, reactor: usize, class: Class) -> Hello {
+pub(super) fn hello(inner: &Inner, to: NodeId, lane: usize, class: Class) -> Hello {
     let (cluster, from) = inner.identity.membership().unwrap_or_default();
     Hello {
         cluster_id: cluster.to_bytes().to_vec().into(),
         from_node: from.0,
         to_node: to.0,
-        from_reactor: u32::try_from(reactor).unwrap_or(0),
-        to_reactor: u32::try_from(reactor).unwrap_or(0),
+        from_reactor: u32::try_from(lane).unwrap_or(0),
+        to_reactor: u32::try_from(lane).unwrap_or(0),
         class: class.into(),
         store_id: inner.identity.store().to_bytes().to_vec().into(),
         boot_counter: inner.identity.boot_counter(),
@@ -288,11 +293,11 @@ pub(super) fn hello(inner: &Inner, to: NodeId, reactor: usize, class: Class) -> 
 }
 
 /// Delivers answers until the stream breaks; returns why it did.
-async fn read(
+pub(super) async fn read(
     inner: &Inner,
     node: &PeerNode,
     conn: &Conn,
-    mut frames: Streaming<Frame>,
+    opened: Opened,
     is_lead: bool,
 ) -> String {
     // The other streams may be idle for longer: only a longer silence shows that they are broken.
@@ -300,10 +305,11 @@ async fn read(
         true => (inner.options.silent_after, SILENCES_MAX),
         false => (inner.options.silent_after * SILENCES_MAX, 1),
     };
+    let mut frames = stream::iter([Ok(opened.first)]).chain(opened.frames);
     let mut silences = 0;
     let mut heard = HeardEnd::default();
     loop {
-        match holdfast_runtime::timeout(wait, frames.message()).await {
+        match holdfast_runtime::timeout(wait, frames.try_next()).await {
             Ok(Ok(Some(mut frame))) => {
                 if silences > 0 && is_lead {
                     inner.set_present(node, true);
@@ -332,7 +338,7 @@ async fn read(
                 }
                 if silences >= silences_max {
                     if is_lead {
-                        node.timed_out.notify_waiters();
+                        node.reset.notify_waiters();
                     }
                     return TIMED_OUT.into();
                 }

@@ -1,6 +1,6 @@
 //! The transport between nodes.
 //!
-//! Owns: one long-lived stream per node pair, reactor and class that multiplexes all ranges, the
+//! Owns: the streams, one per node pair, lane and class, that multiplex all ranges, the
 //! introduction of nodes to each other, forwarding, snapshots, and the notice that a node is lost.
 //! Must never know: openraft, what an entry or a command means, placement.
 //! Invariants:
@@ -12,19 +12,23 @@
 //!
 //! A stream multiplexes requests and answers: each node opens its own streams for its requests, and
 //! the answers come back on the same stream. A stream runs on the reactor of the replicas it
-//! carries; with the same number of reactors on both sides that makes one stream per thread pair.
+//! carries, at both ends (`lanes.rs`).
 
 mod addresses;
 mod agreement;
+mod cadence;
 mod cluster;
 mod conn;
 mod credits;
 mod inbound;
 mod introduce;
+mod lanes;
 mod link;
 mod originals;
 mod outbox;
 mod pace;
+mod pieces;
+mod port;
 mod serve;
 mod service;
 mod snapshot;

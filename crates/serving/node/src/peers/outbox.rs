@@ -26,6 +26,7 @@ use holdfast_wire::peer::v1::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
+use super::cadence::Cadence;
 use super::conn::Forward;
 use super::credits::{Credits, Grant};
 use super::window::Window;
@@ -168,8 +169,8 @@ impl Stream for SessionOut {
 pub(super) struct OutboxOptions {
     /// Longest wait of a heartbeat for other messages.
     pub(super) heartbeat_batch: Duration,
-    /// An empty frame is sent if nothing went out for this long.
-    pub(super) ping: Duration,
+    /// An empty frame is sent if nothing went out between two ticks.
+    pub(super) ping: Cadence,
 }
 
 /// The stream of frames that gRPC sends.
@@ -203,7 +204,7 @@ impl Outbox {
             hello: Some(hello),
             window,
             lazy_timer: None,
-            ping_timer: timer(options.ping),
+            ping_timer: options.ping.tick(),
             has_sent_since_ping: false,
             options,
         }
@@ -274,7 +275,7 @@ impl Outbox {
         while self.ping_timer.as_mut().poll(context).is_ready() {
             frame.must_go |= !self.has_sent_since_ping;
             self.has_sent_since_ping = false;
-            self.ping_timer = timer(self.options.ping);
+            self.ping_timer = self.options.ping.tick();
         }
     }
 }
@@ -400,7 +401,7 @@ mod tests {
         let lazy = Lazy::default();
         let options = OutboxOptions {
             heartbeat_batch: Duration::from_millis(20),
-            ping: Duration::from_millis(250),
+            ping: Cadence::new(Duration::from_millis(250)),
         };
         let window = Arc::new(Window::new(Arc::new(SimClock::new(SimTime::new()))));
         window.greeted(true);

@@ -6,6 +6,7 @@
 //!
 //! The snapshots that a node sends and those that it receives share one [`Pace`]. With two of them,
 //! each would take syncs that the other delays for undisturbed ones, and both would rise in turn.
+//! Backups follow it too, in proportion to their own configured rate.
 //!
 //! A snapshot holds back the log of its sender, and is given up once that is too long. So once the
 //! log fills its space, the snapshot takes the configured rate at both ends, and all others give
@@ -113,6 +114,11 @@ impl Pace {
             return wait;
         }
         wait.max(book(&mut schedule.slow_until, now, bytes, self.rate))
+    }
+
+    /// Returns the present rate in percent of the configured one.
+    pub(super) fn percent(&self) -> u64 {
+        (u128::from(self.rate) * 100).div_ceil(u128::from(self.bytes_per_second)) as u64
     }
 
     /// Whether the log of this node filled its space at the last look.

@@ -9,31 +9,31 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::{BoxStream, FuturesUnordered, Stream};
 use holdfast_gateway::ForwardHandler;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_runtime::Turns;
+use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
     AppendRequest, AppendResponse, ForwardRequest, ForwardResponse, Frame, Hello, Message, Piece,
     SessionEnd,
 };
 use prost::Message as _;
-use prost::encoding::{WireType, decode_key, decode_varint};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::cadence::Cadence;
 use super::credits::SESSION_CREDITS;
 use super::inbound::{InboundHandler, Route, busy};
 use super::link::is_lead;
-use super::outbox::{Envelope, FRAME_BYTES, Filling};
+use super::outbox::{Envelope, FRAME_BYTES, Filling, weight};
+use super::pieces::{Assembly, Backlog, PIECE_BYTES};
 
 /// Requests of one stream that may be in progress at once.
 const REQUESTS_MAX: usize = 8_192;
@@ -41,6 +41,9 @@ const REQUESTS_MAX: usize = 8_192;
 const ANSWER_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
 /// Frames read before answers get a turn.
 const FRAMES_PER_TURN: usize = 8;
+/// The same on a stream for reads. On a congested link, a turn lasts as long as it takes to send a
+/// piece, and the small reads that arrive meanwhile must not pile up.
+const READ_FRAMES_PER_TURN: usize = 1_024;
 /// Ping intervals without a frame of the caller, after which it gets no more pings on the stream
 /// that shows whether nodes answer. It sends one at least every second interval. If only its
 /// packets are lost, pings would make it believe that its requests arrive.
@@ -89,34 +92,7 @@ fn fitting(answer: ForwardResponse) -> ForwardResponse {
 struct Requests {
     sender: mpsc::Sender<Box<AppendRequest>>,
     /// The part received of a request that is sent in pieces.
-    pieces: Vec<u8>,
-}
-
-impl Requests {
-    /// Adds a piece. The entries of a request stay in its buffer, so that has the length of the
-    /// whole request from the beginning: one that grows ends up to twice as long.
-    fn add(&mut self, piece: &[u8]) {
-        if self.pieces.is_empty() {
-            self.pieces.reserve_exact(announced_bytes(piece).min(PEER_MESSAGE_BYTES_MAX));
-        }
-        self.pieces.extend_from_slice(piece);
-    }
-}
-
-/// Returns the length of the encoded message that begins with `start`; 0 if that does not show it.
-///
-/// The body of a message is its last field, and the only one with a length.
-fn announced_bytes(start: &[u8]) -> usize {
-    let mut rest = start;
-    while let Ok((_, kind)) = decode_key(&mut rest)
-        && let Ok(value) = decode_varint(&mut rest)
-    {
-        if kind == WireType::LengthDelimited {
-            let head = start.len() - rest.len();
-            return usize::try_from(value).unwrap_or(usize::MAX).saturating_add(head);
-        }
-    }
-    0
+    pieces: Assembly,
 }
 
 /// One stream being served; ends when the caller's half ends or breaks.
@@ -129,10 +105,15 @@ pub(super) struct Serve<S> {
     answers: Turns<Answers>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
     ready: VecDeque<Message>,
+    /// Whether the stream carries reads, whose large responses are sent in pieces.
+    is_for_reads: bool,
+    /// The reads among `requests`, which the caller can cancel.
+    reads: BTreeMap<u64, AbortHandle>,
+    backlog: Backlog,
     /// The latest count of sent bytes that the caller wants acknowledged; 0 if none is due.
     arrived_bytes: u64,
     hello: Option<Hello>,
-    ping: Duration,
+    ping: Cadence,
     ping_timer: Timer,
     has_sent_since_ping: bool,
     /// Ping intervals that have ended since the last frame of the caller.
@@ -151,7 +132,7 @@ where
         (inbound, forward): (Arc<dyn InboundHandler>, Arc<dyn ForwardHandler>),
         node: NodeId,
         hello: Hello,
-        ping: Duration,
+        ping: Cadence,
     ) -> Self {
         Self {
             frames,
@@ -162,11 +143,14 @@ where
             answers: Turns::default(),
             requests: FuturesUnordered::new(),
             ready: VecDeque::new(),
+            is_for_reads: hello.class() == Class::Read,
+            reads: BTreeMap::new(),
+            backlog: Backlog::default(),
             arrived_bytes: 0,
             is_lead: is_lead(hello.from_reactor as usize, hello.class()),
             hello: Some(hello),
             ping,
-            ping_timer: Box::pin(holdfast_runtime::sleep(ping)),
+            ping_timer: ping.tick(),
             has_sent_since_ping: false,
             unheard_pings: 0,
         }
@@ -174,7 +158,8 @@ where
 
     /// Reads the frames that have arrived; `Ready` once the caller's half is over.
     fn poll_frames(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        for _ in 0..FRAMES_PER_TURN {
+        let frames_max = if self.is_for_reads { READ_FRAMES_PER_TURN } else { FRAMES_PER_TURN };
+        for _ in 0..frames_max {
             match Pin::new(&mut self.frames).poll_next(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(frame))) => {
@@ -201,7 +186,10 @@ where
         match body {
             Body::SessionOpen(_) => self.open(route, message),
             Body::Append(request) => self.append(message, request),
-            Body::Piece(piece) => self.piece(message, piece),
+            Body::Piece(piece) => self.piece(message, &piece),
+            Body::SessionEnd(_) if self.is_for_reads => {
+                self.reads.remove(&message.id).iter().for_each(AbortHandle::abort);
+            }
             Body::SessionEnd(_) => drop(self.sessions.remove(&message.id)),
             body @ (Body::Heartbeat(_)
             | Body::SharedHeartbeat(_)
@@ -219,7 +207,7 @@ where
     fn open(&mut self, route: Route, envelope: Message) {
         match self.inbound.session(route, SESSION_CREDITS) {
             Ok(session) => {
-                let requests = Requests { sender: session.requests, pieces: Vec::new() };
+                let requests = Requests { sender: session.requests, pieces: Assembly::default() };
                 self.sessions.insert(envelope.id, requests);
                 let envelope = Envelope::of(&envelope);
                 let responses = Some(session.responses);
@@ -243,17 +231,12 @@ where
     }
 
     /// Collects the pieces of a request, and processes the request with its last piece.
-    fn piece(&mut self, envelope: Message, piece: Piece) {
+    fn piece(&mut self, envelope: Message, piece: &Piece) {
         let Some(session) = self.sessions.get_mut(&envelope.id) else { return };
-        session.add(&piece.bytes);
-        let is_too_large = session.pieces.len() > PEER_MESSAGE_BYTES_MAX;
-        if !piece.last && !is_too_large {
-            return;
-        }
-        let whole = Bytes::from(std::mem::take(&mut session.pieces));
-        match Message::decode(whole).map(|message| message.body) {
-            Ok(Some(Body::Append(request))) if !is_too_large => self.append(envelope, request),
-            _ => {
+        match session.pieces.add(piece) {
+            None => {}
+            Some(Ok(Body::Append(request))) => self.append(envelope, request),
+            Some(_) => {
                 self.sessions.remove(&envelope.id);
                 self.end(envelope, "the received fragments do not form a valid request".into());
             }
@@ -281,6 +264,12 @@ where
             return;
         }
         let answer = serve(self);
+        if self.is_for_reads {
+            let (answer, cancel) = abortable(answer);
+            self.reads.insert(envelope.id, cancel);
+            let response = async move { Message { body: answer.await.ok(), ..envelope } };
+            return self.requests.push(Box::pin(response));
+        }
         self.requests
             .push(Box::pin(async move { Message { body: Some(answer.await), ..envelope } }));
     }
@@ -292,10 +281,11 @@ where
                 return;
             }
         }
-        while !frame.is_full() {
-            match Pin::new(&mut self.requests).poll_next(context) {
-                Poll::Ready(Some(message)) => self.put(frame, message),
-                Poll::Ready(None) | Poll::Pending => break,
+        while !frame.is_full() && !self.backlog.is_full() {
+            let Poll::Ready(Some(message)) = self.requests.poll_next_unpin(context) else { break };
+            match self.reads.remove(&message.id) {
+                Some(_) if weight(&message) > PIECE_BYTES => self.backlog.push(&message),
+                _ => self.put(frame, message),
             }
         }
         while !frame.is_full() {
@@ -333,7 +323,7 @@ where
                 frame.force();
             }
             self.has_sent_since_ping = false;
-            self.ping_timer = Box::pin(holdfast_runtime::sleep(self.ping));
+            self.ping_timer = self.ping.tick();
         }
     }
 }
@@ -356,14 +346,16 @@ where
         if this.poll_frames(context).is_ready() {
             return Poll::Ready(None);
         }
-        let mut frame = Filling::new(FRAME_BYTES);
-        if this.arrived_bytes > 0 {
+        let mut frame = Filling::new(if this.is_for_reads { PIECE_BYTES } else { FRAME_BYTES });
+        this.fill(context, &mut frame);
+        let piece = this.backlog.next_piece();
+        if this.arrived_bytes > 0 || piece.is_some() {
             frame.force();
         }
-        this.fill(context, &mut frame);
         this.poll_ping(context, &mut frame);
         match frame.finish() {
             Some(mut frame) => {
+                frame.messages.extend(piece);
                 this.has_sent_since_ping = true;
                 frame.arrived_bytes = std::mem::take(&mut this.arrived_bytes);
                 Poll::Ready(Some(Ok(this.with_disk(frame))))
@@ -376,11 +368,13 @@ where
 #[cfg(test)]
 mod tests {
     use std::future::pending;
+    use std::time::Duration;
 
+    use bytes::Bytes;
     use futures_util::{FutureExt, stream};
     use holdfast_wire::peer::v1::{
-        ForwardWatchRequest, ForwardWatchResponse, LogEntry, LogId, Refusal, SessionOpen,
-        SnapshotHeader, SnapshotOffer,
+        ForwardWatchRequest, ForwardWatchResponse, LogId, Refusal, SessionOpen, SnapshotHeader,
+        SnapshotOffer,
     };
     use holdfast_wire::v1::ErrorCode;
     use tokio_stream::wrappers::ReceiverStream;
@@ -455,7 +449,7 @@ mod tests {
         let appended = (0..RANGES).map(|id| message(id, Body::Append(append(id).into())));
         let frame = Frame { messages: opened.chain(appended).collect(), ..Frame::default() };
         let frames = stream::iter([Ok(frame)]).chain(stream::pending());
-        let (hello, hour) = (Hello::default(), Duration::from_secs(3_600));
+        let (hello, hour) = (Hello::default(), Cadence::new(Duration::from_secs(3_600)));
         let mut serve =
             Serve::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
         assert!(serve.next().await.unwrap().unwrap().hello.is_some());
@@ -469,19 +463,21 @@ mod tests {
         assert_eq!(answers, expected.collect::<Vec<_>>());
     }
 
-    #[test]
-    fn a_request_in_pieces_takes_hardly_more_memory_than_it_is_long() {
-        let entry = LogEntry { payload: vec![7; 3_000_000].into(), ..LogEntry::default() };
-        let request = AppendRequest { entries: vec![entry], ..AppendRequest::default() };
-        let message =
-            Message { id: 7, body: Some(Body::Append(request.into())), ..Message::default() };
-        let encoded = message.encode_to_vec();
-        let mut requests = Requests { sender: mpsc::channel(1).0, pieces: Vec::new() };
-        encoded.chunks(700_000).for_each(|piece| requests.add(piece));
-        assert!(requests.pieces == encoded);
-        let capacity = requests.pieces.capacity();
-        assert!(capacity < encoded.len() + 1_000, "{capacity} for {} bytes", encoded.len());
-        assert_eq!([&b""[..], b"\x08", b"\x08\x01", &[0xff; 20]].map(announced_bytes), [0; 4]);
+    #[tokio::test]
+    async fn reads_that_arrived_in_separate_frames_start_in_one_turn() {
+        let frames = (0..100).map(|id| {
+            let body = Some(Body::Forward(Box::default()));
+            let messages = vec![Message { id, body, ..Message::default() }];
+            Frame { messages, ..Frame::default() }
+        });
+        let frames = stream::iter(frames).map(Ok).chain(stream::pending());
+        let hello = Hello { class: Class::Read.into(), ..Hello::default() };
+        let hour = Cadence::new(Duration::from_secs(3_600));
+        let mut serve =
+            Serve::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
+        assert!(serve.next().await.unwrap().unwrap().hello.is_some());
+        assert!(serve.next().now_or_never().is_none());
+        assert_eq!(serve.reads.len(), 100);
     }
 
     #[test]

@@ -9,33 +9,24 @@ use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
 use holdfast_cluster::SystemHandler;
 use holdfast_cluster::versions::AnnouncedVersions;
 use holdfast_gateway::ForwardHandler;
-use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, StoreId};
 use holdfast_runtime::net::{self, Listener};
-use holdfast_runtime::{Stop, Tasks};
+use holdfast_runtime::{Affinity, Tasks};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::hello::Class;
-use holdfast_wire::peer::v1::peer_server::{Peer, PeerServer};
+use holdfast_wire::peer::v1::peer_server::Peer;
 use holdfast_wire::v1::{MapResponse, StatusResponse};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::introduce::{self, PROTOCOL_VERSION, PeerVerdict};
-use super::link;
 use super::serve::Serve;
 use super::snapshot;
-use super::transport::{
-    CONNECTION_WINDOW_BYTES, Inner, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
-    STREAMS_MAX, Transport,
-};
+use super::transport::{Inner, Transport};
+use super::{link, port};
 use crate::identity::Introduction;
 
 /// A stream whose first frame does not come within this time is closed.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Frames in transit from a stream's reactor to its connection's.
-const PUMP_FRAMES: usize = 4;
 
 /// The service; one per node, cloned for every reactor.
 #[derive(Clone)]
@@ -62,28 +53,8 @@ impl PeerService {
         tasks.spawn_on(reactors.handle(0), kept);
         for reactor in 0..reactors.len() {
             let listener = Box::new(SharedListener(listener.clone()));
-            let served = self.clone().serve_one(listener, tasks.stop_signal());
-            tasks.spawn_on(reactors.handle(reactor), served);
-        }
-    }
-
-    async fn serve_one(self, listener: Box<SharedListener>, stop: Stop) {
-        let service = PeerServer::new(self)
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let served = Server::builder()
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_concurrent_streams(STREAMS_MAX)
-            // As many calls as can exist may be cancelled at once.
-            .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
-            .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-            .add_service(service)
-            .serve_with_incoming(net::incoming(listener));
-        // Streams between nodes never end by themselves: stopping drops them.
-        if let Some(Err(error)) = stop.or(served).await {
-            tracing::error!(%error, "the peer port has closed; restart the node");
+            let served = port::accept(listener, self.clone());
+            tasks.spawn_until_stop_on(reactors.handle(reactor), served);
         }
     }
 
@@ -250,6 +221,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<wire::Frame>>,
     ) -> Result<Response<Frames>, Status> {
+        let affinity = request.extensions().get::<Affinity>().cloned().unwrap_or_default();
         let mut frames = request.into_inner();
         let first = holdfast_runtime::timeout(HELLO_TIMEOUT, frames.message())
             .await
@@ -264,11 +236,12 @@ impl Peer for PeerService {
             .map_err(|_| Status::unavailable("this node has not been accepted by its peers yet"))?;
         let inbound = self.inner.inbound.get().cloned();
         let inbound = inbound.ok_or_else(|| Status::unavailable("this node is starting"))?;
-        let reactor = hello.from_reactor as usize;
-        let answer = link::hello(&self.inner, node, reactor, class);
+        let lane = hello.from_reactor as usize;
+        affinity.move_to(self.inner.reactors.handle(lane)).await;
+        let answer = link::hello(&self.inner, node, lane, class);
         let handlers = (inbound.clone(), self.forward.clone());
         let heard = self.inner.identity.hear(node, hello.boot_id);
-        let arrival = link::is_lead(reactor, class).then(|| self.inner.note_arrival(node));
+        let arrival = link::is_lead(lane, class).then(|| self.inner.note_arrival(node));
         let inner = self.inner.clone();
         let frames = frames.map(move |frame| {
             let frame = frame?;
@@ -279,21 +252,16 @@ impl Peer for PeerService {
             arrival.iter().for_each(|at| at.store(inner.now_ms(), Ordering::Relaxed));
             Ok(frame)
         });
-        let ping = self.inner.ping(reactor, class);
+        let ping = self.inner.ping(lane, class);
         let served = Serve::new(frames, handlers, node, answer, ping);
-        let reporter = link::is_lead(reactor, class).then(|| self.inner.clone());
+        let reporter = link::is_lead(lane, class).then(|| self.inner.clone());
         let served = served.map_ok(move |frame| {
             let reach = reporter.as_ref().map(|inner| inner.own_reach());
             introduce::signed(wire::Frame { reach, ..frame }, &*inbound)
         });
-        if self.inner.reactors.len() == 1 {
-            return Ok(Response::new(Box::pin(served)));
-        }
-        // The stream is served on the reactor of its replicas, at the cost of one hop per frame.
-        let (sender, receiver) = mpsc::channel(PUMP_FRAMES);
-        let handle = self.inner.reactors.handle(reactor);
-        self.inner.tasks.spawn_on(handle, pump(served, sender, self.inner.tasks.stop_signal()));
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        // A signal of its own, because every poll locks it.
+        let stop = self.inner.tasks.child().stop_signal();
+        Ok(Response::new(Box::pin(served.take_until(async move { stop.wanted().await }))))
     }
 
     async fn offer_snapshot(
@@ -432,19 +400,7 @@ impl Peer for PeerService {
     }
 }
 
-async fn pump(
-    mut served: impl Stream<Item = Result<wire::Frame, Status>> + Unpin,
-    sender: mpsc::Sender<Result<wire::Frame, Status>>,
-    stop: Stop,
-) {
-    while let Some(Some(frame)) = stop.or(served.next()).await {
-        if sender.send(frame).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// One listener that every reactor accepts from; a connection stays where it was accepted.
+/// One listener that every reactor accepts from.
 #[derive(Debug)]
 pub(crate) struct SharedListener(pub(crate) Arc<dyn Listener>);
 

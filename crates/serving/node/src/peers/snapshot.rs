@@ -57,6 +57,14 @@ impl Sending {
     }
 }
 
+impl super::Transport {
+    /// Returns the percentage of their configured rates that snapshots and backups may use now.
+    pub(crate) fn background_percent(&self) -> u64 {
+        look_at_log(&self.inner);
+        self.inner.sending.pace.lock().percent()
+    }
+}
+
 /// Adapts the pace to the syncs of this node's log, if that is due. Returns whether the log fills
 /// its space.
 fn look_at_log(inner: &Inner) -> bool {

@@ -214,7 +214,7 @@ impl JobsShared {
         }
         self.has_work.store(false, Ordering::Release);
         // Before every job, since compactions may follow one another for long.
-        if self.seal_for_space() {
+        if self.seal_for_space() | self.seal_for_replay() {
             shortlist.expire();
         }
         if self.is_due(&self.memory_freed_at, MEMORY_KEPT) {
@@ -378,6 +378,12 @@ impl JobsShared {
             self.seal_oldest();
         }
         lacks_memory || is_short
+    }
+
+    /// Seals the memtables whose replay after a crash would take long. Returns whether it did.
+    fn seal_for_replay(&self) -> bool {
+        let engines = || self.engines.lock().values().cloned().collect::<Vec<_>>();
+        self.memory.is_replay_check_due() && Engine::limit_replay(&self.memory, &engines())
     }
 
     /// Seals the memtables that are long enough and were hardly written to since the last call.

@@ -77,8 +77,10 @@ const TEND_INTERVAL: Duration = Duration::from_millis(100);
 const CALM_TURNS: usize = 3;
 /// Replicas opened at once at the start; each waits for the disk.
 const OPENING_MAX: usize = 8;
-/// Threads that read from disk for apply.
+/// Threads that read from disk for apply, per reactor.
 const APPLY_READS_THREADS: usize = 4;
+/// Reactors that share one thread for long batches.
+const REACTORS_PER_LONG_THREAD: usize = 4;
 /// Jobs that may wait for the threads of apply.
 const APPLY_QUEUE_MAX: usize = 4_096;
 /// History held in memory for watches that lag behind, bytes.
@@ -237,7 +239,7 @@ impl Registry {
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
         let inner = Inner {
             landings: Landing::on(&store.journal, reactors),
-            apply_pools: apply_pools(&deps.workers)?,
+            apply_pools: apply_pools(&deps.workers, deps.reactors.len())?,
             admission: Admission::new(
                 "too many bytes are in flight on the node",
                 options.node_bytes_max,
@@ -495,13 +497,19 @@ impl Registry {
     }
 }
 
-/// Starts the threads that apply waits for. Long batches run one at a time and at a low priority,
+/// Starts the threads that apply waits for. Long batches run on few threads at a low priority,
 /// so that they do not delay writes to other ranges.
-fn apply_pools(workers: &Workers) -> io::Result<ApplyPools> {
+fn apply_pools(workers: &Workers, reactors: usize) -> io::Result<ApplyPools> {
+    let long_threads = reactors.div_ceil(REACTORS_PER_LONG_THREAD);
     let reads_max = holdfast_env::squeezed!("reads of apply", APPLY_QUEUE_MAX, 1);
     Ok(ApplyPools {
-        reads: workers.pool("apply-reads", APPLY_READS_THREADS, reads_max)?,
-        long: workers.pool_with_priority("apply-long", Priority::Background, 1, APPLY_QUEUE_MAX)?,
+        reads: workers.pool("apply-reads", reactors * APPLY_READS_THREADS, reads_max)?,
+        long: workers.pool_with_priority(
+            "apply-long",
+            Priority::Background,
+            long_threads,
+            APPLY_QUEUE_MAX,
+        )?,
     })
 }
 

@@ -29,6 +29,8 @@ pub enum Weather {
     Frozen,
     /// Existing connections permanently stop carrying their callers' bytes; new ones work.
     OneWay,
+    /// Existing connections work; new ones are refused.
+    Full,
     /// All existing connections are broken; new ones are refused.
     Cut,
 }
@@ -145,7 +147,9 @@ async fn relay(mut a: DuplexStream, mut b: DuplexStream, mut weather: watch::Rec
     loop {
         let now = *weather.borrow_and_update();
         tokio::select! {
-            _ = &mut copy, if matches!(now, Weather::Fine | Weather::OneWay) => return,
+            _ = &mut copy, if matches!(now, Weather::Fine | Weather::OneWay | Weather::Full) => {
+                return;
+            }
             changed = weather.changed() => {
                 if changed.is_err() || *weather.borrow() == Weather::Cut {
                     return;
@@ -193,7 +197,7 @@ impl Net for TestNet {
         self.attempts.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            if *self.weather.borrow() == Weather::Cut {
+            if matches!(*self.weather.borrow(), Weather::Cut | Weather::Full) {
                 return Err(refused());
             }
             let address: SocketAddr = address.parse().map_err(|_| refused())?;

@@ -141,7 +141,7 @@ async fn a_node_without_a_cluster_says_that_it_is_not_ready() {
     let error = running.kv().await.get(get("k")).await.unwrap_err();
     refused(&error, Code::Unavailable, ErrorCode::NotReady);
     let mut cluster = v1::cluster_client::ClusterClient::new(running.channel().await);
-    let error = cluster.map(v1::MapRequest {}).await.unwrap_err();
+    let error = cluster.map(v1::MapRequest::default()).await.unwrap_err();
     refused(&error, Code::Unavailable, ErrorCode::NotReady);
     let status = cluster.status(v1::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!(status.state, "empty");

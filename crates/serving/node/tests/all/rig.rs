@@ -262,7 +262,7 @@ impl ForwardHandler for Services {
         Default::default()
     }
 
-    /// Never answers for range 99; for other ranges returns the bytes that were sent.
+    /// Never answers for range 99; for other ranges returns the bytes that were sent or requested.
     fn forward(&self, request: wire::ForwardRequest) -> BoxFuture<'static, wire::ForwardResponse> {
         Box::pin(async move {
             if request.range_id == 99 {
@@ -270,17 +270,24 @@ impl ForwardHandler for Services {
             }
             let resume_key = match request.work {
                 Some(wire::forward_request::Work::Command(command)) => Some(command),
+                Some(wire::forward_request::Work::Read(wire::ForwardRead {
+                    query: Some(wire::forward_read::Query::Scan(scan)),
+                    ..
+                })) => Some(vec![7; usize::try_from(scan.bytes_max).unwrap()].into()),
                 _ => None,
             };
             wire::ForwardResponse { resume_key, ..Default::default() }
         })
     }
 
-    /// Sends twenty answers of 256 KiB, and nothing more.
+    /// Sends twenty answers of 256 KiB, unless puts are left out, and nothing more.
     fn watch(
         &self,
-        _: wire::ForwardWatchRequest,
+        request: wire::ForwardWatchRequest,
     ) -> BoxStream<'static, wire::ForwardWatchResponse> {
+        if request.no_puts {
+            return futures_util::stream::pending().boxed();
+        }
         let value = Bytes::from(vec![1; 256 * 1024]);
         let entry = Some(holdfast_wire::v1::Entry { value, ..Default::default() });
         let events = vec![holdfast_wire::v1::WatchEvent { entry, ..Default::default() }];
@@ -318,13 +325,22 @@ pub struct Person {
     pub journal: (u64, u64),
     /// The rate of its snapshots.
     pub snapshot_bytes_per_second: u64,
+    pub reactors: usize,
 }
 
 impl Person {
     pub fn node(id: u64) -> Self {
         let snapshot_bytes_per_second = options().snapshot_bytes_per_second;
         let journal = (10, 10);
-        Self { id, cluster: CLUSTER, seed: id, boots: 0, journal, snapshot_bytes_per_second }
+        Self {
+            id,
+            cluster: CLUSTER,
+            seed: id,
+            boots: 0,
+            journal,
+            snapshot_bytes_per_second,
+            reactors: 1,
+        }
     }
 }
 
@@ -376,7 +392,7 @@ impl Side {
             entropy,
             identity,
             description,
-            reactors: Reactors::current(1),
+            reactors: Reactors::current(person.reactors),
             versions: Versions::new(1, NEWEST),
             pool: Pool::inline(),
             identity_pool: Pool::inline(),

@@ -26,6 +26,7 @@ fn caches_follow_the_memory_and_what_is_given_stays() {
     assert_eq!(sizes(&on(1_024 * MIB, 1 << 20, &[])), ([32, 32, 8], [64, 64]));
     assert_eq!(sizes(&on(65_536 * MIB, 1 << 20, &[])), ([2_048, 2_048, 64], [128, 256]));
     assert_eq!(sizes(&on(1, 1 << 20, &[])), ([4, 4, 4], [64, 64]));
+    assert_eq!(on(1_024 * MIB, 1 << 20, &[]).admission.watch_bytes_max, 256 * MIB);
     let given = ["engine.cache_bytes=268435456", "engine.index_bytes=0"];
     assert_eq!(sizes(&on(1_024 * MIB, 1 << 20, &given)), ([256, 0, 8], [64, 64]));
     // A configuration that was valid stays valid on a small machine.

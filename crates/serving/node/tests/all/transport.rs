@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use holdfast_cluster::OtherNodes;
 use holdfast_gateway::{ForwardError, ForwardSender};
 use holdfast_model::{ClusterId, NodeId};
 use holdfast_node::peers::{PeerVerdict, SyncTotals};
 use holdfast_replica::{PeerAddress, PeerError, Peers, SnapshotSource};
 use holdfast_wire::peer::v1::{
-    AppendRequest, ForwardRequest, ForwardWatchRequest, ReportRequest, SnapshotData,
-    SnapshotHeader, StagedFile, VoteRequest, forward_request::Work,
+    AppendRequest, ForwardRead, ForwardRequest, ForwardScan, ForwardWatchRequest, ReportRequest,
+    SnapshotData, SnapshotHeader, StagedFile, VoteRequest, forward_read::Query,
+    forward_request::Work,
 };
 
 use crate::net::{TestNet, Weather};
@@ -26,18 +28,9 @@ const WHILE: Duration = Duration::from_secs(10);
 async fn appends_of_many_ranges_are_answered_in_order_without_further_connections() {
     let net = TestNet::new();
     let (one, _two) = pair(&net).await;
-    // The second class of streams may still be connecting.
-    one.transport.vote(&replica(0), VoteRequest::default(), LIMIT).await.unwrap();
-    let mut sessions = Vec::new();
-    for range in 0..32 {
-        match one.transport.open_session(&replica(range)) {
-            Ok(session) => sessions.push(session),
-            Err(_) => {
-                holdfast_runtime::sleep(LIMIT).await;
-                sessions.push(one.transport.open_session(&replica(range)).unwrap());
-            }
-        }
-    }
+    let open = |range| one.transport.open_session(&replica(range)).unwrap();
+    let mut sessions: Vec<_> = (0..32).map(open).collect();
+    holdfast_runtime::sleep(LIMIT).await;
     let connections = net.connections();
     for index in 0..200 {
         for session in &sessions {
@@ -125,8 +118,8 @@ async fn an_urgent_heartbeat_does_not_wait_and_others_wait_no_longer_than_the_wi
 async fn a_broken_connection_is_reported_at_once_and_mended_when_it_can_be() {
     let net = TestNet::new();
     let (mut one, _two) = pair(&net).await;
-    holdfast_runtime::sleep(LIMIT).await;
     let mut session = one.transport.open_session(&replica(1)).unwrap();
+    holdfast_runtime::sleep(LIMIT).await;
     let vote = one.transport.vote(&replica(99), VoteRequest::default(), WHILE);
     let started = tokio::time::Instant::now();
     net.set(Weather::Cut);
@@ -140,7 +133,7 @@ async fn a_broken_connection_is_reported_at_once_and_mended_when_it_can_be() {
     one.transport.vote(&replica(2), VoteRequest::default(), LIMIT).await.unwrap();
 }
 
-/// Each node calls the other for three streams, with pauses of at most a second.
+/// Each node calls the other with pauses of at most a second.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_called_every_second_however_long_it_has_been_away() {
     let net = TestNet::new();
@@ -151,7 +144,7 @@ async fn a_node_is_called_every_second_however_long_it_has_been_away() {
     let before = net.attempts();
     holdfast_runtime::sleep(WHILE).await;
     let attempts = net.attempts() - before;
-    assert!(attempts >= 50, "{attempts} attempts in ten seconds");
+    assert!(attempts >= 20, "{attempts} attempts in ten seconds");
     net.set(Weather::Fine);
     one.until(2, true).await;
 }
@@ -176,6 +169,7 @@ async fn a_node_that_falls_silent_is_lost_after_three_heartbeats() {
 async fn replication_reconnects_with_the_control_stream_after_one_way_loss() {
     let net = TestNet::new();
     let (mut one, _two) = pair(&net).await;
+    let _session = one.transport.open_session(&replica(1)).unwrap();
     holdfast_runtime::sleep(LIMIT).await;
     net.set(Weather::OneWay);
     one.until(2, false).await;
@@ -187,17 +181,89 @@ async fn replication_reconnects_with_the_control_stream_after_one_way_loss() {
     assert!(matches!(response, Ok(Some(Ok(_)))), "{response:?}");
 }
 
-/// Each node has one end of six streams. Two of them show twice a second that it answers.
 #[tokio::test(start_paused = true)]
-async fn idle_streams_stay_open_with_few_frames() {
+async fn streams_open_on_demand_for_each_pair_of_reactors_and_close_when_unused() {
+    let net = TestNet::new();
+    let person = |id| Person { reactors: if id == 1 { 4 } else { 6 }, ..Person::node(id) };
+    let (one, _two) = pair_of(&net, person).await;
+    holdfast_runtime::sleep(WHILE).await;
+    assert_eq!(net.connections(), 2);
+    for connections in [2 + 12, 2 + 24] {
+        for range in 0..48 {
+            one.transport.forward(NodeId(2), command(range), LIMIT).await.unwrap();
+        }
+        holdfast_runtime::sleep(7 * WHILE).await;
+        one.heard.frames.store(0, Ordering::Relaxed);
+        holdfast_runtime::sleep(WHILE).await;
+        // The node has one end of two lead streams, and pings on each twice a second.
+        let sent = one.heard.frames.load(Ordering::Relaxed);
+        assert!((38..=42).contains(&sent), "{sent} frames");
+        assert_eq!(net.connections(), connections);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lead_stream_carries_raft_and_commands_while_no_other_can_be_opened() {
+    let net = TestNet::new();
+    let (one, _two) = pair_of(&net, |id| Person { reactors: 2, ..Person::node(id) }).await;
+    net.set(Weather::Full);
+    one.transport.vote(&replica(1), VoteRequest::default(), LIMIT).await.unwrap();
+    let forward = || one.transport.forward(NodeId(2), command(1), LIMIT);
+    assert!(matches!(forward().await, Err(ForwardError::NotSent(..))));
+    forward().await.unwrap();
+    let mut session = one.transport.open_session(&replica(1)).unwrap();
+    session.requests.send(append(5, 1)).await.unwrap();
+    session.responses.recv().await.unwrap().unwrap();
+    net.set(Weather::Fine);
+    let closed = holdfast_runtime::timeout(WHILE, session.responses.recv()).await;
+    assert_eq!(closed, Ok(None), "the session leaves the lead stream");
+}
+
+/// Returns a read whose response has `bytes_max` bytes.
+fn read_of(bytes_max: u64) -> ForwardRequest {
+    let query = Some(Query::Scan(ForwardScan { bytes_max, ..ForwardScan::default() }));
+    let work = Some(Work::Read(ForwardRead { query, ..ForwardRead::default() }));
+    ForwardRequest { work, ..ForwardRequest::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_share_a_frame_once_the_cluster_is_upgraded() {
     let net = TestNet::new();
     let (one, _two) = pair(&net).await;
-    holdfast_runtime::sleep(WHILE).await;
-    let (connections, sent) = (net.connections(), one.heard.frames.load(Ordering::Relaxed));
-    holdfast_runtime::sleep(6 * WHILE).await;
-    assert_eq!(net.connections(), connections);
-    let sent = one.heard.frames.load(Ordering::Relaxed) - sent;
-    assert!((300..500).contains(&sent), "{sent} frames in a minute");
+    let read = || one.transport.forward(NodeId(2), read_of(7), LIMIT);
+    for (version, frames) in [(5, 0), (6, 1)] {
+        one.transport.versions().reached(version);
+        read().await.unwrap();
+        one.heard.frames.store(0, Ordering::Relaxed);
+        futures_util::future::try_join_all((0..200).map(|_| read())).await.unwrap();
+        assert_eq!(one.heard.frames.load(Ordering::Relaxed), frames);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_reads_are_cancelled_and_do_not_fill_their_stream() {
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    one.transport.versions().reached(6);
+    let endless = ForwardRequest { range_id: 99, ..read_of(7) };
+    for _ in 0..9 {
+        let reads = (0..1_000).map(|_| one.transport.forward(NodeId(2), endless.clone(), LIMIT));
+        futures_util::future::join_all(reads).await;
+    }
+    holdfast_runtime::sleep(LIMIT).await;
+    one.transport.forward(NodeId(2), read_of(7), LIMIT).await.unwrap();
+}
+
+/// The large responses together fill the backlog of the stream.
+#[tokio::test(start_paused = true)]
+async fn a_small_read_passes_large_responses() {
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    one.transport.versions().reached(6);
+    let read = |bytes| one.transport.forward(NodeId(2), read_of(bytes), 6 * WHILE);
+    let reads: FuturesUnordered<_> = [9 << 20, 8 << 20, 7].into_iter().map(read).collect();
+    let sizes: Vec<_> = reads.map(|read| read.unwrap().resume_key.unwrap().len()).collect().await;
+    assert_eq!(sizes, [7, 9 << 20, 8 << 20]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -379,7 +445,7 @@ async fn short_operations_share_a_stream_and_a_large_one_has_a_call_of_its_own()
     let net = TestNet::new();
     let (one, _two) = pair(&net).await;
     holdfast_runtime::sleep(LIMIT).await;
-    let connections = net.connections();
+    let connections = net.connections() + 1;
     let calls = (1..200).map(|range| one.transport.forward(NodeId(2), command(range % 50), LIMIT));
     for answer in futures_util::future::join_all(calls).await {
         assert_eq!(answer.unwrap().resume_key.unwrap().len(), 7);
@@ -461,6 +527,21 @@ async fn watches_that_nobody_reads_hold_up_neither_operations_nor_other_watches(
     assert_eq!(large.unwrap().resume_key.unwrap().len(), LARGE_BYTES);
     let read = watch().await.unwrap().take(20).count();
     assert_eq!(holdfast_runtime::timeout(LIMIT, read).await.unwrap(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_watches_are_forwarded_than_a_connection_has_streams() {
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    let watch = |no_puts| {
+        one.transport.watch(NodeId(2), ForwardWatchRequest { no_puts, ..Default::default() })
+    };
+    let mut quiet = Vec::new();
+    for _ in 0..4_400 {
+        quiet.push(watch(true).await.unwrap());
+    }
+    assert_eq!(watch(false).await.unwrap().take(2).count().await, 2);
+    one.transport.forward(NodeId(2), command_of(1, LARGE_BYTES), LIMIT).await.unwrap();
 }
 
 struct Content {

@@ -34,7 +34,7 @@ async fn plan(node: &Running, range: u64, planned: &MoveRecord) {
         node_id: planned.add[0].node_id,
         state: replica_record::State::Active.into(),
         planned_on: Some(planned.planned_on),
-        removed_at: None,
+        ..ReplicaRecord::default()
     };
     let store = |key: String, value: Vec<u8>| {
         let put = Put { key: key.into(), value: value.into(), ..Put::default() };

@@ -291,6 +291,9 @@ async fn a_lease_is_renewed_and_ended_only_by_who_may_write_all_of_its_keys() {
     // Keys in one range with the lease, since they have its tag.
     assert_eq!(gateway.write(&anna, attach("a/{a/1}")).await.err(), denied);
     assert_eq!(gateway.renew(&anna, "", lease).await.err(), denied);
+    let batch =
+        gateway.renew_batch(&anna, "", &[lease, holdfast_model::LeaseId(lease.0 ^ 1)]).await;
+    assert_eq!(batch.into_iter().map(Result::err).collect::<Vec<_>>(), [denied.clone(), None]);
     assert_eq!(gateway.revoke(&anna, "", lease, None).await.err(), denied);
     assert!(gateway.renew(&root, "", lease).await.is_ok());
     assert!(gateway.revoke(&root, "", lease, None).await.is_ok());
@@ -383,12 +386,12 @@ async fn maps_and_keyspaces_are_shown_to_who_may_use_them() {
     let gateway = node.node.gateway();
     let revoke = Permission { keyspace: "*".to_owned(), prefix: "a/".into(), ..<_>::default() };
     let revoke = v1::RolePermission { role: "some".to_owned(), permission: Some(revoke) };
-    let mut maps = gateway.watch_map(&anna);
-    assert!(!maps.next().await.unwrap().unwrap().is_partial);
+    let mut maps = gateway.watch_map(&anna, true);
+    assert!(!maps.next().await.unwrap().unwrap().map.is_partial);
     change(&node, &root, Change::Revoke(revoke)).await.unwrap();
     let map = timeout(PATIENCE, async {
         loop {
-            let map = maps.next().await.unwrap().unwrap();
+            let map = maps.next().await.unwrap().unwrap().map;
             if map.is_partial {
                 return map;
             }

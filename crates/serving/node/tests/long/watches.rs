@@ -119,6 +119,33 @@ async fn a_watch_over_all_ranges_resumes_from_any_token_without_gap_or_double() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn equal_watches_each_get_the_events_after_their_own_beginning_and_then_progress() {
+    let running = Running::single().await;
+    let mut kv = running.kv().await;
+    let mut streams = Vec::new();
+    let mut tokens = Vec::new();
+    for index in 0..10 {
+        let mut stream = Stream::open(&mut kv).await;
+        tokens.push((index, stream.create(prefix(1, "{t}")).await.resume_token));
+        streams.push((index, stream));
+        kv.put(put(format!("{{t}}{index}"), "x")).await.unwrap();
+    }
+    for (index, resume_token) in tokens.into_iter().rev() {
+        let mut stream = Stream::open(&mut kv).await;
+        stream.create(v1::WatchCreate { resume_token, ..prefix(1, "{t}") }).await;
+        streams.push((index, stream));
+    }
+    for (first, stream) in &mut streams {
+        let expected: Vec<_> = (*first..10).map(|index| format!("{{t}}{index}")).collect();
+        assert_eq!(keys(&stream.events(10 - *first).await.0), expected);
+        let unwatched = kv.put(put("other{t}", "x")).await.unwrap().into_inner().header.unwrap();
+        stream.ask(Asked::Progress(v1::WatchProgress {})).await;
+        while stream.next().await.header.unwrap().revision < unwatched.revision {}
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cancelled_watch_is_silent_and_its_neighbours_go_on() {
     let running = Running::single().await;
     let mut kv = running.kv().await;
@@ -214,7 +241,7 @@ async fn watches_and_the_map_end_at_a_node_that_hears_of_no_leader() {
     let mut stream = Stream::open(&mut left.kv().await).await;
     let token = stream.create(prefix(7, "{t}")).await.resume_token;
     let mut cluster = ClusterClient::new(left.channel().await);
-    let mut maps = cluster.watch_map(v1::MapRequest {}).await.unwrap().into_inner();
+    let mut maps = cluster.watch_map(v1::MapRequest::default()).await.unwrap().into_inner();
     for node in nodes {
         node.stop().await;
     }
@@ -234,4 +261,36 @@ async fn watches_and_the_map_end_at_a_node_that_hears_of_no_leader() {
     };
     refused(&status, tonic::Code::Unavailable, ErrorCode::NoQuorum);
     left.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_leader_is_sent_as_a_difference_only_to_clients_that_allow_it() {
+    let (_alone, nodes) = three().await;
+    let mut cluster = ClusterClient::new(nodes[0].channel().await);
+    for differences in [true, false] {
+        let request = v1::MapRequest { differences };
+        let mut maps = cluster.watch_map(request).await.unwrap().into_inner();
+        let first = maps.message().await.unwrap().unwrap();
+        assert!(!first.difference);
+        let range_id = first.ranges.last().unwrap().id;
+        // The first changes may still be those of the bootstrap.
+        let elections = async {
+            loop {
+                let request = v1::TransferLeaderRequest { range_id, to_node_id: 0 };
+                let _ = cluster.transfer_leader(request).await;
+                let Ok(next) = timeout(Duration::from_secs(2), maps.message()).await else {
+                    continue;
+                };
+                let next = next.unwrap().unwrap();
+                if !differences || next.ranges.iter().map(|range| range.id).eq([range_id]) {
+                    break next;
+                }
+            }
+        };
+        let next = timeout(PATIENCE, elections).await.unwrap();
+        assert_eq!((next.difference, next.nodes.is_empty()), (differences, differences));
+    }
+    for node in nodes {
+        node.stop().await;
+    }
 }

@@ -116,9 +116,9 @@ impl Place {
         }
     }
 
-    /// Returns the span that has moved between this place and the later one `next`. Before that,
-    /// it divides the spans that have split meanwhile.
-    pub fn moved(&mut self, next: &Self) -> Option<usize> {
+    /// Returns the span that `revisions` belong to, after dividing the spans that have split in the
+    /// later place `next`. Other spans may have advanced there too, without events.
+    pub fn span_of(&mut self, revisions: &[RevisionEvents], next: &Self) -> Option<usize> {
         if !self.reached.iter().map(|one| one.span).eq(next.reached.iter().map(|one| one.span)) {
             let mut divided = next.clone();
             for one in &mut divided.reached {
@@ -128,8 +128,8 @@ impl Place {
             }
             self.reach(divided);
         }
-        let pairs = self.reached.iter().zip(&next.reached);
-        pairs.enumerate().find(|(_, (old, new))| old.revision < new.revision).map(|(at, _)| at)
+        let position = position(&revisions.first()?.events.first()?.entry.key);
+        self.reached.partition_point(|one| one.span.start <= position).checked_sub(1)
     }
 
     /// Returns the events of `revisions`, all of span `at`, that were not delivered yet.
@@ -448,7 +448,7 @@ mod tests {
                 for one in &mut changes {
                     one.events.retain(|event| halves[half].contains(position(&event.entry.key)));
                 }
-                assert_eq!(place.moved(&next), Some(half));
+                assert_eq!(place.span_of(&changes, &next), Some(half));
                 delivered.extend(place.steps(half, changes).iter().map(name));
                 place.finish(half);
                 place.reach(next);
@@ -464,7 +464,10 @@ mod tests {
         let mut next = place.clone();
         next.reached.iter_mut().for_each(|one| one.events = 0);
         next.reached[3].revision = Revision(9_000_000);
-        assert_eq!(place.moved(&next), Some(3));
+        next.reached[0].revision = Revision(9_000_000);
+        let mut changes = revision(9_000_000, 50);
+        changes.events.retain(|event| next.reached[3].span.contains(position(&event.entry.key)));
+        assert_eq!(place.span_of(&[changes], &next), Some(3));
         place.reach(next);
         assert_eq!(place.reached[1].events, 300);
     }

@@ -48,7 +48,7 @@ impl Events {
         place: &mut Place,
         (revisions, next, clock_ms, ahead_ms): (Vec<RevisionEvents>, Place, u64, i64),
     ) -> Result<(), ApiError> {
-        let at = place.moved(&next).unwrap_or_default();
+        let at = place.span_of(&revisions, &next).unwrap_or_default();
         for step in place.steps(at, revisions) {
             if self.is_full() {
                 return Ok(());

@@ -202,7 +202,7 @@ impl Feed {
         let ahead_ms = ahead_ms(&self.asked.gateway, header);
         let place = &mut self.source.place;
         let question = &self.question;
-        let at = place.moved(&next).unwrap_or_default();
+        let at = place.span_of(&revisions, &next).unwrap_or_default();
         let mut text = Vec::new();
         for step in place.steps(at, revisions) {
             place.pass(at, &step);

@@ -34,7 +34,7 @@ use crate::shared::Shared;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::shared::first_placement::{self, NextIds};
 use crate::shared::fitness::Fitness;
-use crate::shared::preferences::leader_preferences;
+use crate::shared::preferences::{keyspaces, leader_preferences};
 use crate::shared::reports::Reporter;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records, Versioned};
@@ -265,9 +265,12 @@ impl Keyspaces {
                         unreachable or is out of disk space";
             return Err(ApiError::FailedPrecondition(text.into()));
         }
-        let existing = leader_preferences(&self.map.load());
+        let map = self.map.load();
+        let existing = leader_preferences(&map);
+        let mut keyspaces = keyspaces(&map);
+        keyspaces.extend(ids.iter().map(|id| (*id, holdfast_model::KeyspaceId(keyspace.id))));
         let able = self.fitness.able_to_lead();
-        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &able, next))
+        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &able, next))
     }
 
     /// Plans the ranges of a keyspace in a cluster whose version does not let replicas move.

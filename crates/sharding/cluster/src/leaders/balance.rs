@@ -1,4 +1,4 @@
-//! Balances leaders: spread evenly, on the most preferred healthy replica if there is a choice.
+//! Balances leaders: each node transfers the ranges that the [`LeaderRule`] wants elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::shared::Shared;
 use crate::shared::cut_pause::CutPause;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
-use crate::shared::preferences::{SETTLED, leader_preferences, ring_nodes};
+use crate::shared::preferences::{LeaderRule, SETTLED, leader_preferences, ring_nodes};
 use crate::shared::rounds::Rounds;
 use crate::system_range::layout::Records;
 use crate::system_range::{SystemRange, convert};
@@ -65,9 +65,15 @@ impl Balancer {
         if !self.balance_leaders && !is_draining(records, node) {
             return;
         }
+        if records.cluster.is_none() {
+            // The rule that the other nodes follow is not known before range 0 has been read.
+            return;
+        }
         let connected = self.fitness.answering();
         let able = able_for_long(&self.system_range.peek(), self.fitness.able_to_lead());
-        let targets = self.targets.update(&self.map.load(), able, self.clock.monotonic());
+        let now = self.clock.monotonic();
+        self.targets.follow(LeaderRule::of(records), now);
+        let targets = self.targets.update(&self.map.load(), able, now);
         let hosted = self.registry.hosted();
         let misplaced = hosted.values().filter(|h| h.leads()).filter_map(|h| {
             let target = *targets.get(&h.group.range)?;
@@ -110,9 +116,10 @@ fn transfers_per_round(misplaced: usize) -> usize {
 /// was before.
 #[derive(Debug, Default)]
 struct Targets {
+    rule: LeaderRule,
     healthy: BTreeSet<NodeId>,
     nodes: Vec<RingNode>,
-    /// Time at which both count as stable.
+    /// Time at which all three count as stable.
     settled_at: Duration,
     /// The entry that set the members of each range.
     memberships: BTreeMap<RangeId, (u64, u64)>,
@@ -124,6 +131,15 @@ struct Targets {
 }
 
 impl Targets {
+    /// Switches to `rule` once the other nodes have had time to learn of it.
+    fn follow(&mut self, rule: LeaderRule, now: Duration) {
+        if rule != self.rule {
+            self.rule = rule;
+            self.settled_at = now + SETTLED;
+            self.targets.clear();
+        }
+    }
+
     /// Returns the wanted leaders of the ranges that were stable for [`SETTLED`]; none before the
     /// healthy nodes were.
     fn update(
@@ -165,7 +181,7 @@ impl Targets {
             self.placement.remove(range);
             self.placement.extend(before.remove_entry(range));
         }
-        self.targets = holdfast_ring::leaders(&self.placement, &self.healthy);
+        self.targets = self.rule.leaders(map, &self.placement, &self.healthy);
         self.targets.retain(|range, _| !self.unsettled.contains_key(range));
     }
 }

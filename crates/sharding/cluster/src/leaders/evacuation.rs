@@ -14,7 +14,7 @@ use crate::deps::{LocalReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
-use crate::shared::preferences::leader_preferences;
+use crate::shared::preferences::{LeaderRule, leader_preferences};
 use crate::shared::rounds::Rounds;
 
 /// Maximum number of leaderships that a node without room hands over at once.
@@ -55,7 +55,9 @@ impl Evacuation {
             return;
         }
         self.rounds.go_on();
-        let targets = holdfast_ring::leaders(&leader_preferences(&self.map.load()), &able);
+        let map = self.map.load();
+        let rule = LeaderRule::of(&self.transfers.system_range.peek());
+        let targets = rule.leaders(&map, &leader_preferences(&map), &able);
         let mut leaving = Vec::new();
         // A replica that waits for a disk that hangs takes up nothing. Usually it has to save its
         // vote for the next leader, and does not know yet that it was deposed.

@@ -213,6 +213,10 @@ pub(super) struct NoReplicas {
 }
 
 impl Loads for NoReplicas {
+    fn traffic(&self, _: NodeId) -> Option<holdfast_placement::Traffic> {
+        None
+    }
+
     fn idlest_busy_milli(&self) -> Option<u32> {
         None
     }

@@ -18,7 +18,7 @@ use crate::shared::Shared;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::shared::reports::Reporter;
 use crate::system_range::layout::Records;
-use crate::system_range::transaction::{Transaction, transaction_for};
+use crate::system_range::transaction::{Transaction, pinning_transaction_for};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
 use crate::versions::OLD_VERSION;
 
@@ -65,7 +65,7 @@ impl MoveCommands {
                 }
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
-            Ok((transaction_for(records, &decision), told))
+            Ok((pinning_transaction_for(records, &decision), told))
         })
         .await
     }

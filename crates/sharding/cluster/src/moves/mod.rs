@@ -15,6 +15,7 @@ mod planner;
 mod scenarios;
 mod status;
 mod superseded;
+mod traffic;
 mod waits;
 
 pub(crate) use cleanup::ReplicaCleanup;

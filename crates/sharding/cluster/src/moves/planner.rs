@@ -15,12 +15,12 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{ClusterView, Decision, NodeState, Plan, plan_moves};
+use holdfast_placement::{ClusterView, Decision, Drift, NodeState, Plan, plan_moves};
 use holdfast_runtime::{Deadline, Pool, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
-use super::superseded;
 use super::waits::Waits;
+use super::{superseded, traffic};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
 use crate::shared::own_node::{OwnNode, Phase};
@@ -47,6 +47,7 @@ struct Tenure {
     since: Option<Duration>,
     heard: NodeReports,
     sizes: Sizes,
+    drift: Drift,
     /// The input of the last plan, if nothing was left to do or to wait for.
     settled: Option<(Arc<Records>, NodeReports)>,
 }
@@ -136,7 +137,8 @@ impl MovePlanner {
 
     async fn plan_once(&self, tenure: &mut Tenure) {
         self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
-        tenure.heard.forget_split_facts();
+        self.record_traffic(tenure).await;
+        tenure.heard.forget_measurements();
         // Answers may take a while, and a plan on old members is void.
         let records = self.system_range.load();
         let now = self.clock.monotonic();
@@ -162,6 +164,21 @@ impl MovePlanner {
         let is_settled = is_settled(&records, &heard, &plan);
         self.waits.set_planned(plan.waiting, records.nodes.len());
         tenure.settled = is_settled.then_some((records, heard));
+    }
+
+    /// Replaces the request rates in range 0 if they are outdated. The next round retries.
+    async fn record_traffic(&self, tenure: &mut Tenure) {
+        let records = self.system_range.load();
+        let now = self.clock.monotonic();
+        let write = traffic::next_record(&records, &tenure.heard, &mut tenure.drift, now);
+        let Some(write) = write else { return };
+        match self.system_range.commit(&records, write, Deadline::after(ACCESS_TIMEOUT)).await {
+            Ok(true) => {
+                tenure.drift = Drift::default();
+                tracing::info!("recorded changed request rates for balancing");
+            }
+            outcome => tracing::debug!(?outcome, "request rates are not recorded now"),
+        }
     }
 
     /// Writes what was decided on `records`: the nodes that have arrived, one that a new node has

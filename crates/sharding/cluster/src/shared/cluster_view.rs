@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{ClusterView, DEAD_AFTER_DEFAULT, Membership, Node, NodeState, Range};
 use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::NodeRecord;
@@ -51,11 +51,12 @@ impl NodeReports {
         });
     }
 
-    /// Drops the facts on which only splits are decided. Those about load differ in each report, so
+    /// Drops the measurements of load and the facts for splits. They differ in each report, so
     /// an idle cluster would never seem unchanged.
-    pub(crate) fn forget_split_facts(&mut self) {
+    pub(crate) fn forget_measurements(&mut self) {
         for report in self.reports.values_mut() {
             report.idlest_busy_milli = None;
+            report.traffic = None;
             report.led.iter_mut().for_each(|range| range.split = None);
         }
     }
@@ -153,14 +154,20 @@ fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
     leaderless.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
 }
 
+/// Returns the number of replicas of each keyspace that is not being dropped, and whether its
+/// ranges are spread. The number may take a look at all nodes, so it is computed only once.
+fn keyspaces(records: &Records) -> BTreeMap<u64, (u32, bool)> {
+    let keyspaces = records.keyspaces.values().map(|record| &record.value);
+    let settings = keyspaces.filter(|record| !record.dropping).filter_map(|record| {
+        let is_spread = records.allows_spreading() && !record.creating;
+        Some((record.keyspace.as_ref()?.id, (records.replicas_wanted(record), is_spread)))
+    });
+    settings.collect()
+}
+
 /// Returns the ranges that have been published by a leader and are not being dropped.
 fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
-    let keyspaces = records.keyspaces.values().map(|record| &record.value);
-    // Asked once for each keyspace: the answer may take a look at all nodes.
-    let replicas_wanted: BTreeMap<u64, u32> = keyspaces
-        .filter(|record| !record.dropping)
-        .filter_map(|record| Some((record.keyspace.as_ref()?.id, records.replicas_wanted(record))))
-        .collect();
+    let keyspaces = keyspaces(records);
     let mut by_range = records.by_range();
     let leaders = heard.leaders();
     let reported = |ids: fn(&NodeReport) -> &Vec<u64>| -> BTreeSet<ReplicaId> {
@@ -170,12 +177,14 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
     let unreadable = reported(|report| &report.unreadable_replica_ids);
     let foreign = reported(|report| &report.foreign_replica_ids);
     let rewrites = heard.rewrites();
+    let traffic = records.traffic();
+    let is_pinned = |id: &ReplicaId| records.replicas.get(id).is_some_and(|r| r.value.is_pinned);
     let mut ranges = BTreeMap::new();
     for (id, record) in &records.ranges {
         // A plan has no leader; the one that is elected publishes itself.
         let published = record.value.range.as_ref().filter(|range| range.leader_node_id != 0);
         let Some(published) = published else { continue };
-        let Some(replicas_wanted) = replicas_wanted.get(&published.keyspace_id) else { continue };
+        let Some((wanted, is_spread)) = keyspaces.get(&published.keyspace_id) else { continue };
         let copy = convert::membership(published);
         let leading = leaders.get(id);
         let caught_up = leading
@@ -196,7 +205,10 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let unfit = unfit.or(with_bad_sector.copied()).filter(|_| are_fit);
         let (wrong, is_doubtful) = differing(records, *id, &copy);
         let range = Range {
-            replicas_wanted: *replicas_wanted as usize,
+            keyspace: is_spread.then_some(KeyspaceId(published.keyspace_id)),
+            rate: traffic.rates.get(id).copied().unwrap_or_default(),
+            is_pinned: copy.members.keys().any(is_pinned),
+            replicas_wanted: *wanted as usize,
             leader: leading
                 .map(|(node, _)| *node)
                 .filter(|node| !heard.silences.contains_key(node)),

@@ -11,7 +11,7 @@ use holdfast_model::{
     DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span, Splits,
 };
 use holdfast_placement::{ClusterView, Node, NodeState, homes};
-use holdfast_ring::{Placement, Ring, RingNode};
+use holdfast_ring::{Keyspaces, Placement, Ring, RingNode, leaders_by_keyspace};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
 
@@ -89,7 +89,7 @@ pub(crate) fn ranges(
     let new = next_ranges(keyspace, *next).into_iter();
     wanted.extend(new.map(|id| (id, keyspace.replication_factor)));
     let homes = ring(nodes).place(&wanted).split_off(&RangeId(next.range));
-    ranges_at(keyspace, &homes, existing, healthy, next)
+    ranges_at(keyspace, &homes, existing, &Keyspaces::new(), healthy, next)
 }
 
 /// Returns the ids that the ranges of a new keyspace will take.
@@ -98,16 +98,18 @@ pub(crate) fn next_ranges(keyspace: &v1::Keyspace, next: NextIds) -> Vec<RangeId
 }
 
 /// Plans the ranges of `keyspace` as [`ranges`] does, with their nodes given in `homes`.
+/// Leaders are also even within each of `keyspaces`.
 pub(crate) fn ranges_at(
     keyspace: &v1::Keyspace,
     homes: &Placement,
     existing: &Placement,
+    keyspaces: &Keyspaces,
     healthy: &BTreeSet<NodeId>,
     next: &mut NextIds,
 ) -> Vec<v1::Range> {
     let mut all = existing.clone();
     all.extend(homes.iter().map(|(id, nodes)| (*id, nodes.clone())));
-    let leaders = holdfast_ring::leaders(&all, healthy);
+    let leaders = leaders_by_keyspace(&all, keyspaces, healthy);
     let ids = next_ranges(keyspace, *next);
     next.range += ids.len() as u64;
     let mut ranges = Vec::new();
@@ -189,9 +191,11 @@ pub(crate) fn beginning(
         |k: &v1::Keyspace| vec![k.replication_factor as usize; k.ranges as usize].into_iter();
     let wanted = (0..).map(RangeId).zip(keyspaces.iter().flat_map(replicas));
     let homes = homes(&empty(nodes), &wanted.collect::<Vec<_>>());
+    let ids = keyspaces.iter().flat_map(|k| vec![KeyspaceId(k.id); k.ranges as usize]);
+    let ids = (0..).map(RangeId).zip(ids).collect();
     let mut all = Vec::new();
     for keyspace in &keyspaces {
-        all.extend(ranges_at(keyspace, &homes, &Placement::new(), &healthy, &mut next));
+        all.extend(ranges_at(keyspace, &homes, &Placement::new(), &ids, &healthy, &mut next));
     }
     (InitialRanges { keyspaces, ranges: all }, next)
 }

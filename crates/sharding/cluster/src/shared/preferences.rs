@@ -1,14 +1,52 @@
-//! The order in which the voters of a range are preferred as its leader.
+//! The order in which the voters of a range are preferred as its leader, and the choice among them.
 
 use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, ReplicaRole};
-use holdfast_ring::{Placement, Ring, RingNode};
+use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, RangeId, ReplicaRole};
+use holdfast_placement::Traffic;
+use holdfast_ring::{Keyspaces, Placement, Ring, RingNode, leaders, leaders_by_keyspace};
+
+use crate::system_range::layout::Records;
 
 /// Leaders are moved only after the healthy nodes and the members of the range have not changed for
 /// this long: a node that has just come back is still catching up, and nodes may briefly disagree.
 pub(crate) const SETTLED: Duration = Duration::from_secs(5);
+
+/// The rule by which every node computes the same wanted leaders.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LeaderRule {
+    /// Equal numbers over all ranges, which is all that nodes before cluster version 6 know.
+    #[default]
+    Totals,
+    /// Equal numbers in each keyspace, except where the requests are then very uneven.
+    Spread(Arc<Traffic>),
+}
+
+impl LeaderRule {
+    pub(crate) fn of(records: &Records) -> Self {
+        if records.allows_spreading() { Self::Spread(records.traffic()) } else { Self::Totals }
+    }
+
+    /// Returns the wanted leaders of the ranges in `placement` that have a `healthy` node.
+    pub(crate) fn leaders(
+        &self,
+        map: &ClusterMap,
+        placement: &Placement,
+        healthy: &BTreeSet<NodeId>,
+    ) -> BTreeMap<RangeId, NodeId> {
+        let Self::Spread(traffic) = self else { return leaders(placement, healthy) };
+        let mut leaders = leaders_by_keyspace(placement, &keyspaces(map), healthy);
+        traffic.relieve(&mut leaders, placement, healthy);
+        leaders
+    }
+}
+
+pub(crate) fn keyspaces(map: &ClusterMap) -> Keyspaces {
+    map.ranges.values().map(|range| (range.id, range.keyspace)).collect()
+}
 
 /// Returns each range's nodes with voters, most preferred first.
 ///

@@ -20,6 +20,7 @@ use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
 use crate::deps::{Loads, LocalReplicas, OtherNodes, RangeLoad, Slots, SystemDeps};
+use crate::system_range::convert;
 use crate::system_range::layout::Records;
 
 /// Longest wait for the report of a node.
@@ -91,6 +92,7 @@ impl Reporter {
             free_incoming: incoming,
             free_outgoing: outgoing,
             idlest_busy_milli: self.loads.idlest_busy_milli(),
+            traffic: self.loads.traffic(self.own.id()).as_ref().map(convert::traffic_record),
             foreign_replica_ids: foreign.iter().map(|hosted| hosted.group.replica.0).collect(),
             rewrites: self.rewrites.report(&foreign, self.clock.monotonic()),
         }

@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, millis};
-use holdfast_placement::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
+use holdfast_placement::{
+    Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord, Traffic,
+};
 use holdfast_wire::system::v1 as system;
-use holdfast_wire::system::v1::{move_record, node_record, replica_record};
+use holdfast_wire::system::v1::{move_record, node_record, replica_record, traffic_record};
 use holdfast_wire::v1;
 
 use super::layout;
@@ -47,7 +49,28 @@ pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
         state: state.into(),
         planned_on: replica.planned_on.map(|index| index.0),
         removed_at: replica.removed_at.filter(|index| *index != NEVER_AGAIN).map(|index| index.0),
+        is_pinned: false,
     }
+}
+
+/// Returns the sum of `parts`.
+pub(crate) fn traffic(parts: &[&system::TrafficRecord]) -> Traffic {
+    let mut traffic = Traffic::default();
+    for part in parts {
+        traffic.reactors.extend(part.nodes.iter().map(|node| (NodeId(node.id), node.reactors)));
+        for range in &part.ranges {
+            let rate = traffic.rates.entry(RangeId(range.id)).or_default();
+            *rate = rate.saturating_add(range.requests_per_s);
+        }
+    }
+    traffic
+}
+
+pub(crate) fn traffic_record(traffic: &Traffic) -> system::TrafficRecord {
+    use traffic_record::{Node, Range};
+    let ranges = traffic.rates.iter().map(|(id, rate)| Range { id: id.0, requests_per_s: *rate });
+    let nodes = traffic.reactors.iter().map(|(id, count)| Node { id: id.0, reactors: *count });
+    system::TrafficRecord { ranges: ranges.collect(), nodes: nodes.collect() }
 }
 
 pub(crate) fn planned_move(record: &system::MoveRecord) -> PlannedMove {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::MapCache;
-use holdfast_gateway::api::{ApiError, ReadLevel, WatchItem};
+use holdfast_gateway::api::{ApiError, Items, ReadLevel, WatchItem};
 use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
 use holdfast_model::{ClusterMap, RangeId, Revision};
@@ -24,7 +24,12 @@ use crate::shared::own_node::OwnNode;
 /// Wait before range 0 is read again after the watch has ended.
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of further changes applied before the map is published.
-const CHANGES_PER_MAP: usize = 256;
+const CHANGES_PER_MAP: usize = 4_096;
+/// Time after a map, for each of its ranges, in which changes of leaders are only collected. A map
+/// costs time for each range, so elections take a small share of a reactor whatever its size.
+const REST_PER_RANGE: Duration = Duration::from_micros(200);
+/// Bound on that time, and so on the lag of the leaders in the map, which are only hints.
+const REST_MAX: Duration = Duration::from_millis(500);
 
 /// The only writer of this node's copies of range 0: the records, the map and the users.
 pub(crate) struct Follower {
@@ -83,15 +88,7 @@ impl Follower {
         self.publish(&records);
         self.is_following.store(true, Ordering::Relaxed);
         let mut changes = store.watch(Revision(records.revision + 1));
-        while let Some(item) = changes.next().await {
-            take(&mut records, item?)?;
-            // A burst of changes makes one map.
-            for _ in 0..CHANGES_PER_MAP {
-                match changes.next().now_or_never() {
-                    Some(Some(item)) => take(&mut records, item?)?,
-                    Some(None) | None => break,
-                }
-            }
+        while take_burst(&mut records, &mut changes).await? {
             self.publish(&records);
         }
         Ok(())
@@ -246,21 +243,46 @@ impl Follower {
     }
 }
 
-fn take(records: &mut Records, item: WatchItem) -> Result<(), ApiError> {
+/// Applies the changes that make the next map; returns false if there are no more.
+async fn take_burst(
+    records: &mut Records,
+    changes: &mut Items<WatchItem>,
+) -> Result<bool, ApiError> {
+    let ranges = u32::try_from(records.ranges.len()).unwrap_or(u32::MAX);
+    let rest = Deadline::after(REST_PER_RANGE.saturating_mul(ranges).min(REST_MAX));
+    let Some(first) = changes.next().await else { return Ok(false) };
+    let mut may_wait = take(records, first?)?;
+    for _ in 0..CHANGES_PER_MAP {
+        let next = match may_wait && !rest.has_passed() {
+            true => rest.limit(changes.next()).await.ok(),
+            false => changes.next().now_or_never(),
+        };
+        let Some(Some(item)) = next else { break };
+        may_wait &= take(records, item?)?;
+    }
+    Ok(true)
+}
+
+/// Applies `item`, and returns whether it has changed nothing but leaders.
+fn take(records: &mut Records, item: WatchItem) -> Result<bool, ApiError> {
     match item {
-        WatchItem::Created { .. } | WatchItem::Progress { .. } => Ok(()),
-        WatchItem::Events { revisions, .. } => revisions.iter().try_for_each(|r| apply(records, r)),
+        WatchItem::Created { .. } | WatchItem::Progress { .. } => Ok(true),
+        WatchItem::Events { revisions, .. } => {
+            revisions.iter().try_fold(true, |all, one| Ok(apply(records, one)? && all))
+        }
         WatchItem::Canceled { error, .. } => Err(error),
     }
 }
 
-fn apply(records: &mut Records, changes: &RevisionEvents) -> Result<(), ApiError> {
+fn apply(records: &mut Records, changes: &RevisionEvents) -> Result<bool, ApiError> {
+    let mut are_elections = true;
     for event in &changes.events {
         let value = (event.kind == EventKind::Put).then_some(&*event.entry.value);
+        are_elections &= value.is_some_and(|value| records.is_election(&event.entry.key, value));
         records
             .set(&event.entry.key, value, changes.revision.0)
             .map_err(|e| ApiError::Internal(e.to_string()))?;
     }
     records.revision = changes.revision.0;
-    Ok(())
+    Ok(are_elections)
 }

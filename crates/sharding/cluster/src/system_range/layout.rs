@@ -4,6 +4,7 @@
 //!  sys/cluster            Cluster: id, next ids, replication factor
 //!  sys/version            ClusterVersion: what every node may write; absent = 1
 //!  sys/lineage            Lineage: the number of recoveries; absent = no recovery or restore
+//!  sys/traffic            TrafficRecord: the request rates that placement follows
 //!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
@@ -38,7 +39,7 @@ use holdfast_replica::GroupId;
 use holdfast_wire::system::v1::{
     AuthRecord, BackupRunnerRecord, BackupScheduleRecord, Cluster, ClusterVersion,
     DivergenceRecord, KeyspaceRecord, Lineage, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord,
-    SplitRecord, replica_record,
+    SplitRecord, TrafficRecord, replica_record,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -55,6 +56,8 @@ pub(crate) const CLUSTER: &[u8] = b"sys/cluster";
 pub(crate) const VERSION: &[u8] = b"sys/version";
 /// The record of the recoveries and restores that the cluster has had.
 pub(crate) const LINEAGE: &[u8] = b"sys/lineage";
+/// The record of the request rates that placement follows.
+pub(crate) const TRAFFIC: &[u8] = b"sys/traffic";
 /// The record with the users and roles of the cluster, or their head.
 pub(crate) const AUTH: &[u8] = b"sys/auth";
 /// The record of the last replica that was replaced because it differed from the others. Only who
@@ -139,6 +142,7 @@ pub(crate) struct Records {
     pub(crate) cluster: Option<Versioned<Cluster>>,
     pub(crate) version: Option<Versioned<ClusterVersion>>,
     pub(crate) lineage: Option<Versioned<Lineage>>,
+    pub(crate) traffic: Option<Versioned<Arc<placement::Traffic>>>,
     pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
     pub(crate) user_records: UserRecords,
     pub(crate) backups: BTreeMap<String, Versioned<BackupScheduleRecord>>,
@@ -165,6 +169,7 @@ enum Name<'a> {
     Cluster,
     Version,
     Lineage,
+    Traffic,
     Auth,
     User(&'a str),
     Role(&'a str),
@@ -193,6 +198,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if key.as_bytes() == LINEAGE {
         return Some(Name::Lineage);
+    }
+    if key.as_bytes() == TRAFFIC {
+        return Some(Name::Traffic);
     }
     if key.as_bytes() == AUTH {
         return Some(Name::Auth);
@@ -268,6 +276,10 @@ impl Records {
             Name::Lineage => {
                 self.lineage = Some(Versioned { value: decode(key, value)?, revision });
             }
+            Name::Traffic => {
+                let value = Arc::new(convert::traffic(&[&decode::<TrafficRecord>(key, value)?]));
+                self.traffic = Some(Versioned { value, revision });
+            }
             Name::Auth => {
                 self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
             }
@@ -312,11 +324,24 @@ impl Records {
         Ok(())
     }
 
+    /// Whether setting `key` to `value` would only replace one leader of a range by another.
+    pub(super) fn is_election(&self, key: &[u8], value: &[u8]) -> bool {
+        let Some(Name::Range(id)) = name(key) else { return false };
+        let old = self.ranges.get(&id).and_then(|record| record.value.range.as_ref());
+        let new = RangeRecord::decode(value).ok().and_then(|record| record.range);
+        old.zip(new).is_some_and(|(old, new)| {
+            let leader_node_id = old.leader_node_id;
+            ![0, new.leader_node_id].contains(&leader_node_id)
+                && *old == v1::Range { leader_node_id, ..new }
+        })
+    }
+
     fn forget(&mut self, name: &Name<'_>) {
         match name {
             Name::Cluster => self.cluster = None,
             Name::Version => self.version = None,
             Name::Lineage => self.lineage = None,
+            Name::Traffic => self.traffic = None,
             Name::Auth => self.auth = None,
             Name::User(name) => self.user_records.set_user(name, None),
             Name::Role(name) => self.user_records.set_role(name, None),
@@ -413,6 +438,16 @@ impl Records {
     /// part knows the records and calls for it. Nodes that are away do not matter.
     pub(crate) fn allows_moves(&self) -> bool {
         self.cluster_version() >= versions::MOVES
+    }
+
+    /// Whether placement spreads each keyspace and follows requests.
+    pub(crate) fn allows_spreading(&self) -> bool {
+        self.cluster_version() >= versions::SPREADING
+    }
+
+    /// Returns the recorded request rates.
+    pub(crate) fn traffic(&self) -> Arc<placement::Traffic> {
+        self.traffic.as_ref().map(|record| record.value.clone()).unwrap_or_default()
     }
 }
 

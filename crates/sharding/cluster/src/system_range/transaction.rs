@@ -69,11 +69,14 @@ impl Transaction {
         range: RangeId,
         planned_move: &PlannedMove,
         replicas: impl Iterator<Item = (ReplicaId, ReplicaRecord)>,
+        pins: bool,
     ) {
         let revision = revision_of(records.moves.get(&range));
         self.put(layout::move_key(range), revision, &convert::move_record(planned_move));
         for (id, replica) in replicas {
-            self.put(layout::replica_key(id), 0, &convert::replica_record(&replica));
+            let mut record = convert::replica_record(&replica);
+            record.is_pinned = pins && planned_move.add.contains_key(&id);
+            self.put(layout::replica_key(id), 0, &record);
         }
         let next = planned_move.add.keys().next_back().map_or(0, |last| last.0 + 1);
         self.cluster.next_replica_id = self.cluster.next_replica_id.max(next);
@@ -107,11 +110,20 @@ impl Transaction {
 
 /// Returns the writes of a decision that was planned on `records`.
 pub(crate) fn transaction_for(records: &Records, decision: &Decision) -> Transaction {
+    writes(records, decision, false)
+}
+
+/// Returns the same for an operator's decision, whose new replicas are pinned.
+pub(crate) fn pinning_transaction_for(records: &Records, decision: &Decision) -> Transaction {
+    writes(records, decision, records.allows_spreading())
+}
+
+fn writes(records: &Records, decision: &Decision, pins: bool) -> Transaction {
     let mut transaction = Transaction::new(records);
     match decision {
         Decision::Move { range, planned_move, records: replicas } => {
             let replicas = replicas.iter().map(|(id, replica)| (*id, *replica));
-            transaction.put_move(records, *range, planned_move, replicas);
+            transaction.put_move(records, *range, planned_move, replicas, pins);
         }
         Decision::Withdraw { range, .. } => {
             if let Some(known) = records.moves.get(range) {

@@ -7,18 +7,18 @@ use futures_util::future::ready;
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1;
-use tokio_stream::wrappers::WatchStream;
 
 use super::AdminService;
 use crate::api::{APPLIED_MEANWHILE, ApiError, Call, Items, RequiredRole};
 use crate::auth::{Access, Identity};
 use crate::disk::Effort;
 use crate::local::{Leadership, leader_lost};
+use crate::map_feed::MapUpdate;
 
 impl AdminService {
     /// Serves [`crate::api::Gateway::map`].
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
-        let map = self.map_for(&call.identity)?;
+        let map = self.map_for(&call.identity, self.topology.map.load())?;
         if map.cluster.0 == 0 {
             // The node's refusal says what it waits for.
             self.topology.local.admit()?;
@@ -35,30 +35,46 @@ impl AdminService {
         self.map(call)
     }
 
-    /// Returns the map with the keyspaces that a caller may know of.
-    fn map_for(&self, who: &Identity) -> Result<Arc<ClusterMap>, ApiError> {
+    /// Returns `map` with the keyspaces that a caller may know of.
+    fn map_for(&self, who: &Identity, map: Arc<ClusterMap>) -> Result<Arc<ClusterMap>, ApiError> {
         self.authorizer.permit(who, Access::Observe)?;
-        let map = self.topology.map.load();
-        if map.keyspaces.keys().all(|name| self.authorizer.sees(who, name)) {
+        if !map.is_partial && map.keyspaces.keys().all(|name| self.authorizer.sees(who, name)) {
             return Ok(map);
         }
-        let mut part = ClusterMap::clone(&map);
+        let mut part = Arc::unwrap_or_clone(map);
         part.retain_keyspaces(|keyspace| self.authorizer.sees(who, &keyspace.name));
         Ok(Arc::new(part))
     }
 
     /// Serves [`crate::api::Gateway::watch_map`].
-    pub(crate) fn watch_map(self: &Arc<Self>, call: &Call) -> Items<Arc<ClusterMap>> {
-        let changes = stream::select(
-            stream::unfold(self.topology.map.pace(), |mut pace| async move {
-                pace.next().await.then_some(((), pace))
-            }),
-            WatchStream::from_changes(self.authorizer.roles.changes()).map(|_| ()),
-        );
+    pub(crate) fn watch_map(
+        self: &Arc<Self>,
+        call: &Call,
+        with_differences: bool,
+    ) -> Items<MapUpdate> {
+        let sources = (self.topology.map.feed(with_differences), self.authorizer.roles.changes());
+        let updates = stream::unfold(sources, |(mut feed, mut roles)| async move {
+            let update = loop {
+                tokio::select! {
+                    biased;
+                    Ok(()) = roles.changed() => feed.restart(),
+                    update = feed.next() => break update?,
+                }
+            };
+            Some((update, (feed, roles)))
+        });
         let service = self.clone();
         let who = call.identity.clone();
-        let maps = changes.map(move |()| service.map_for(&who));
-        let maps = maps.filter(|map| ready(!map.as_ref().is_ok_and(|map| map.cluster.0 == 0)));
+        let mut is_partial = false;
+        let maps = updates.map(move |MapUpdate { mut map, is_difference }| {
+            if is_difference {
+                // A partial map also hides the ranges of keyspaces that are still being created.
+                Arc::make_mut(&mut map).is_partial = is_partial;
+            }
+            let map = service.map_for(&who, map)?;
+            is_partial = map.is_partial;
+            Ok(MapUpdate { map, is_difference })
+        });
         let maps = without_repetitions(maps);
         // If this node is cut off from range 0, the stream must not go on with an old map forever.
         let Some(replica) = self.topology.voter(RangeId(0)) else {
@@ -262,14 +278,15 @@ pub(super) fn until_error<T>(
     ending.take_while(|item| ready(item.is_some())).filter_map(ready)
 }
 
-/// Leaves out maps that show nothing new.
+/// Leaves out updates that show nothing new.
 fn without_repetitions(
-    maps: impl Stream<Item = Result<Arc<ClusterMap>, ApiError>>,
-) -> impl Stream<Item = Result<Arc<ClusterMap>, ApiError>> {
-    let mut last: Option<Arc<ClusterMap>> = None;
-    maps.filter(move |map| {
-        let is_known = map.as_ref().is_ok_and(|map| last.as_ref() == Some(map));
-        last = map.as_ref().ok().cloned();
-        ready(!is_known)
+    updates: impl Stream<Item = Result<MapUpdate, ApiError>>,
+) -> impl Stream<Item = Result<MapUpdate, ApiError>> {
+    let mut last: Option<MapUpdate> = None;
+    updates.filter(move |update| {
+        let Ok(update) = update else { return ready(true) };
+        let is_empty =
+            update.map.cluster.0 == 0 || update.is_difference && update.map.ranges.is_empty();
+        ready(!is_empty && last.replace(update.clone()).as_ref() != Some(update))
     })
 }

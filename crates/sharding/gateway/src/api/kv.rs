@@ -225,6 +225,9 @@ pub struct Watch {
     pub no_deletes: bool,
     /// Leave the resume tokens of all items empty, for a caller that continues by revision.
     pub no_tokens: bool,
+    /// Issue compact tokens also for ranges that never split. They then no longer tell the caller
+    /// whether the ranges may split.
+    pub compact_tokens: bool,
     /// Only this range; 0 = all that can hold the keys.
     pub range: RangeId,
     /// Every change of this number asks for a [`WatchItem::Progress`] of every range that this node

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{LeaseGrant as GrantCommand, LeaseRevoke, Renew};
-use holdfast_model::{LeaseId, Span, limits as ceiling, position};
+use holdfast_model::{LeaseId, RangeId, Span, limits as ceiling, position};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CoordinationService;
@@ -142,26 +142,36 @@ impl CoordinationService {
         }
     }
 
+    /// Renews leases of one range, and returns one result for each.
     pub(crate) async fn lease_renew(
         &self,
         call: &Call,
         keyspace: &str,
-        id: LeaseId,
-    ) -> Result<Answer<LeaseRemaining>, ApiError> {
+        ids: &[LeaseId],
+    ) -> Result<Answer<Vec<LeaseRemaining>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
-        let place = Locator::Position { keyspace, position: id.position() };
-        let renew = Renew { leases: vec![id.0] };
+        let positions = || ids.iter().map(|id| id.position());
+        let (low, high) = (positions().min().unwrap_or(0), positions().max().unwrap_or(0));
+        let place = Locator::Together { keyspace, low, high, is_planned: false };
+        let renew = Renew { leases: ids.iter().map(|id| id.0).collect() };
         match self.router.execute_operation(call, place, None, renew).await? {
-            (header, kv::Outcome::Renewed(renewals)) => {
-                let renewal = renewals.first();
-                let expires = renewal.map_or(0, |renewal| renewal.expires_at_ms);
-                let granted_ms = renewal.map_or(0, |renewal| renewal.ttl_ms);
-                let ttl_ms = expires.saturating_sub(header.clock_ms);
-                Ok(Answer { header, value: LeaseRemaining { id, ttl_ms, granted_ms } })
+            (header, kv::Outcome::Renewed(renewals)) if renewals.len() == ids.len() => {
+                let remaining = |renewal: kv::Renewal| LeaseRemaining {
+                    id: renewal.id,
+                    ttl_ms: renewal.expires_at_ms.saturating_sub(header.clock_ms),
+                    granted_ms: renewal.ttl_ms,
+                };
+                Ok(Answer { header, value: renewals.into_iter().map(remaining).collect() })
             }
             (_, other) => Err(ApiError::unexpected("renewal", &other)),
         }
+    }
+
+    /// Returns the range of a lease, if the caller may know it.
+    pub(crate) fn lease_range(&self, call: &Call, keyspace: &str, id: LeaseId) -> Option<RangeId> {
+        self.authorizer.allow(call, Verb::Write, keyspace, Keys::None).ok()?;
+        self.topology.routes().lookup(keyspace, id.position()).ok().map(|range| range.id)
     }
 
     pub(crate) async fn lease_revoke(

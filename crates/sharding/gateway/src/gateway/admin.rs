@@ -125,9 +125,9 @@ impl Gateway {
         Box::pin(self.services.admin.current_map(call))
     }
 
-    /// Streams the map: first as it is, then again after every change.
-    pub fn watch_map(&self, call: &Call) -> Items<Arc<ClusterMap>> {
-        self.services.admin.watch_map(call)
+    /// Streams the map: first as it is, then after changes, as differences if those are allowed.
+    pub fn watch_map(&self, call: &Call, with_differences: bool) -> Items<crate::MapUpdate> {
+        self.services.admin.watch_map(call, with_differences)
     }
 
     /// Returns the state of this node, its replicas and the peers it reaches.

@@ -1,20 +1,27 @@
 //! The gateway as the API's services of sessions, leases and locks.
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_kv::command::{SessionClose, SessionKeepAlive, SessionOpen};
 use holdfast_model::LeaseId;
+use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_runtime::Deadline;
 
 use super::Gateway;
 use crate::api::{
-    self, Answer, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
+    self, Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
     SessionFor, SessionOf, SessionTag,
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Begun, Recorded, done_at, done_if};
 use crate::topology::Locator;
+
+/// Concurrent renewals of a batch that was refused because of its caller. Anyone can cause that,
+/// so they must take little memory.
+const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
 impl api::Session for Gateway {
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
@@ -73,7 +80,12 @@ impl api::Lease for Gateway {
         id: LeaseId,
     ) -> Reply<'a, Answer<LeaseRemaining>> {
         let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, id);
-        self.services.coordination.lease_renew(call, keyspace, id).recorded(noted, done_at)
+        let renewed = async move {
+            let Answer { header, mut value } =
+                self.services.coordination.lease_renew(call, keyspace, &[id]).await?;
+            Ok(Answer { header, value: value.remove(0) })
+        };
+        renewed.recorded(noted, done_at)
     }
 
     fn revoke<'a>(
@@ -169,6 +181,59 @@ impl api::Lock for Gateway {
 }
 
 impl Gateway {
+    /// Whether two leases may be in one batch of [`Self::renew_batch`]: they are in the same range,
+    /// and the audit log needs no record of each renewal.
+    pub fn renews_together(&self, call: &Call, keyspace: &str, ids: [LeaseId; 2]) -> bool {
+        // A stream holds many batches, which must not take much memory.
+        if keyspace.len() > NAME_BYTES_MAX || ids.contains(&LeaseId(0)) {
+            return false;
+        }
+        let steps = || Steps::Whole(Class::Read, "renew_lease", String::new());
+        let audited = self.shared.auditor.audited(call, Some(keyspace), steps);
+        let [first, second] =
+            ids.map(|id| self.services.coordination.lease_range(call, keyspace, id));
+        first == second && !audited.is_some_and(|audited| audited.is_recorded())
+    }
+
+    /// Returns the result of [`api::Lease::renew`] for each of `ids`, usually at the cost of one.
+    /// They must [renew together](Self::renews_together).
+    pub async fn renew_batch(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        ids: &[LeaseId],
+    ) -> Vec<Result<Answer<LeaseRemaining>, ApiError>> {
+        let mut at_once = REFUSED_RENEWALS_AT_ONCE;
+        if ids.len() > 1 {
+            let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, LeaseId(0));
+            match self
+                .services
+                .coordination
+                .lease_renew(call, keyspace, ids)
+                .recorded(noted, done_at)
+                .await
+            {
+                Ok(Answer { header, value }) => {
+                    return value.into_iter().map(|value| Ok(Answer { header, value })).collect();
+                }
+                // No lease may expire while it waits for a half that has no leader yet.
+                Err(error) if error.is_split() => at_once = ids.len(),
+                // This may concern only some of the leases.
+                Err(error) if error.is_about_caller() => {}
+                Err(error) => return vec![Err(error); ids.len()],
+            }
+        }
+        let mut results = Vec::with_capacity(ids.len());
+        let time = call.deadline.remaining();
+        for ids in ids.chunks(at_once) {
+            let call = Call { deadline: Deadline::after(time), ..call.clone() };
+            let renewals: Vec<_> =
+                ids.iter().map(|id| api::Lease::renew(self, &call, keyspace, *id)).collect();
+            results.extend(join_all(renewals).await);
+        }
+        results
+    }
+
     /// Returns the owner to name in calls for a secret that no caller may see in a lock's state.
     pub fn hidden_owner(&self, secret: Bytes) -> Bytes {
         self.services.coordination.hidden_owner(secret)

@@ -55,7 +55,7 @@ use crate::timing::RequestTimer;
 use crate::topology::Topology;
 use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
 use crate::validation::Validator;
-use crate::watch::{WatchService, serve_forwarded};
+use crate::watch::{Sharing, WatchService, serve_forwarded};
 
 /// The API of a node: implements the request traits of [`crate::api`]. Clones share their state.
 #[derive(Clone)]
@@ -80,6 +80,7 @@ pub(crate) struct Shared {
     attempts: Arc<RunningAttempts>,
     conflicts: Arc<ConflictQueue>,
     blocked: BlockedParts,
+    sharing: Arc<Sharing>,
     /// The places of the counts of keys that are in progress.
     counts: Arc<Semaphore>,
     /// The places of the pages of backups that are being read.
@@ -347,7 +348,7 @@ impl ForwardHandler for Gateway {
 impl Shared {
     fn new(parts: GatewayParts) -> Self {
         let topology = Arc::new(Topology { local: parts.local.clone(), map: parts.map.clone() });
-        let disk = Arc::new(DiskReader::new(parts.pool.clone()));
+        let disk = parts.disk.clone();
         let authorizer = Arc::new(Authorizer::new(&parts, topology.clone(), disk.clone()));
         Self {
             auditor: Arc::new(Auditor::new(&parts, topology.clone(), authorizer.clone())),
@@ -359,6 +360,7 @@ impl Shared {
             attempts: Arc::default(),
             conflicts: Arc::default(),
             blocked: BlockedParts::default(),
+            sharing: Arc::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
             topology,
@@ -438,6 +440,8 @@ impl Services {
             authorizer: shared.authorizer.clone(),
             validator: shared.validator.clone(),
             forward: parts.forward.clone(),
+            budget: parts.watch_budget.clone(),
+            sharing: shared.sharing.clone(),
         });
         let coordination = CoordinationService {
             admission: admission.clone(),

@@ -8,7 +8,9 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_kv as kv;
 use holdfast_kv::command::Put;
-use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, ReplicaRole, Revision, Span};
+use holdfast_model::{
+    ClusterId, ClusterMap, LeaseId, NodeId, RangeId, ReplicaRole, Revision, Span,
+};
 use holdfast_runtime::{Deadline, Pool};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::system::v1::{AuthKey, AuthRecord};
@@ -21,8 +23,8 @@ use crate::forward::{ForwardError, ForwardSender};
 use crate::parts::GatewayParts;
 use crate::roles::{ROOT, Roles};
 use crate::testing::{
-    Alone, Forwarded, call, gateway, gateway_beside_etcd, gateway_hiding, gateway_of, range,
-    replica, users,
+    Alone, Elsewhere, Forwarded, call, gateway, gateway_beside, gateway_beside_etcd,
+    gateway_hiding, gateway_of, range, replica, users,
 };
 use crate::topology::Target;
 use crate::users::{Password, Settings};
@@ -114,7 +116,8 @@ async fn passwords_are_hashed_while_no_thread_is_left_for_reads() {
     let reads = Pool::start("reads", 1, 1).unwrap();
     reads.stop();
     let users = Settings { bcrypt_cost: 4, ..Settings::default() };
-    let parts = GatewayParts { pool: reads, users, ..gateway().shared.parts.clone() };
+    let disk = Arc::new(crate::DiskReader::sharing(reads));
+    let parts = GatewayParts { disk, users, ..gateway().shared.parts.clone() };
     let hashed = Gateway::new(parts).hash_password(&call(), Password::new("p")).await;
     assert!(hashed.is_ok(), "{hashed:?}");
 }
@@ -237,4 +240,65 @@ async fn no_learner_is_asked_for_what_it_may_lack() {
     for _ in 0..32 {
         assert_eq!(gateway.services.router.any_host(&target), Ok(NodeId(3)));
     }
+}
+
+/// The voters on nodes 2 and 3. Once node 2 hangs, it uses up the time of every request.
+#[derive(Default)]
+struct Voters {
+    hangs: AtomicBool,
+    is_follower_asked: AtomicBool,
+}
+
+impl ForwardSender for Voters {
+    fn forward(
+        &self,
+        to: NodeId,
+        request: peer::ForwardRequest,
+        time: Duration,
+    ) -> Forwarded<peer::ForwardResponse> {
+        self.is_follower_asked.fetch_or(to == NodeId(3), Ordering::Relaxed);
+        let hangs = to == NodeId(2) && self.hangs.load(Ordering::Relaxed);
+        let delay = if hangs { 2 * time } else { Duration::ZERO };
+        Elsewhere { delay, ..Elsewhere::default() }.forward(to, request, time)
+    }
+
+    fn watch(
+        &self,
+        to: NodeId,
+        request: peer::ForwardWatchRequest,
+    ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+        Alone.watch(to, request)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_voters_are_asked_only_after_a_failure() {
+    let voters = Arc::new(Voters::default());
+    let gateway = gateway_hiding(voters.clone());
+    let mut map = ClusterMap::clone(&gateway.shared.parts.map.load());
+    for range in map.ranges.values_mut() {
+        range.leader = Some(NodeId(2));
+        range.replicas.push(replica(3, ReplicaRole::Voter));
+    }
+    gateway.shared.parts.map.publish(map);
+    for hangs in [false, true, false] {
+        voters.hangs.store(hangs, Ordering::Relaxed);
+        for _ in 0..100 {
+            let get = Get { keyspace: "hidden".into(), key: "k".into(), ..Get::default() };
+            assert!(gateway.get(&call(), get).await.is_ok() || hangs);
+        }
+        assert_eq!(voters.is_follower_asked.swap(false, Ordering::Relaxed), hangs);
+        holdfast_runtime::sleep(Duration::from_secs(60)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_that_a_split_separates_do_not_wait_for_each_other() {
+    let gateway = gateway_beside(Arc::new(Alone), 2);
+    let ids: Vec<_> = (0..64).map(|number| LeaseId::new(number << 58, 1)).collect();
+    let call = call();
+    let end = Deadline::after(2 * call.deadline.remaining());
+    let results = end.limit(gateway.renew_batch(&call, "default", &ids)).await.unwrap();
+    assert_eq!(results.len(), ids.len());
+    assert!(results.iter().all(|result| result.as_ref().is_err_and(|error| !error.is_split())));
 }

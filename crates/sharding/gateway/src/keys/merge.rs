@@ -8,6 +8,9 @@
 //!
 //! If a range splits, both halves continue at its point and behind its last key.
 //!
+//! Ranges run out of entries at about the same time, so all that are low are read in one round.
+//! Parts begin small and grow with the scan, which may be abandoned after any page.
+//!
 //! Memory: every range buffers one part. The more ranges there are, the smaller the parts, and a
 //! value that is longer than a part is read only when it is the next one of all ranges.
 
@@ -20,7 +23,7 @@ use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_kv::command::RangeRead;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
-use holdfast_model::{KeyspaceId, RangeId, Span, millis};
+use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
 use super::folding::{Folding, beyond};
@@ -33,6 +36,10 @@ use crate::topology::{Locator, Part, Topology, no_keyspace};
 
 /// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.
 const PART_KEYS_MIN: usize = 16;
+/// Number of keys that are read ahead for each key that the scan has returned.
+const READ_AHEAD_FACTOR: usize = 16;
+/// Maximum number of keys that are read ahead in all ranges together.
+const READ_AHEAD_KEYS_MAX: usize = 65_536;
 /// Minimum number of bytes of a part.
 pub(super) const PART_BYTES_MIN: usize = 64 * 1024;
 /// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
@@ -164,6 +171,16 @@ impl Cursor {
         self.buffer.is_empty() && self.rest.is_some() && self.long != Long::Waits
     }
 
+    /// Returns the bytes that the buffer lacks of a part of this size, if it is less than half full
+    /// and more can be read.
+    fn lacking_bytes(&self, keys_max: usize, bytes_max: usize) -> Option<usize> {
+        if self.rest.is_none() || self.long != Long::No || self.buffer.len() >= keys_max / 2 {
+            return None;
+        }
+        let bytes: usize = self.buffer.iter().map(kv::Entry::weight).sum();
+        (bytes < bytes_max / 2).then(|| bytes_max - bytes)
+    }
+
     /// The place of the next entry in the order of keys, if it is known. In reverse, a long entry
     /// is just before this place.
     fn next_place(&self, reverse: bool) -> Option<&Bytes> {
@@ -237,6 +254,11 @@ pub(super) struct Merge {
     was_folded: bool,
     /// In ring order.
     pub cursors: Vec<Cursor>,
+    /// The indexes of `cursors`, in the order of their next entries. Kept between pages, because
+    /// sorting it again then takes linear time.
+    order: Vec<usize>,
+    /// The number of entries that were returned.
+    taken: usize,
     /// Keys that are left until the scan's limit.
     left: u64,
     page_keys: usize,
@@ -258,6 +280,8 @@ impl Merge {
             was_folded: folding.is_on(),
             folding,
             cursors,
+            order: Vec::new(),
+            taken: 0,
             left: if request.limit == 0 { u64::MAX } else { request.limit },
             page_keys: request.page_keys,
             page_bytes,
@@ -320,15 +344,13 @@ impl Merge {
         let folding = self.folding.clone();
         let reverse = self.reverse;
         self.was_folded = false;
+        let mut is_known = self.sort();
         loop {
             if page.len() >= self.page_keys || self.left == 0 {
                 return true;
             }
-            if self.cursors.iter().any(Cursor::is_dry) {
-                return false;
-            }
-            let page_bytes = self.page_bytes;
-            let Some(next) = self.next_cursor() else { return false };
+            let next = self.order.first().map(|index| &mut self.cursors[*index]);
+            let Some(next) = next.filter(|next| is_known && !next.is_done()) else { return false };
             let folder = next.next_folder(&folding, reverse);
             let (key_bytes, value_bytes) = match (&folder, next.buffer.front()) {
                 (Some(folder), _) => (folder.len(), 0),
@@ -340,11 +362,8 @@ impl Merge {
             };
             let weight = ENTRY_HEAD_BYTES + key_bytes + value_bytes;
             // The token repeats the last key.
-            if page.len() > 0 && page.bytes + weight + key_bytes >= page_bytes {
+            if page.len() > 0 && page.bytes + weight + key_bytes >= self.page_bytes {
                 return true;
-            }
-            if folder.is_none() {
-                page.entries.extend(next.buffer.pop_front());
             }
             page.bytes += weight;
             self.left -= 1;
@@ -352,19 +371,34 @@ impl Merge {
                 self.cursors.iter_mut().for_each(|cursor| cursor.skip(folder, reverse));
                 self.was_folded = true;
                 page.prefixes.push(folder.clone());
+                is_known = self.sort();
+            } else {
+                page.entries.extend(next.buffer.pop_front());
+                self.taken += 1;
+                is_known = !next.is_dry();
+                self.sort_first();
             }
             page.folder = folder;
         }
     }
 
-    /// The range whose next key is first in the scan's order.
-    fn next_cursor(&mut self) -> Option<&mut Cursor> {
-        let reverse = self.reverse;
-        let with_next = self.cursors.iter_mut().filter(|c| c.next_place(reverse).is_some());
-        with_next.min_by(|a, b| -> Ordering {
-            let order = a.next_place(reverse).cmp(&b.next_place(reverse));
-            if reverse { order.reverse() } else { order }
-        })
+    /// Sorts the ranges by their next entries. Returns whether all of those are known.
+    fn sort(&mut self) -> bool {
+        let Self { order, cursors, reverse, .. } = self;
+        order.extend(order.len()..cursors.len());
+        let place = |index: &usize| cursors[*index].next_place(*reverse);
+        order.sort_by(|a, b| compare(place(a), place(b), *reverse));
+        !cursors.iter().any(Cursor::is_dry)
+    }
+
+    /// Restores the order after the first range has advanced, by binary search.
+    fn sort_first(&mut self) {
+        let Self { order, cursors, reverse, .. } = self;
+        let place = |index: &usize| cursors[*index].next_place(*reverse);
+        let Some((first, others)) = order.split_first() else { return };
+        let first = place(first);
+        let before = others.partition_point(|other| compare(place(other), first, *reverse).is_lt());
+        order[..=before].rotate_left(1);
     }
 
     /// Returns the number of keys and of bytes that are read from a range at a time.
@@ -376,11 +410,34 @@ impl Merge {
             return (PART_KEYS_MIN, bytes_min);
         }
         let keys_max = self.page_keys.max(PART_KEYS_MIN);
-        let limit = (self.page_keys * 2 / count).clamp(PART_KEYS_MIN, keys_max);
+        let left = usize::try_from(self.left).unwrap_or(usize::MAX).max(1);
+        let ahead = self.taken.saturating_mul(READ_AHEAD_FACTOR).min(READ_AHEAD_KEYS_MAX);
+        // Twice the average share, since keys are not spread evenly.
+        let keys = ahead.max(self.page_keys * 2).min(left.saturating_mul(2));
+        let limit = (keys / count).clamp(PART_KEYS_MIN, keys_max).min(left);
         (limit, (self.page_bytes / count).max(bytes_min))
     }
 
-    /// Reads the next part of every range whose next entry is unknown, all at the same time.
+    /// Returns the ranges to read, each with its index and the limits of its part: those whose next
+    /// entry is unknown, and with them those that are low.
+    fn wanted(&self) -> Vec<(usize, usize, usize)> {
+        if !self.cursors.iter().any(Cursor::is_dry) {
+            return Vec::new();
+        }
+        let (keys_max, bytes_max) = self.part_size();
+        let wanted = |(index, cursor): (usize, &Cursor)| {
+            let bytes = match cursor.is_dry() {
+                true => bytes_max,
+                // The next folder may skip what is read ahead.
+                false if self.was_folded => return None,
+                false => cursor.lacking_bytes(keys_max, bytes_max)?,
+            };
+            Some((index, keys_max - cursor.buffer.len(), bytes))
+        };
+        self.cursors.iter().enumerate().filter_map(wanted).collect()
+    }
+
+    /// Reads the next part of every [wanted](Self::wanted) range, all at the same time.
     /// Returns whether any was read. If so, those that were refused for the keyspace's rate are
     /// left to the next attempt, unless they belong to a page that `is_admitted`.
     async fn refill(
@@ -391,10 +448,9 @@ impl Merge {
     ) -> Result<bool, ApiError> {
         let Source { router, timer } = source;
         let count = self.cursors.len().max(1);
-        let (limit, bytes_max) = self.part_size();
         let mut level = None;
-        let parts = self.cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_dry());
-        let reads = parts.map(|(index, cursor)| {
+        let reads = self.wanted().into_iter().map(|(index, limit, bytes_max)| {
+            let cursor = &self.cursors[index];
             let rest = cursor.rest.clone().unwrap_or_default();
             let query = Query::Scan(ScanQuery {
                 start: rest.start,
@@ -451,10 +507,13 @@ impl Merge {
         index: usize,
         error: ApiError,
     ) -> Result<(), ApiError> {
-        // It was dry, so it has no entries that would have to be shared out.
         let Some(whole) = self.cursors.get(index).cloned() else { return Err(error) };
         let halves = topology.divide(&self.keyspace, whole.part, &error).ok_or(error)?;
-        let half = |part| Cursor { part, long: Long::No, ..whole.clone() };
+        let half = |part: Part| {
+            let mut half = Cursor { part, long: Long::No, ..whole.clone() };
+            half.buffer.retain(|entry| part.span.contains(position(&entry.key)));
+            half
+        };
         self.cursors.splice(index..=index, halves.into_iter().map(half));
         Ok(())
     }
@@ -491,5 +550,14 @@ impl Merge {
         cursor.buffer.extend(entries);
         cursor.long = if next_is_long { Long::Waits } else { Long::No };
         Ok(())
+    }
+}
+
+/// Compares two places in the order of a scan. A range without a place comes last.
+fn compare(a: Option<&Bytes>, b: Option<&Bytes>, reverse: bool) -> Ordering {
+    match (a, b) {
+        (Some(a), Some(b)) if reverse => b.cmp(a),
+        (Some(a), Some(b)) => a.cmp(b),
+        _ => b.is_some().cmp(&a.is_some()),
     }
 }

@@ -289,6 +289,32 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn scan_of_many_ranges_takes_few_reads_and_rounds() {
+        let key = |number| Bytes::from(format!("{number:05}"));
+        let entries = (0..20_000).map(|number| (key(number), Bytes::new())).collect();
+        let delay = Duration::from_millis(1);
+        let spans = Span::split_ring(128);
+        let elsewhere = Arc::new(Elsewhere { entries, spans, delay, ..Elsewhere::default() });
+        let gateway = gateway_beside(elsewhere.clone(), 128);
+        let end = Deadline::after(1_000 * delay);
+        let pages: Vec<_> = gateway.scan(&call(), Scan::default()).collect().await;
+        let found = pages.into_iter().flat_map(|page| page.unwrap().entries);
+        assert!(found.map(|entry| entry.key).eq((0..20_000).map(key)));
+        let (reads, rounds) = (elsewhere.reads.load(Relaxed), 1_000 - end.remaining().as_millis());
+        assert!(reads <= 3 * 128 && rounds <= 4, "{reads} reads in {rounds} rounds");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scan_with_a_limit_reads_no_further() {
+        let elsewhere = Elsewhere { entries: stored(&"v".into()), ..Elsewhere::default() };
+        let elsewhere = Arc::new(elsewhere);
+        let gateway = gateway_beside(elsewhere.clone(), 1);
+        let page = gateway.scan(&call(), Scan { limit: 3, ..Scan::default() }).next().await;
+        assert!(!page.unwrap().unwrap().resume_token.is_empty());
+        assert_eq!(elsewhere.value_bytes.load(Relaxed), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn long_values_in_folders_are_not_sent_for_a_listing() {
         let entries = stored(&Bytes::from(vec![0; 2 * PART_BYTES_MIN]));
         let elsewhere = Arc::new(Elsewhere { entries, ..Elsewhere::default() });

@@ -41,16 +41,17 @@ impl Executor {
         // A reader of history is a client like any other.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
         let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
+        let percent = self.topology.local.background_percent();
         let request = kv::BackupRequest {
             since: since(replica, query, || self.timeline(replica, access))?,
-            bytes_max: query.request.bytes_max.min(self.pace.page_bytes_max()),
+            bytes_max: self.pace.page_bytes_max(query.request.bytes_max, percent),
             uses_kept_marks: access == PageAccess::Everything,
             ..query.request.clone()
         };
         let turn = self.pace.turn(deadline).await?;
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
-        let page = self.disk.read_disk(Effort::Walk, deadline, reader, read).await?;
-        turn.pay(page.bytes);
+        let page = self.disk.read_disk(Effort::Backup, deadline, reader, read).await?;
+        turn.pay(page.bytes, percent);
         let timeline = query.asks_for_timeline().then(|| self.timeline(replica, access));
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;

@@ -126,6 +126,12 @@ impl crate::api::Gateway {
         let counter = self.shared.hot_keys.clone();
         move |spans| counter.counts.lock().requests(counter.clock.monotonic(), spans)
     }
+
+    /// Returns a view of each range's requests per second at this node in the last minute.
+    pub fn range_rates(&self) -> impl Fn() -> BTreeMap<RangeId, u32> + use<> {
+        let counter = self.shared.hot_keys.clone();
+        move || counter.counts.lock().rates(counter.clock.monotonic())
+    }
 }
 
 /// The keys of counted calls.

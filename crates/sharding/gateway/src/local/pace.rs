@@ -2,6 +2,9 @@
 //!
 //! The size of a page is known only once it has been read. So a page is paid for afterwards, and
 //! the next one waits until that debt is gone. Idle time earns no credit.
+//!
+//! While the node's writes suffer, only a percentage of the rate applies. Pages then shrink too,
+//! because a reactor serves nothing else while it sends one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +15,10 @@ use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::api::ApiError;
+use crate::disk::BACKUP_THREADS;
 
-/// Maximum number of pages that a node reads at the same time.
-const READS_MAX: usize = 2;
+/// The size below which pages do not shrink.
+const SHRUNK_BYTES_MIN: u64 = 32 * 1024;
 /// Minimum number of pages per second at the full rate, so that none waits for long.
 const PAGES_PER_SECOND_MIN: u64 = 4;
 /// Time that a caller should wait after it has run out of time in the queue.
@@ -38,13 +42,14 @@ pub(super) struct Turn<'a> {
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
-        let (turns, paid_at) = (Semaphore::new(READS_MAX), Mutex::default());
+        let (turns, paid_at) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
         Self { bytes_per_second: bytes_per_second.max(1), clock, turns, paid_at }
     }
 
-    /// The size at which a page ends at the latest.
-    pub(super) fn page_bytes_max(&self) -> usize {
-        let bytes = self.bytes_per_second.div_ceil(PAGES_PER_SECOND_MIN);
+    /// Returns the size at which a page of `requested` bytes ends, at `percent` of the rate.
+    pub(super) fn page_bytes_max(&self, requested: usize, percent: u64) -> usize {
+        let full = self.bytes_per_second.div_ceil(PAGES_PER_SECOND_MIN).min(requested as u64);
+        let bytes = (full * percent / 100).max(SHRUNK_BYTES_MIN).min(full);
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
@@ -74,9 +79,10 @@ impl Pace {
 }
 
 impl Turn<'_> {
-    /// Ends the turn, in which `bytes` were read.
-    pub(super) fn pay(self, bytes: usize) {
+    /// Ends the turn, in which `bytes` were read at `percent` of the rate.
+    pub(super) fn pay(self, bytes: usize, percent: u64) {
         let price_ns = bytes as u128 * 1_000_000_000 / u128::from(self.pace.bytes_per_second);
+        let price_ns = price_ns * 100 / u128::from(percent.max(1));
         let price = Duration::from_nanos(u64::try_from(price_ns).unwrap_or(u64::MAX));
         let mut paid_at = self.pace.paid_at.lock();
         *paid_at = paid_at.max(self.began).saturating_add(price);
@@ -95,11 +101,18 @@ mod tests {
         let within = |ms| pace.turn(Deadline::after(Duration::from_millis(ms)));
         let (first, second) = (within(1).await.unwrap(), within(1).await.unwrap());
         assert!(within(1).await.is_err(), "only two pages are read at once");
-        first.pay(500);
-        second.pay(250);
+        first.pay(500, 100);
+        second.pay(50, 20);
         let wait = within(700).await.err().and_then(|error| error.retry_after());
         assert_eq!(wait, Some(Duration::from_millis(750)));
         assert!(within(800).await.is_ok());
-        assert_eq!(pace.page_bytes_max(), 250);
+        assert_eq!(pace.page_bytes_max(1 << 20, 100), 250);
+    }
+
+    #[test]
+    fn pages_shrink_with_the_rate() {
+        let pace = Pace::new(64 << 20, Arc::new(SimClock::new(SimTime::new())));
+        let kib = [100, 50, 1].map(|percent| pace.page_bytes_max(256 << 10, percent) >> 10);
+        assert_eq!(kib, [256, 128, 32]);
     }
 }

@@ -167,6 +167,9 @@ fn amounts_of(command: &kv::Command) -> [u64; 2] {
         Some(kv::Operation::Prepare(prepare)) => [0, prepare.share.txn.encoded_len() as u64],
         Some(kv::Operation::Decide(decide)) => [1, decide.share.txn.encoded_len() as u64],
         Some(kv::Operation::Replay(_)) => [0, 0],
+        Some(kv::Operation::Renew(renew)) => {
+            [renew.leases.len() as u64, command.encoded_len() as u64]
+        }
         _ => [command.items.len() as u64, command.encoded_len() as u64],
     }
 }

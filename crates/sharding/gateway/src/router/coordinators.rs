@@ -44,7 +44,7 @@ impl Router {
                         let left = call.deadline.remaining();
                         let request = self.forward_request(call, target.range, work, left);
                         let request = ForwardRequest { coordinate: true, ..request };
-                        let sent = self.forward.forward(node, request, left);
+                        let sent = self.send_request(node, request, left);
                         self.coordinated(sent.await.map_err(|error| unsent(error, call))?)
                     }
                 };

@@ -11,6 +11,7 @@
 
 mod backoff;
 mod coordinators;
+mod failures;
 mod forwarded;
 mod leaderless;
 mod lock_wait;
@@ -49,6 +50,7 @@ use crate::permissions::Authorizer;
 use crate::query::{Proposed, Query, ReadAnswer, ReadSpec, Reply};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::validation::Validator;
+use failures::Failures;
 use leaderless::Leaderless;
 use seen_revisions::SeenRevisions;
 pub use seen_revisions::ShownRevisions;
@@ -79,6 +81,7 @@ pub(crate) struct Router {
     entropy: Arc<dyn Entropy>,
     seen: Arc<SeenRevisions>,
     leaderless: Arc<Leaderless>,
+    failures: Arc<Failures>,
     refresher: Arc<MapRefresher>,
     /// One permit for each wait for a lock that is forwarded to another node.
     forwarded_waits: Arc<Semaphore>,
@@ -110,6 +113,7 @@ impl Router {
             entropy,
             seen,
             leaderless,
+            failures: Arc::default(),
             refresher: Arc::new(MapRefresher::new(parts.admin.clone())),
             forwarded_waits,
         }
@@ -384,7 +388,7 @@ impl Router {
             (Some(node), _) => Ok(Destination::Remote(node)),
             // The replica answers with what it knows, even if only that it does not lead.
             (None, Some(replica)) => Ok(Destination::Local(replica)),
-            (None, None) => self.any_host(target).map(Destination::Remote),
+            (None, None) => self.likely_leader(target).map(Destination::Remote),
         }
     }
 
@@ -412,21 +416,42 @@ impl Router {
         match local {
             Some(replica) => Ok(Destination::Local(replica)),
             None if call.direct => Err(not_hosted(target.range)),
-            None => self.any_host(target).map(Destination::Remote),
+            None => self.likely_leader(target).map(Destination::Remote),
         }
+    }
+
+    /// Chooses the leader according to the map, or any host after a recent failure.
+    fn likely_leader(&self, target: &Target) -> Result<NodeId, ApiError> {
+        match self.connected_leader(target) {
+            Some(leader) if !self.failures.contains(target.range) => Ok(leader),
+            _ => self.any_host(target),
+        }
+    }
+
+    fn connected_leader(&self, target: &Target) -> Option<NodeId> {
+        let here = self.topology.local.node();
+        target.leader.filter(|node| *node != here && self.forward.is_connected(*node))
     }
 
     /// Chooses another node that hosts a voter of the range: usually its leader according to the
     /// map, otherwise a random one. Nodes that are connected are preferred.
     pub(crate) fn any_host(&self, target: &Target) -> Result<NodeId, ApiError> {
-        let here = self.topology.local.node();
-        let is_connected = |node: &NodeId| self.forward.is_connected(*node);
-        if let Some(leader) = target.leader.filter(|node| *node != here && is_connected(node)) {
-            // One attempt in four looks elsewhere, since the hint may name a dead node.
+        if let Some(leader) = self.connected_leader(target) {
+            // One attempt in four looks elsewhere, since the map may be outdated.
             if !self.entropy.u64().is_multiple_of(4) {
                 return Ok(leader);
             }
         }
+        let nodes = self.other_hosts(target);
+        let count = nodes.len().max(1) as u64;
+        let chosen = usize::try_from(self.entropy.u64() % count).unwrap_or_default();
+        nodes.get(chosen).copied().ok_or_else(|| not_hosted(target.range))
+    }
+
+    /// Returns the other nodes with a voter of the range: the connected ones, if there are any.
+    pub(crate) fn other_hosts(&self, target: &Target) -> Vec<NodeId> {
+        let here = self.topology.local.node();
+        let is_connected = |node: &NodeId| self.forward.is_connected(*node);
         let map = self.topology.routes();
         let replicas = with_id(&map, target.range).map(|range| range.replicas.as_slice());
         let voters = replicas.unwrap_or_default().iter();
@@ -436,9 +461,7 @@ impl Router {
         if nodes.iter().any(is_connected) {
             nodes.retain(is_connected);
         }
-        let count = nodes.len().max(1) as u64;
-        let chosen = usize::try_from(self.entropy.u64() % count).unwrap_or_default();
-        nodes.get(chosen).copied().ok_or_else(|| not_hosted(target.range))
+        nodes
     }
 
     /// Sends `work` to `node`, with the remaining time of the call.
@@ -455,11 +478,27 @@ impl Router {
             _ => true,
         };
         let request = self.forward_request(call, range, work, left);
-        let answer = self.forward.forward(node, request, left).await;
+        let answer = self.send_request(node, request, left).await;
         if let (true, Ok(answer)) = (needs_leader, &answer) {
             self.leaderless.note(range, node, answer);
         }
         answer
+    }
+
+    /// Sends `request` to `node`, and records a failure.
+    fn send_request(
+        &self,
+        node: NodeId,
+        request: peer::ForwardRequest,
+        left: Duration,
+    ) -> impl Future<Output = Result<peer::ForwardResponse, ForwardError>> {
+        let attempt = self.failures.attempt(RangeId(request.range_id));
+        let sent = self.forward.forward(node, request, left);
+        async move {
+            let response = sent.await;
+            attempt.finish(response.as_ref().is_ok_and(|response| response.error.is_none()));
+            response
+        }
     }
 
     fn forward_request(

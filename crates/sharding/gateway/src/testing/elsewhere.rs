@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_kv as kv;
-use holdfast_model::{LeaseId, NodeId, RangeId};
+use holdfast_model::{LeaseId, NodeId, RangeId, Span, position};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::peer::v1::forward_read::Query as Asked;
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -24,8 +24,10 @@ use crate::forward::{ForwardError, ForwardSender};
 /// A node that hosts all ranges.
 #[derive(Debug, Default)]
 pub(crate) struct Elsewhere {
-    /// The keys with their values, all in one range.
+    /// The keys with their values.
     pub entries: BTreeMap<Bytes, Bytes>,
+    /// The spans of the ranges from 1 on. Without them, a scan finds all keys in every range.
+    pub spans: Vec<Span>,
     /// The clock of the read points, milliseconds.
     pub clock_ms: u64,
     /// The current time of all ranges, milliseconds. 0: like a node of an earlier release, it does
@@ -48,7 +50,7 @@ pub(crate) struct Elsewhere {
 }
 
 impl Elsewhere {
-    fn scan(&self, asked: &peer::ForwardScan) -> ForwardResponse {
+    fn scan(&self, range: RangeId, asked: &peer::ForwardScan) -> ForwardResponse {
         assert!(!asked.reverse, "not part of any test");
         let start = Bound::Included(asked.start.clone());
         let end = match asked.end.is_empty() {
@@ -58,7 +60,9 @@ impl Elsewhere {
         let header = Some(v1::Header { clock_ms: self.clock_ms, ..v1::Header::default() });
         let mut answer = ForwardResponse { header, now_ms: self.now_ms, ..<_>::default() };
         let mut bytes = 0;
-        for (key, value) in self.entries.range::<Bytes, _>((start, end)) {
+        let span = self.spans.get(range.0 as usize - 1).unwrap_or(&Span::ALL);
+        let entries = self.entries.range::<Bytes, _>((start, end));
+        for (key, value) in entries.filter(|(key, _)| span.contains(position(key))) {
             bytes += (key.len() + value.len()) as u64;
             let is_first = answer.entries.is_empty();
             let is_full = answer.entries.len() == asked.limit as usize || bytes > asked.bytes_max;
@@ -137,7 +141,7 @@ impl ForwardSender for Elsewhere {
             }
             Some(Asked::SizeFrom(start)) => self.size(&start),
             Some(Asked::Get(asked)) => self.get(&asked),
-            Some(Asked::Scan(asked)) => self.scan(&asked),
+            Some(Asked::Scan(asked)) => self.scan(range, &asked),
             Some(Asked::Lease(_)) => self.lease(),
             Some(Asked::Leases(asked)) => self.list(range, &asked),
             _ => panic!("not part of any test"),

@@ -52,6 +52,33 @@ impl LocalNode for Alone {
     }
 }
 
+/// The same in a cluster that has every feature.
+#[derive(Debug)]
+struct Upgraded;
+
+impl LocalNode for Upgraded {
+    fn node(&self) -> NodeId {
+        NodeId(1)
+    }
+
+    fn replica(&self, _: RangeId) -> Option<Replica> {
+        None
+    }
+
+    fn admit(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    fn version(&self) -> u32 {
+        u32::MAX
+    }
+}
+
+/// Returns a gateway like `gateway` in such a cluster.
+pub(crate) fn upgraded(gateway: &Gateway) -> Gateway {
+    Gateway::new(GatewayParts { local: Arc::new(Upgraded), ..gateway.shared.parts.clone() })
+}
+
 impl ForwardSender for Alone {
     fn forward(
         &self,
@@ -189,7 +216,7 @@ pub(crate) fn gateway() -> Gateway {
     gateway_with(Arc::new(Alone))
 }
 
-fn gateway_with(forward: Arc<dyn ForwardSender>) -> Gateway {
+pub(crate) fn gateway_with(forward: Arc<dyn ForwardSender>) -> Gateway {
     let roles = Arc::<Roles>::default();
     roles.publish(Some(&users()), 1);
     gateway_of(forward, roles)
@@ -207,8 +234,9 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         limits: Limits::default(),
         users: Settings::default(),
         arriving_bytes_max: 1 << 20,
+        watch_budget: crate::WatchBudget::new(1 << 30),
         backup_bytes_per_second: 64 << 20,
-        pool: Pool::inline(),
+        disk: Arc::new(crate::DiskReader::sharing(Pool::inline())),
         password_pool: Pool::inline(),
         tasks: holdfast_runtime::Tasks::new(),
         clock: Arc::new(SimClock::new(SimTime::new())),
@@ -234,7 +262,7 @@ pub(crate) fn replica(id: u64, role: ReplicaRole) -> ReplicaDescriptor {
     ReplicaDescriptor { id: ReplicaId(id), node: NodeId(id), role }
 }
 
-fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
+pub(crate) fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
     KeyspaceDescriptor {
         id: KeyspaceId(1),
         name: name.into(),

@@ -373,6 +373,22 @@ async fn watch_delivers_each_event_once_across_a_split_and_a_node_with_an_old_ma
 }
 
 #[tokio::test(start_paused = true)]
+async fn equal_watches_each_deliver_each_event_once_across_a_split() {
+    let node = Arc::<Halving>::default();
+    let gateway = super::upgraded(&beside(&node, Shown::Planned));
+    let mut first = gateway.watch(&call(), Watch { prefix: true, ..Watch::default() });
+    first.next().await;
+    // The split is to happen under the source that the others share.
+    node.0.lock().has_split = false;
+    let watches = (0..5).map(|_| watched(&gateway, Bytes::new(), 3 * KEYS / 4));
+    for (mut keys, token) in futures_util::future::join_all(watches).await {
+        keys.extend(watched(&gateway, token, usize::MAX).await.0);
+        keys.sort();
+        assert_eq!(keys, all_keys());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn follower_read_with_a_point_of_an_unknown_range_is_linearizable() {
     let gateway = beside(&split_node(), Shown::Planned);
     let point = Point { revision: Revision(70), clock_ms: 0 };

@@ -25,26 +25,35 @@ const HAS_CLOCK: u8 = 0x80;
 /// Encodes spans in ring order; `None` if one of them does not result from halving the ring.
 pub(super) fn encode(seen: &[SpanPosition]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(4 * seen.len() + 16);
-    let (mut end, mut last) = (0, Point::default());
-    for SpanPosition { span, point } in seen {
-        let shift = span.width().ilog2();
-        let depth = u8::try_from(u64::BITS - shift).ok().filter(|depth| *depth <= DEPTH_MASK)?;
-        if at_depth(depth, span.start) != Some(*span) {
-            return None;
-        }
-        let gap = if span.start == end { 0 } else { AFTER_GAP };
-        let clock = if point.clock_ms == last.clock_ms { 0 } else { HAS_CLOCK };
-        bytes.push(depth | gap | clock);
-        if gap != 0 {
-            encode_varint(span.start.checked_shr(shift).unwrap_or(0), &mut bytes);
-        }
-        encode_varint(difference(last.revision.0, point.revision.0), &mut bytes);
-        if clock != 0 {
-            encode_varint(difference(last.clock_ms, point.clock_ms), &mut bytes);
-        }
-        (end, last) = (span.end, *point);
+    for (index, one) in seen.iter().enumerate() {
+        put(&mut bytes, seen[..index].last(), one)?;
     }
     Some(bytes)
+}
+
+/// Does the same for the span that follows `previous`.
+pub(super) fn put(
+    bytes: &mut Vec<u8>,
+    previous: Option<&SpanPosition>,
+    SpanPosition { span, point }: &SpanPosition,
+) -> Option<()> {
+    let (end, last) = previous.map(|last| (last.span.end, last.point)).unwrap_or_default();
+    let shift = span.width().ilog2();
+    let depth = u8::try_from(u64::BITS - shift).ok().filter(|depth| *depth <= DEPTH_MASK)?;
+    if at_depth(depth, span.start) != Some(*span) {
+        return None;
+    }
+    let gap = if span.start == end { 0 } else { AFTER_GAP };
+    let clock = if point.clock_ms == last.clock_ms { 0 } else { HAS_CLOCK };
+    bytes.push(depth | gap | clock);
+    if gap != 0 {
+        encode_varint(span.start.checked_shr(shift).unwrap_or(0), bytes);
+    }
+    encode_varint(difference(last.revision.0, point.revision.0), bytes);
+    if clock != 0 {
+        encode_varint(difference(last.clock_ms, point.clock_ms), bytes);
+    }
+    Some(())
 }
 
 /// Decodes exactly `count` spans.

@@ -21,9 +21,11 @@
 //! ```
 //!
 //! Version 2 differs only in the spans, whose layout is in [`compact`]. It is issued for keyspaces
-//! that may split, which no node of an earlier release serves.
+//! that may split, which no node of an earlier release serves, and from cluster version 6 for gRPC
+//! watches of several ranges.
 
 mod compact;
+mod running;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_access::Interval;
@@ -33,6 +35,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 use crate::api::Point;
 use crate::errors::ApiError;
 use crate::limits::at_most;
+
+pub(crate) use running::RunningToken;
 
 const MAGIC: u8 = 0x48;
 const VERSION: u8 = 1;
@@ -168,10 +172,7 @@ impl Token {
         buffer.put_slice(key);
         buffer.put_slice(compact.as_deref().unwrap_or_default());
         for seen in self.seen.iter().filter(|_| compact.is_none()) {
-            buffer.put_u64_le(seen.span.start);
-            buffer.put_u64_le(seen.span.end);
-            buffer.put_u64_le(seen.point.revision.0);
-            buffer.put_u64_le(seen.point.clock_ms);
+            put_seen(&mut buffer, seen);
         }
         buffer.put_u64_le(xxh3_64_with_seed(&buffer, SEED));
         buffer.freeze()
@@ -264,6 +265,12 @@ impl Token {
             return None;
         }
         Some(Self { kind, fingerprint: word(bytes, 4)?, last_key, seen })
+    }
+}
+
+fn put_seen(buffer: &mut impl BufMut, SpanPosition { span, point }: &SpanPosition) {
+    for word in [span.start, span.end, point.revision.0, point.clock_ms] {
+        buffer.put_u64_le(word);
     }
 }
 

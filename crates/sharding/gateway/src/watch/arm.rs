@@ -26,6 +26,7 @@ use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
 use crate::router::Backoff;
 use crate::topology::{Locator, Part, Target, not_hosted};
+use crate::watch_budget::WatchCharge;
 
 /// Time limit for opening a broken source again. After that, its range counts as one without a
 /// leader, and further attempts follow.
@@ -49,11 +50,13 @@ const FRUITLESS_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// A range without a leader reports that again within this time.
 pub(super) const UNLED_AGAIN_MAX: Duration = Duration::from_secs(15);
 /// Interval of the progress reports that keep the token of a quiet watch ahead of compaction.
-const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of revisions that are passed on together if they are ready at the same time.
-const REVISIONS_TOGETHER_MAX: usize = 100;
+pub(super) const REVISIONS_TOGETHER_MAX: usize = 100;
 /// Bytes of events after which no more revisions are passed on together.
-const BYTES_TOGETHER: usize = 256 * 1024;
+pub(super) const BYTES_TOGETHER: usize = 256 * 1024;
+/// Memory of an arm with its stream and a source at a replica of this node.
+pub(super) const ARM_BYTES: usize = 2_816;
 
 /// The changes that a watch asks for.
 #[derive(Clone, Debug)]
@@ -87,22 +90,24 @@ pub(super) enum ArmItem {
     Events { header: Header, revisions: Vec<kv::RevisionEvents> },
     /// Everything up to the header's revision has been delivered.
     Progress { header: Header },
+    /// The same, but it only advances the token of the next response.
+    Passed { header: Header },
     /// The range has no known leader. Repeated until it has one; then the watch may go on.
     Unled { range: RangeId, error: ApiError },
-    /// The range has split, and these arms continue in its place. Always the last item.
-    Divided { range: RangeId, halves: Vec<Arm> },
+    /// The range has split, and the items of these parts follow.
+    Divided { range: RangeId, halves: Vec<Part> },
     /// The range cannot be followed any further. Always the last item.
     Failed(ApiError),
 }
 
 /// The source of a range's events.
-enum Source {
+pub(super) enum Source {
     Local(Box<Local>),
     Remote(Remote),
     /// The source broke and could not be opened again yet.
     Broken,
-    /// The range has split, and no source has been opened for this half yet.
-    Divided {
+    /// No source has been opened yet, as for the halves of a range that has split.
+    Unopened {
         is_child: bool,
     },
 }
@@ -131,6 +136,7 @@ pub(super) struct Arm {
     /// The pause before the source is opened again; none after an item. Without it, a replica that
     /// can open a watch but not read its history would be asked without end.
     pause: Option<Duration>,
+    _charge: WatchCharge,
 }
 
 impl Arm {
@@ -141,36 +147,60 @@ impl Arm {
         keyspace: &Arc<str>,
         part: Part,
         from: Option<Revision>,
-        filter: Filter,
+        filter: &Filter,
     ) -> Result<(Self, Header), ApiError> {
-        let opened = open_source(service, call, keyspace, part, from, &filter).await?;
+        let opened = open_source(service, call, keyspace, part, from, filter).await?;
         let (source, next, header) = opened;
         let began_under = match &source {
             Source::Local(local) => local.allowed_by,
             // Other nodes do not report it. A token shows whose user the caller is.
             _ if call.identity.token().is_none()
                 && service.authorizer.roles.are_enabled()
-                && permit(service, call, keyspace, &filter).is_ok() =>
+                && permit(service, call, keyspace, filter).is_ok() =>
             {
                 AllowedBy::Cluster
             }
             _ => AllowedBy::Keyspace,
         };
-        let arm = Self {
+        let arm = Self::unopened(service, call, keyspace, part.begun(), next, filter, false);
+        Ok((Self { source, began_under, is_reopened: false, ..arm }, header))
+    }
+
+    /// Returns an arm that continues a watch at `next`, and opens its source when it is first read.
+    pub fn unopened(
+        service: &Arc<WatchService>,
+        call: &Call,
+        keyspace: &Arc<str>,
+        part: Part,
+        next: Revision,
+        filter: &Filter,
+        is_child: bool,
+    ) -> Self {
+        Self {
             service: service.clone(),
             call: call.clone(),
             keyspace: keyspace.clone(),
-            part: part.begun(),
-            filter,
+            part,
+            filter: filter.clone(),
             next,
-            source,
-            began_under,
-            is_reopened: false,
+            source: Source::Unopened { is_child },
+            began_under: AllowedBy::Cluster,
+            is_reopened: true,
             is_unled: false,
             left_behind: None,
             pause: None,
-        };
-        Ok((arm, header))
+            _charge: service.budget.charge_anyway(ARM_BYTES),
+        }
+    }
+
+    /// Whether its source is at another node.
+    pub fn is_remote(&self) -> bool {
+        matches!(self.source, Source::Remote(_))
+    }
+
+    /// The last change of the cluster's users that such a node knew when it sent the last item.
+    pub fn users_revision(&self) -> u64 {
+        if let Source::Remote(remote) = &self.source { remote.users_revision } else { 0 }
     }
 
     /// The range that it follows, and its span.
@@ -183,23 +213,48 @@ impl Arm {
         Revision(self.next.0.saturating_sub(1))
     }
 
-    /// Streams the range's items until it fails.
-    pub fn items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
-        let beat = interval(PROGRESS_EVERY);
-        // In a box, because the state is moved several times for each item.
-        let state = Some(Box::new((self, progress, beat)));
-        stream::unfold(state, |state| async move {
-            let mut state = state?;
-            let (arm, progress, beat) = &mut *state;
+    /// Streams the items of `arms`, and of the halves that they split into.
+    pub fn items(arms: Vec<Self>, progress: &Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
+        match <[Self; 1]>::try_from(arms) {
+            Ok([only]) => only.into_items(progress.clone()),
+            Err(arms) => {
+                let items = arms.into_iter().map(|arm| arm.into_items(progress.clone()));
+                stream::select_all(items).boxed()
+            }
+        }
+    }
+
+    fn into_items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
+        // In a box, because the state is moved several times for each item. The halves get the
+        // unread receiver, so that they report if the range was ever asked to.
+        let state = Box::new((self, progress.clone(), progress, interval(PROGRESS_EVERY)));
+        let own = stream::unfold(state, |mut state| async move {
+            let (arm, progress, unread, beat) = &mut *state;
             let item = arm.next(progress, beat).await;
-            let over = matches!(item, ArmItem::Failed(_) | ArmItem::Divided { .. });
-            Some((item, (!over).then_some(state)))
+            let rest = match &item {
+                ArmItem::Divided { halves, .. } => {
+                    Some(Self::items(halves.iter().map(|part| arm.half(*part)).collect(), unread))
+                }
+                ArmItem::Failed(_) => Some(stream::empty().boxed()),
+                _ => None,
+            };
+            Some(((item, rest), state))
+        });
+        let mut items = own.boxed();
+        stream::poll_fn(move |context| {
+            items.poll_next_unpin(context).map(|next| {
+                let (item, rest) = next?;
+                if let Some(rest) = rest {
+                    items = rest.map(|item| (item, None)).boxed();
+                }
+                Some(item)
+            })
         })
         .boxed()
     }
 
     /// Returns the next item. The rare steps are in boxes, so that this future stays small.
-    async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
+    pub async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
         loop {
             self.come_home();
             if std::mem::take(&mut self.is_unled) {
@@ -222,7 +277,7 @@ impl Arm {
                     holdfast_runtime::sleep(BROKEN_PAUSE).await;
                     Err(not_hosted(self.part.range))
                 }
-                Source::Divided { .. } => Err(not_hosted(self.part.range)),
+                Source::Unopened { .. } => Err(not_hosted(self.part.range)),
             };
             match found {
                 Ok(item) => {
@@ -267,7 +322,6 @@ impl Arm {
     /// Returns the item that reports why no source could be opened again.
     fn not_reopened(&mut self, error: ApiError) -> ArmItem {
         if let Some(halves) = self.halves(&error) {
-            let halves = halves.into_iter().map(|part| self.half(part)).collect();
             return ArmItem::Divided { range: self.part.range, halves };
         }
         match error {
@@ -278,8 +332,11 @@ impl Arm {
                 ArmItem::Failed(ApiError::NotHere(why.into()))
             }
             ApiError::Suspended => ArmItem::Failed(error),
-            // A node that is stopping opens no source any more.
-            error if error.is_elsewhere() && self.is_serving() => {
+            // A node that is stopping opens no source any more. Another host may have the memory.
+            error
+                if (error.is_elsewhere() || matches!(error, ApiError::Overloaded { .. }))
+                    && self.is_serving() =>
+            {
                 self.source = Source::Broken;
                 ArmItem::Unled { range: self.part.range, error }
             }
@@ -295,20 +352,10 @@ impl Arm {
     /// Returns an arm that continues in `part` where this one has stopped. The history of a child
     /// includes that of its parent.
     fn half(&self, part: Part) -> Self {
-        Self {
-            service: self.service.clone(),
-            call: self.call.clone(),
-            keyspace: self.keyspace.clone(),
-            part,
-            filter: self.filter.clone(),
-            next: self.next,
-            source: Source::Divided { is_child: part.range != self.part.range },
-            began_under: self.began_under,
-            is_reopened: true,
-            is_unled: false,
-            left_behind: None,
-            pause: None,
-        }
+        let Self { service, call, keyspace, filter, .. } = self;
+        let is_child = part.range != self.part.range;
+        let half = Self::unopened(service, call, keyspace, part, self.next, filter, is_child);
+        Self { began_under: self.began_under, ..half }
     }
 
     /// Returns why the rules of the cluster no longer allow a watch that began under them. A later
@@ -369,8 +416,7 @@ impl Arm {
     /// Continues at this node's replica if it votes and hears its leader, and the disk answers.
     /// Checked before each item, so a quiet watch moves only after its next progress report.
     fn come_home(&mut self) {
-        if !matches!(self.source, Source::Remote(_)) || self.service.topology.local.is_disk_silent()
-        {
+        if !self.is_remote() || self.service.topology.local.is_disk_silent() {
             return;
         }
         let local = self.service.topology.voter(self.part.range);
@@ -430,7 +476,7 @@ impl Arm {
     async fn reopen(&mut self) -> Result<(), ApiError> {
         self.note_quiet();
         self.call.deadline = Deadline::after(REOPEN_MAX);
-        let is_child = matches!(self.source, Source::Divided { is_child: true });
+        let is_child = matches!(self.source, Source::Unopened { is_child: true });
         let from = (!(is_child && defect!(CHILD_FROM_SPLIT))).then_some(self.next);
         let keyspace = &self.keyspace;
         let part = self.part;
@@ -446,7 +492,7 @@ impl Arm {
 }
 
 /// Checks a watch by the rules of the cluster alone.
-fn permit(
+pub(super) fn permit(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
@@ -457,7 +503,7 @@ fn permit(
 }
 
 /// Whether a replica that votes does not get on by itself.
-fn is_stalled(replica: &Replica) -> bool {
+pub(super) fn is_stalled(replica: &Replica) -> bool {
     replica.replication_state() == ReplicationState::Stalled || replica.waits_for_disk()
 }
 
@@ -525,8 +571,19 @@ async fn open_once(
         },
         None => not_hosted(range),
     };
-    let Some(node) = host else { return Err(refusal) };
-    open_there(service, call, node, target, from, filter).await
+    let Some(mut node) = host else { return Err(refusal) };
+    // One node without memory for watches must not block those of the whole cluster.
+    let mut others = service.router.other_hosts(target);
+    others.retain(|other| *other != node);
+    loop {
+        match open_there(service, call, node, target, from, filter).await {
+            Err(ApiError::Overloaded { what, retry_after }) => {
+                let what = format!("node {}, which hosts range {}: {what}", node.0, range.0);
+                node = others.pop().ok_or(ApiError::Overloaded { what, retry_after })?;
+            }
+            opened => return opened,
+        }
+    }
 }
 
 /// Opens a source at another node.
@@ -557,7 +614,7 @@ async fn open_there(
 }
 
 /// Opens a source at a replica of this node.
-fn open_here(
+pub(super) fn open_here(
     service: &WatchService,
     call: &Call,
     replica: Replica,
@@ -714,7 +771,9 @@ impl Local {
     ) -> Result<Option<HubItem>, ApiError> {
         let range = self.replica.options().range;
         loop {
-            let silence = disk_falls_silent(service, range, self.stays);
+            // In a box, because it is polled only during a read from the disk.
+            let stays = self.stays;
+            let silence = async move { Box::pin(disk_falls_silent(service, range, stays)).await };
             tokio::select! {
                 found = self.stream.next_within(silence) => {
                     if found.is_err() {

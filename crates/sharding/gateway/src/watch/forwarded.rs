@@ -14,16 +14,19 @@ use holdfast_wire::peer::v1::{ForwardWatchRequest, ForwardWatchResponse};
 use holdfast_wire::v1;
 
 use super::WatchService;
-use super::arm::{ArmItem, Filter, Local};
+use super::arm::{ARM_BYTES, ArmItem, Filter, Local};
 use crate::api::{ApiError, Call, Header};
 use crate::auth::Identity;
 use crate::convert;
 use crate::topology::{Target, not_hosted};
+use crate::watch_budget::WatchCharge;
 
 /// Interval at which the serving node reports the progress of a range without events.
 const FORWARDED_PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// Bytes of events of one answer; a single event may be larger.
 const ANSWER_BYTES: usize = 1024 * 1024;
+/// Memory of the stream between the nodes, at each end.
+const STREAM_BYTES: usize = 4_096;
 
 /// The end at the node that the client asked.
 pub(super) struct Remote {
@@ -31,6 +34,9 @@ pub(super) struct Remote {
     answers: BoxStream<'static, ForwardWatchResponse>,
     /// Events of a revision whose last part has not arrived yet.
     parts: Vec<kv::Event>,
+    /// The last change of the cluster's users that the other node has reported.
+    pub users_revision: u64,
+    _charge: WatchCharge,
 }
 
 /// Opens a watch at `node`. Nothing is left to deliver up to the revision of the returned header.
@@ -67,7 +73,8 @@ pub(super) async fn open(
     let opened = call.deadline.limit(opening).await;
     let late = |_| ApiError::NotHere(format!("node {} did not open the watch in time", node.0));
     let (answers, header) = opened.map_err(late)??;
-    Ok((Remote { range, answers, parts: Vec::new() }, header))
+    let _charge = service.budget.charge_anyway(STREAM_BYTES);
+    Ok((Remote { range, answers, parts: Vec::new(), users_revision: 0, _charge }, header))
 }
 
 fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
@@ -77,7 +84,7 @@ fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
     }
 }
 
-fn broken(range: RangeId) -> ApiError {
+pub(super) fn broken(range: RangeId) -> ApiError {
     ApiError::NotHere(format!("the watch on range {} was interrupted", range.0))
 }
 
@@ -88,6 +95,7 @@ impl Remote {
             let mut answer = self.answers.next().await.ok_or_else(|| broken(self.range))?;
             let events = std::mem::take(&mut answer.events);
             let more = answer.more;
+            self.users_revision = answer.users_revision;
             let header = header_of(answer)?;
             for event in events {
                 self.parts.push(convert::event_from(event).ok_or_else(|| broken(self.range))?);
@@ -115,34 +123,44 @@ pub(crate) fn serve_forwarded(
     let beat = interval(FORWARDED_PROGRESS_EVERY);
     let range = RangeId(request.range_id);
     let is_resumed = request.from_revision != 0;
+    let roles = service.authorizer.roles.clone();
     let opened = service.topology.local.admit().and_then(|()| {
+        let key_bytes = request.start.len() + request.end.len();
+        let charge = service.budget.charge(ARM_BYTES + STREAM_BYTES + key_bytes)?;
         let replica = service.topology.voter(range).ok_or_else(|| not_hosted(range))?;
         let from = (request.from_revision != 0).then_some(Revision(request.from_revision));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
         let who = service.authorizer.caller_for_long(who, request.users_revision)?;
-        Local::open(&service, replica, RangeEpoch(request.epoch), &who, from, &filter_of(request))
+        let planned = RangeEpoch(request.epoch);
+        Ok((Local::open(&service, replica, planned, &who, from, &filter_of(request))?, charge))
     });
     let (first, state) = match opened {
-        Ok(mut local) => {
+        Ok((mut local, charge)) => {
             if is_resumed {
                 // The other node cannot ask, and its client may wait to hear that the past is over.
                 local.request_progress();
             }
             let delivered = Revision(local.resume().0.saturating_sub(1));
             let header = local.header(&service, delivered);
-            (vec![answer(&header, Vec::new(), false)], Some((service, local, beat)))
+            (
+                vec![answer(&header, Vec::new(), false)],
+                Some(Box::new((service, local, beat, charge))),
+            )
         }
         Err(error) => (vec![failed(&error)], None),
     };
     let rest = stream::unfold(state, |state| async move {
-        let (service, mut local, mut beat) = state?;
-        let answers = match local.next(&service, &mut None, &mut beat).await {
+        let mut state = state?;
+        let (service, local, beat, _) = &mut *state;
+        let answers = match local.next(service, &mut None, beat).await {
             Ok(ArmItem::Events { header, revisions }) => parts_of(&header, revisions),
-            Ok(ArmItem::Progress { header }) => vec![answer(&header, Vec::new(), false)],
+            Ok(ArmItem::Progress { header } | ArmItem::Passed { header }) => {
+                vec![answer(&header, Vec::new(), false)]
+            }
             Err(error) if error.is_split() && !local.is_distrusted() => {
                 // Otherwise the halves of a quiet watch would need history that may be compacted.
                 let delivered = Revision(local.resume().0.saturating_sub(1));
-                let progress = answer(&local.header(&service, delivered), Vec::new(), false);
+                let progress = answer(&local.header(service, delivered), Vec::new(), false);
                 return Some((vec![progress, failed(&error)], None));
             }
             // Only an arm is divided, and this is a source.
@@ -151,9 +169,10 @@ pub(crate) fn serve_forwarded(
                 return Some((vec![failed(&error)], None));
             }
         };
-        Some((answers, Some((service, local, beat))))
+        Some((answers, Some(state)))
     });
-    stream::iter([first]).chain(rest).flat_map(stream::iter)
+    let answers = stream::iter([first]).chain(rest).flat_map(stream::iter);
+    answers.map(move |answer| ForwardWatchResponse { users_revision: roles.revision(), ..answer })
 }
 
 fn filter_of(request: ForwardWatchRequest) -> Filter {
@@ -212,7 +231,9 @@ mod tests {
 
     async fn received(answers: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
         let answers = stream::iter(answers).boxed();
-        let mut remote = Remote { range: RangeId(1), answers, parts: Vec::new() };
+        let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
+        let mut remote =
+            Remote { range: RangeId(1), answers, parts: Vec::new(), users_revision: 0, _charge };
         let mut revisions = Vec::new();
         while let Ok(ArmItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);

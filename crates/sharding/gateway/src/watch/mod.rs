@@ -11,41 +11,50 @@
 //! A range without a leader is silent and does not affect the others. The watch ends only if all
 //! ranges on this node are without a leader and no other node has sent anything recently: then this
 //! node itself is cut off.
+//!
+//! Equal watches read the same sources; see [`shared`].
 
 mod arm;
+mod delivered;
 mod forwarded;
 mod replaced;
+mod shared;
 mod skipping;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, Stream, StreamExt};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_model::{KeyspaceId, RangeId, Revision, Span, position};
 use holdfast_runtime::Deadline;
-use tokio::sync::watch::Receiver;
 
 use crate::admission::Admission;
-use crate::api::{ApiError, Call, Header, Items, Point, Watch, WatchItem};
+use crate::api::{ApiError, Call, Header, Items, Watch, WatchItem};
 use crate::auth::{Keys, Verb};
 use crate::forward::ForwardSender;
 use crate::limits::Limits;
 use crate::permissions::Authorizer;
 use crate::router::{Router, fan_out};
-use crate::token::{Kind, SpanPosition, Token, fingerprint};
+use crate::token::{Kind, Token, fingerprint};
 use crate::topology::{Part, Topology, keyspace_of, position_of_prefix};
 use crate::validation::Validator;
-use arm::{Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
+use crate::watch_budget::WatchBudget;
+use arm::{ARM_BYTES, Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
+use delivered::Delivered;
 
 pub(crate) use forwarded::serve_forwarded;
+pub(crate) use shared::Sharing;
 
 /// A node that has sent something within this time counts as reachable.
 const HEARD_MAX: Duration = Duration::from_secs(3);
+/// Memory of a watch here and in its adapter, without its keys and sources.
+const WATCH_BYTES: usize = 1_280;
 
 /// Serves watches, of clients and of other nodes.
 pub(crate) struct WatchService {
@@ -55,19 +64,18 @@ pub(crate) struct WatchService {
     pub authorizer: Arc<Authorizer>,
     pub validator: Arc<Validator>,
     pub forward: Arc<dyn ForwardSender>,
+    pub budget: WatchBudget,
+    pub sharing: Arc<Sharing>,
 }
 
 impl WatchService {
     /// Serves [`crate::api::Gateway::watch`].
     pub(crate) fn follow(self: &Arc<Self>, call: &Call, request: Watch) -> Items<WatchItem> {
-        let service = self.clone();
-        let call = call.clone();
-        let opened = async move { open(service, call, request).await };
-        let flattened = opened.into_stream().flat_map(|opened| match opened {
-            Ok(items) => items.map(Ok).boxed(),
-            Err(error) => stream::iter([Err(error)]).boxed(),
-        });
-        flattened.boxed()
+        // In a box, so that its memory is freed once the watch is open.
+        let opening = Box::pin(open(self.clone(), call.clone(), request));
+        let items =
+            opening.map(|opened| opened.unwrap_or_else(|error| stream::iter([Err(error)]).boxed()));
+        items.flatten_stream().boxed()
     }
 }
 
@@ -85,57 +93,93 @@ struct Question {
     begins: Vec<Begin>,
 }
 
+/// The sources of a watch.
+struct Opened {
+    /// Each part, with the header of the revision after which it begins.
+    begun: Vec<(Part, Header)>,
+    items: BoxStream<'static, ArmItem>,
+}
+
 async fn open(
     service: Arc<WatchService>,
     call: Call,
     request: Watch,
-) -> Result<BoxStream<'static, WatchItem>, ApiError> {
+) -> Result<Items<WatchItem>, ApiError> {
     service.admission.enter(&call, &request.keyspace).await?;
     if request.range.0 != 0 {
         let (keyspace, range) = (&request.keyspace, request.range);
         service.admission.find_range(&call, keyspace, range, ApiError::Invalid).await?;
     }
     let question = question(&service, &call, &request).await?;
+    let Interval { start, end } = &question.filter.interval;
+    let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
+    let counted = shared::Counted::new(&service.sharing, question.fingerprint);
+    let fingerprint = (!request.no_tokens).then_some(question.fingerprint);
+    let opened = if counted.has_equal && shared::may_share(&service, &call, &request, &question) {
+        shared::subscribe(&service, &call, &request, question).await
+    } else {
+        open_alone(&service, &call, &request, question).await
+    };
     let mut header = service.topology.plain_header();
-    let arms = match open_arms(&service, &call, &request.keyspace, &question).await {
-        Ok(arms) => arms,
-        // A caller without permission has no watch that could be cancelled.
+    let Opened { begun, items } = match opened {
+        Ok(opened) => opened,
+        // A caller that is not admitted has no watch that could be cancelled.
+        Err(error @ ApiError::Overloaded { .. }) => return Err(error),
         Err(error) if error.is_about_caller() => return Err(error),
         Err(error) => return Ok(refused(header, error, &request)),
     };
-    let parts = arms.iter().map(|(arm, _)| arm.part()).collect();
+    let parts = begun.iter().map(|(part, _)| *part).collect();
     if let Err(error) = skipping::check_first_revision(&service, &call, &request, parts).await {
         return Ok(refused(header, error, &request));
     }
-    if let [(_, only)] = arms.as_slice() {
+    if let [(_, only)] = begun.as_slice() {
         header = *only;
     }
-    let mut sources = SelectAll::new();
-    let mut delivered = Delivered::new(question.fingerprint, !request.no_tokens);
-    delivered.is_compact = service.topology.has_compact_tokens(&request.keyspace);
-    for (arm, _) in arms {
-        delivered.begin(arm.part().range, arm.part().span, arm.delivered());
-        sources.push(arm.items(request.progress.clone()));
-    }
+    let reached = begun.iter().map(|(part, at)| (part.range, part.span, at.revision)).collect();
+    // Every response has the token, so its size is most of the cost of an event on many ranges.
+    let is_compact = service.topology.has_compact_tokens(&request.keyspace)
+        || request.compact_tokens
+            && begun.len() > 1
+            && service.topology.local.version() >= shared::SHARING_VERSION;
+    let delivered = Delivered::new(fingerprint, reached, is_compact);
     let created = WatchItem::Created { header, resume_token: delivered.token() };
     let is_here = move |range| service.topology.voter(range).is_some();
-    Ok(stream::iter([created]).chain(merged(sources, delivered, request.progress, is_here)).boxed())
+    let items = stream::iter([created]).chain(merged(items, delivered, is_here));
+    Ok(Box::pin(items.map(move |item| {
+        let _held_while_open = (&charge, &counted);
+        Ok(item)
+    })))
+}
+
+/// Opens a watch that has its own sources.
+async fn open_alone(
+    service: &Arc<WatchService>,
+    call: &Call,
+    request: &Watch,
+    Question { begins, filter, .. }: Question,
+) -> Result<Opened, ApiError> {
+    let arms = open_arms(service, call, &request.keyspace.as_str().into(), begins, &filter).await?;
+    let begun = arms.iter().map(|(arm, header)| (arm.part(), *header)).collect();
+    let arms = arms.into_iter().map(|(arm, _)| arm).collect();
+    Ok(Opened { begun, items: Arm::items(arms, &request.progress) })
 }
 
 /// Opens the arms of a watch. A range that turns out to have split is replaced by its halves.
 async fn open_arms(
     service: &Arc<WatchService>,
     call: &Call,
-    keyspace: &str,
-    question: &Question,
+    keyspace: &Arc<str>,
+    mut begins: Vec<Begin>,
+    filter: &Filter,
 ) -> Result<Vec<(Arm, Header)>, ApiError> {
-    let name: Arc<str> = keyspace.into();
-    let (mut begins, mut arms) = (question.begins.clone(), Vec::new());
+    // Opening takes about as much memory as the arms, which are then charged without a check.
+    let _opening = service.budget.charge(begins.len() * ARM_BYTES)?;
+    let mut arms = Vec::new();
     while !begins.is_empty() {
         let round = std::mem::take(&mut begins);
-        let opening = round.iter().map(|begin| {
-            Arm::open(service, call, &name, begin.part, begin.from, question.filter.clone())
-        });
+        let opening = round
+            .iter()
+            .map(|begin| Arm::open(service, call, keyspace, begin.part, begin.from, filter));
         let opening: Vec<_> = opening.collect();
         let opened = fan_out(opening).await;
         for (begin, opened) in round.into_iter().zip(opened) {
@@ -155,10 +199,10 @@ async fn open_arms(
 
 /// The stream of a watch that cannot begin although its request is valid. It is created and then
 /// cancelled, so that the caller learns of it in the same way as if it had ended later.
-fn refused(header: Header, error: ApiError, request: &Watch) -> BoxStream<'static, WatchItem> {
+fn refused(header: Header, error: ApiError, request: &Watch) -> Items<WatchItem> {
     let resume_token = request.resume_token.clone();
     let created = WatchItem::Created { header, resume_token: resume_token.clone() };
-    stream::iter([created, WatchItem::Canceled { error, resume_token }]).boxed()
+    stream::iter([created, WatchItem::Canceled { error, resume_token }]).map(Ok).boxed()
 }
 
 async fn question(
@@ -252,53 +296,6 @@ fn first_revision(from: Revision, token: Option<&Token>, span: Span) -> Option<R
     }
 }
 
-/// The revision up to which every range has been delivered.
-struct Delivered {
-    fingerprint: u64,
-    /// Whether the watch has resume tokens.
-    has_tokens: bool,
-    /// Whether its tokens have the compact layout.
-    is_compact: bool,
-    ranges: BTreeMap<RangeId, SpanPosition>,
-}
-
-impl Delivered {
-    fn new(fingerprint: u64, has_tokens: bool) -> Self {
-        Self { fingerprint, has_tokens, is_compact: false, ranges: BTreeMap::new() }
-    }
-
-    fn begin(&mut self, range: RangeId, span: Span, revision: Revision) {
-        let point = Point { revision, clock_ms: 0 };
-        self.ranges.insert(range, SpanPosition { span, point });
-    }
-
-    fn advance(&mut self, range: RangeId, revision: Revision) {
-        if let Some(seen) = self.ranges.get_mut(&range) {
-            seen.point.revision = seen.point.revision.max(revision);
-        }
-    }
-
-    /// Replaces `range` by its halves, which have been delivered as far as it has.
-    fn divide(&mut self, range: RangeId, halves: &[Arm]) {
-        let Some(whole) = self.ranges.remove(&range) else { return };
-        self.is_compact = true;
-        for half in halves {
-            self.begin(half.part().range, half.part().span, whole.point.revision);
-        }
-    }
-
-    /// Returns the resume token; empty if the watch has none.
-    fn token(&self) -> Bytes {
-        if !self.has_tokens {
-            return Bytes::new();
-        }
-        let mut seen: Vec<_> = self.ranges.values().copied().collect();
-        seen.sort_unstable_by_key(|seen| seen.span.start);
-        let fingerprint = self.fingerprint;
-        Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode_as(self.is_compact)
-    }
-}
-
 /// The ranges of a watch that have no known leader.
 #[derive(Default)]
 struct Unled {
@@ -306,6 +303,8 @@ struct Unled {
     ranges: BTreeMap<RangeId, Deadline>,
     /// The time until which the last message of another node counts.
     heard: Option<Deadline>,
+    /// A range of this node that had a leader at the last check, which saves checking all again.
+    led: Option<RangeId>,
 }
 
 impl Unled {
@@ -327,63 +326,63 @@ impl Unled {
         is_here: impl Fn(RangeId) -> bool,
     ) -> bool {
         self.ranges.insert(range, Deadline::after(UNLED_AGAIN_MAX));
-        self.ranges.retain(|_, until| !until.has_passed());
         if self.heard.is_some_and(|until| !until.has_passed()) {
             return false;
         }
-        let mut here = ranges.clone().filter(|range| is_here(**range)).peekable();
-        match here.peek() {
-            Some(_) => here.all(|range| self.ranges.contains_key(range)),
-            None => ranges.clone().all(|range| self.ranges.contains_key(range)),
+        let is_led = |range: &RangeId| self.ranges.get(range).is_none_or(|at| at.has_passed());
+        if self.led.is_some_and(|led| is_led(&led) && is_here(led)) {
+            return false;
         }
+        let mut here = ranges.clone().copied().filter(|range| is_here(*range)).peekable();
+        if here.peek().is_none() {
+            return !ranges.clone().any(is_led);
+        }
+        // Ranges tend to report in ascending order.
+        self.led = here.filter(is_led).max();
+        self.led.is_none()
     }
 }
 
 /// Merges the items of all ranges into one stream, which ends with the first range that cannot go
 /// on. `is_here` returns whether this node hosts a range.
 fn merged(
-    sources: SelectAll<BoxStream<'static, ArmItem>>,
-    delivered: Delivered,
-    progress: Option<Receiver<u64>>,
+    sources: BoxStream<'static, ArmItem>,
+    mut delivered: Delivered,
     is_here: impl Fn(RangeId) -> bool + Send + Sync,
 ) -> impl Stream<Item = WatchItem> + Send {
-    // In a box, because the state is moved several times for each item.
-    let state = Some(Box::new((sources, delivered, Unled::default(), progress, is_here)));
-    stream::unfold(state, |state| async move {
-        let mut state = state?;
-        let (sources, delivered, unled, progress, is_here) = &mut *state;
-        loop {
-            let item = match sources.next().await? {
+    let (mut sources, mut unled) = (Some(sources), Unled::default());
+    stream::poll_fn(move |context| {
+        let Some(items) = &mut sources else { return Poll::Ready(None) };
+        let error = loop {
+            let Some(item) = ready!(items.poll_next_unpin(context)) else {
+                return Poll::Ready(None);
+            };
+            match item {
                 ArmItem::Events { header, revisions } => {
-                    unled.remove(header.range, &*is_here);
+                    unled.remove(header.range, &is_here);
                     delivered.advance(header.range, header.revision);
                     let resume_token = delivered.token();
-                    WatchItem::Events { header, revisions, resume_token }
+                    return Some(WatchItem::Events { header, revisions, resume_token }).into();
                 }
                 ArmItem::Progress { header } => {
                     delivered.advance(header.range, header.revision);
-                    WatchItem::Progress { header, resume_token: delivered.token() }
-                }
-                ArmItem::Unled { range, error } => {
-                    if !unled.add(range, delivered.ranges.keys(), &*is_here) {
-                        continue;
-                    }
                     let resume_token = delivered.token();
-                    return Some((WatchItem::Canceled { error, resume_token }, None));
+                    return Some(WatchItem::Progress { header, resume_token }).into();
                 }
-                ArmItem::Divided { range, halves } => {
-                    delivered.divide(range, &halves);
-                    sources.extend(halves.into_iter().map(|half| half.items(progress.clone())));
-                    continue;
+                ArmItem::Passed { header } => delivered.advance(header.range, header.revision),
+                ArmItem::Unled { range, error } => {
+                    if unled.add(range, delivered.ranges(), &is_here) {
+                        break error;
+                    }
                 }
-                ArmItem::Failed(error) => {
-                    let resumable = !matches!(error, ApiError::Compacted { .. });
-                    let resume_token = if resumable { delivered.token() } else { Bytes::new() };
-                    return Some((WatchItem::Canceled { error, resume_token }, None));
-                }
-            };
-            return Some((item, Some(state)));
-        }
+                ArmItem::Divided { range, halves } => delivered.divide(range, &halves),
+                ArmItem::Failed(error) => break error,
+            }
+        };
+        sources = None;
+        let resumable = !matches!(error, ApiError::Compacted { .. });
+        let resume_token = if resumable { delivered.token() } else { Bytes::new() };
+        Some(WatchItem::Canceled { error, resume_token }).into()
     })
 }
 
@@ -402,12 +401,14 @@ mod tests {
     use holdfast_wire::peer::v1 as peer;
 
     use super::*;
+    use crate::api::Point;
     use crate::convert;
     use crate::forward::ForwardError;
     use crate::gateway::Gateway;
     use crate::local::leader_lost;
     use crate::parts::{GatewayParts, LocalNode};
     use crate::testing::{Forwarded, call, gateway_beside, gateway_hiding, users};
+    use crate::token::SpanPosition;
 
     /// Another node. Its first watch of range 1 breaks, and further ones are refused.
     #[derive(Debug, Default)]
@@ -447,6 +448,56 @@ mod tests {
         let end = end.expect("it does not go on without the events of the range");
         let is_resumed = |error: &ApiError| matches!(error, ApiError::NotHere(_));
         assert!(matches!(&end, Some(Ok(WatchItem::Canceled { error, .. })) if is_resumed(error)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_token_of_many_ranges_is_short_although_they_never_split() {
+        let gateway = gateway_beside(Arc::new(Brittle), 256);
+        let watch = Watch { prefix: true, compact_tokens: true, ..Watch::default() };
+        let first = gateway.watch(&call(), watch).next().await;
+        let Some(Ok(WatchItem::Created { resume_token, .. })) = first else { panic!("{first:?}") };
+        assert!((256..1_024).contains(&resume_token.len()), "{}", resume_token.len());
+    }
+
+    /// Other nodes, of which the first one that is asked has no memory for watches.
+    #[derive(Debug, Default)]
+    struct OneFull(std::sync::OnceLock<NodeId>);
+
+    impl ForwardSender for OneFull {
+        fn forward(
+            &self,
+            _: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            Box::pin(std::future::pending())
+        }
+
+        fn watch(
+            &self,
+            to: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            let full = ApiError::Overloaded { what: "full".into(), retry_after: Duration::ZERO };
+            let error = (*self.0.get_or_init(|| to) == to).then(|| full.info());
+            let first = stream::iter([peer::ForwardWatchResponse { error, ..<_>::default() }]);
+            Box::pin(async move { Ok(first.chain(stream::pending()).boxed()) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_opens_at_another_replica_if_one_node_is_full() {
+        use holdfast_model::{ClusterId, ClusterMap, KeyspaceKind, ReplicaRole, Span};
+
+        use crate::testing::{gateway_with, keyspace, range, replica};
+        let gateway = gateway_with(Arc::new(OneFull::default()));
+        let mut map = ClusterMap::new(ClusterId(7), Revision(2));
+        map.keyspaces.insert("default".into(), keyspace("default", 1, KeyspaceKind::Native));
+        map.put_range(range(1, Span::ALL, [2, 3].map(|n| replica(n, ReplicaRole::Voter)).into()));
+        gateway.shared.parts.map.publish(map);
+        let mut items = gateway.watch(&call(), Watch { prefix: true, ..Watch::default() });
+        let first = items.next().await;
+        assert!(matches!(first, Some(Ok(WatchItem::Created { .. }))), "{first:?}");
     }
 
     /// Another node, which allows every watch. Each of them breaks after one report of progress.
@@ -567,11 +618,8 @@ mod tests {
 
     /// A watch of ranges 1 and 2.
     fn delivered() -> Delivered {
-        let mut delivered = Delivered::new(1, true);
-        for (id, span) in (1..).zip(Span::split_ring(2)) {
-            delivered.begin(RangeId(id), span, Revision(10));
-        }
-        delivered
+        let reached = |(id, span)| (RangeId(id), span, Revision(10));
+        Delivered::new(Some(1), (1..).zip(Span::split_ring(2)).map(reached).collect(), false)
     }
 
     #[tokio::test(start_paused = true)]
@@ -582,8 +630,8 @@ mod tests {
             ArmItem::Events { header, revisions: Vec::new() }
         });
         let led = events.chain(stream::pending()).boxed();
-        let sources = [unled(1), led].into_iter().collect();
-        let mut items = std::pin::pin!(merged(sources, delivered(), None, |_| true));
+        let sources = stream::select_all([unled(1), led]).boxed();
+        let mut items = std::pin::pin!(merged(sources, delivered(), |_| true));
         let first = items.next().await.unwrap();
         assert!(matches!(first, WatchItem::Events { header, .. } if header.range == RangeId(2)));
         assert!(timeout(Duration::from_secs(30), items.next()).await.is_err());
@@ -597,9 +645,9 @@ mod tests {
             let header = Header { range: RangeId(2), revision, ..Header::default() };
             Some((ArmItem::Events { header, revisions: Vec::new() }, revision.0))
         };
-        let sources = [stream::unfold(10, told).boxed(), unled(1)].into_iter().collect();
+        let sources = stream::select_all([stream::unfold(10, told).boxed(), unled(1)]).boxed();
         let hosted_here = |range| range == RangeId(1);
-        let mut items = std::pin::pin!(merged(sources, delivered(), None, hosted_here));
+        let mut items = std::pin::pin!(merged(sources, delivered(), hosted_here));
         for _ in 0..10 {
             assert!(matches!(items.next().await, Some(WatchItem::Events { .. })));
         }
@@ -609,8 +657,8 @@ mod tests {
     async fn a_watch_ends_where_no_range_of_this_node_has_a_leader() {
         let hosted: [fn(RangeId) -> bool; 3] = [|_| true, |range| range == RangeId(1), |_| false];
         for is_here in hosted {
-            let sources = [unled(1), unled(2)].into_iter().collect();
-            let mut items = std::pin::pin!(merged(sources, delivered(), None, is_here));
+            let sources = stream::select_all([unled(1), unled(2)]).boxed();
+            let mut items = std::pin::pin!(merged(sources, delivered(), is_here));
             let end = items.next().await.unwrap();
             assert!(matches!(end, WatchItem::Canceled { error: ApiError::NoQuorum(_), .. }));
             assert!(items.next().await.is_none());
@@ -641,18 +689,18 @@ mod tests {
     #[test]
     fn a_watch_has_tokens_unless_its_caller_wants_none() {
         for has_tokens in [true, false] {
-            let mut delivered = Delivered::new(1, has_tokens);
-            delivered.begin(RangeId(1), Span::ALL, Revision(10));
+            let reached = vec![(RangeId(1), Span::ALL, Revision(10))];
+            let delivered = Delivered::new(has_tokens.then_some(1), reached, false);
             assert_eq!(!delivered.token().is_empty(), has_tokens);
         }
     }
 
     #[test]
     fn a_late_progress_never_takes_a_token_back() {
-        let mut delivered = Delivered::new(1, true);
-        delivered.begin(RangeId(1), Span::ALL, Revision(10));
+        let mut delivered = delivered();
         delivered.advance(RangeId(1), Revision(12));
+        let token = delivered.token();
         delivered.advance(RangeId(1), Revision(11));
-        assert_eq!(delivered.ranges[&RangeId(1)].point.revision, Revision(12));
+        assert_eq!(delivered.token(), token);
     }
 }

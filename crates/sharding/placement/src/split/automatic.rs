@@ -23,8 +23,9 @@ const RANGES_PER_SHARE: u64 = 4;
 const EVEN_MILLI: RangeInclusive<u32> = 250..=750;
 /// The busy share from which a reactor is overloaded, in thousandths.
 const BUSY_MILLI: u32 = 800;
-/// The share of that reactor's requests from which one range is the reason.
-const DOMINANT_MILLI: u32 = 500;
+/// The share of that reactor's requests from which a range is a main reason. Up to four equal
+/// ranges reach it. Each split lowers the shares, which bounds those that bring no relief.
+const DOMINANT_MILLI: u32 = 200;
 /// The busy share below which a reactor can take a half.
 const IDLE_MILLI: u32 = 400;
 
@@ -90,7 +91,7 @@ pub fn size_to_sample(range_bytes: u64, has_other_nodes: bool) -> u64 {
     if has_other_nodes { FOR_NODES_BYTES_MIN.min(range_bytes / 4) } else { range_bytes }
 }
 
-/// Whether a range is the main reason why its reactor is too busy. Shares are in thousandths.
+/// Whether a range is a main reason why its reactor is too busy. Shares are in thousandths.
 pub fn is_overloaded(reactor_busy_milli: u32, reactor_share_milli: u32) -> bool {
     reactor_busy_milli >= BUSY_MILLI && reactor_share_milli >= DOMINANT_MILLI
 }

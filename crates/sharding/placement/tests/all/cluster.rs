@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_model::{KeyspaceId, LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
     ClusterView, DEAD_AFTER_DEFAULT, Decision, Membership, Node, NodeState, Plan, PlannedMove,
     Range, RangeRecords, Reason, ReplicaRecord, homes, plan_moves,
@@ -84,12 +84,13 @@ impl Cluster {
         self
     }
 
-    /// Creates a keyspace of `count` empty ranges.
+    /// Creates a keyspace of `count` empty ranges. It has the ID of its first range.
     pub fn create(&mut self, count: u64, replicas: usize) {
         let first = self.view.ranges.keys().last().map_or(1, |last| last.0 + 1);
         let ranges: Vec<_> = (first..first + count).map(|id| (RangeId(id), replicas)).collect();
         for (id, nodes) in homes(&self.view, &ranges) {
             self.found(id, &nodes, replicas, 0);
+            self.range_mut(id.0).keyspace = Some(KeyspaceId(first));
         }
     }
 

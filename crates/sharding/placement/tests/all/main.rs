@@ -14,5 +14,6 @@ mod recovery;
 mod repairing;
 mod shrinking;
 mod splitting;
+mod spreading;
 
 use cluster::{Cluster, GIB};

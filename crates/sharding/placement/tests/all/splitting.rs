@@ -292,7 +292,8 @@ fn range_splits_by_load_only_if_it_is_the_reason_and_another_reactor_is_idle() {
         world.cause()
     };
     assert_eq!(cause(800, 500, 750, Some(399)), Some(SplitCause::Load));
-    assert_eq!([cause(799, 500, 500, Some(0)), cause(800, 499, 500, Some(0))], [None; 2]);
+    assert_eq!(cause(800, 333, 500, Some(0)), Some(SplitCause::Load), "one of three equal ones");
+    assert_eq!([cause(799, 500, 500, Some(0)), cause(800, 199, 500, Some(0))], [None; 2]);
     assert_eq!([cause(800, 500, 500, Some(400)), cause(800, 500, 500, None)], [None; 2]);
     assert_eq!(cause(800, 500, 1_000, Some(0)), None, "one key gets all requests");
 }

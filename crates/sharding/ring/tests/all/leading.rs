@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_model::{NodeId, RangeId};
-use holdfast_ring::{Placement, leaders};
+use holdfast_model::{KeyspaceId, NodeId, RangeId};
+use holdfast_ring::{Keyspaces, Placement, leaders, leaders_by_keyspace};
 use proptest::prelude::*;
 
 use super::{nodes, place};
@@ -33,6 +33,16 @@ fn leaders_are_spread_within_one_per_node() {
         assert_eq!(leaders.len() as u64, ranges);
         assert_even(&led(&leaders, &all));
         assert!(leaders.iter().all(|(range, leader)| placement[range].contains(leader)));
+    }
+}
+
+#[test]
+fn totals_stay_even_when_the_leaders_of_each_keyspace_are_spread() {
+    let placement = place(&nodes(50), 2_000);
+    let all = healthy(1..=50);
+    for size in [1, 8, 64, 700] {
+        let keyspaces = placement.keys().map(|id| (*id, KeyspaceId(id.0 / size))).collect();
+        assert_even(&led(&leaders_by_keyspace(&placement, &keyspaces, &all), &all));
     }
 }
 
@@ -101,5 +111,16 @@ proptest! {
         let first = |range| placement[range].iter().find(|node| healthy.contains(node));
         let others = found.iter().filter(|(range, leader)| first(range) != Some(leader)).count();
         prop_assert_eq!((squares, others), best(&placement, &healthy));
+
+        let keyspaces = placement.keys().map(|id| (*id, KeyspaceId(id.0 % (1 + sick % 3))));
+        let keyspaces: Keyspaces = keyspaces.collect();
+        let spread = leaders_by_keyspace(&placement, &keyspaces, &healthy);
+        for keyspace in (0..3).map(KeyspaceId) {
+            let (mut part, mut leaders) = (placement.clone(), spread.clone());
+            part.retain(|id, _| keyspaces[id] == keyspace);
+            leaders.retain(|id, _| keyspaces[id] == keyspace);
+            let squares = led(&leaders, &healthy).iter().map(|load| load * load).sum::<usize>();
+            prop_assert_eq!(squares, best(&part, &healthy).0);
+        }
     }
 }

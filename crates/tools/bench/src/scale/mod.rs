@@ -1,12 +1,13 @@
 //! The cost of reads and writes as the data outgrows the caches, and memory, space and restarts.
 //!
-//! Keys are loaded in ascending order, which is the fastest. The load pauses at every checkpoint
-//! for random overwrites and reads. In the end the nodes restart three times: after SIGKILL, after
-//! a graceful stop, and with so little memory that filters and indexes do not fit.
+//! By default, keys are loaded in ascending order, which is the fastest. The load pauses at every
+//! checkpoint for random overwrites and reads. In the end the nodes restart three times: after
+//! SIGKILL, after a graceful stop, and with so little memory that filters and indexes do not fit.
 
 mod memory;
 mod meter;
 mod requests;
+mod shuffle;
 
 use std::time::{Duration, Instant};
 
@@ -114,7 +115,8 @@ impl Run<'_> {
     async fn checkpoint(&mut self, keys: u64) -> Result<Vec<(&'static str, f64)>> {
         let added = Amount::Keys(keys - self.data.keys());
         self.data.grow(keys);
-        self.measure("load", Kind::Load, true, added).await?;
+        let load = if self.arguments.random_order { Kind::LoadShuffled } else { Kind::Load };
+        self.measure("load", load, true, added).await?;
         let usual = (OVERWRITES_PER_KEY * keys).min(OVERWRITES_MAX);
         let overwrites = Amount::Keys(self.arguments.overwrites.unwrap_or(usual));
         let timed = self.timed();

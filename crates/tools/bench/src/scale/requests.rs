@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use holdfast_admin::network;
 use holdfast_client::{Client, Entry};
 
+use super::shuffle::shuffled;
 use crate::args::BenchArgs;
 use crate::driver::{Outcome, Random};
 use crate::workload::{KEY_PREFIX, Values};
@@ -23,6 +24,8 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 pub enum Kind {
     /// Writes the keys that [`Data::grow`] has added, in ascending order.
     Load,
+    /// Writes the same keys in random order.
+    LoadShuffled,
     /// Overwrites random keys.
     Put,
     /// Reads random keys.
@@ -34,7 +37,7 @@ pub enum Kind {
 impl Kind {
     /// Whether it changes the data.
     pub fn writes(self) -> bool {
-        matches!(self, Self::Load | Self::Put)
+        matches!(self, Self::Load | Self::LoadShuffled | Self::Put)
     }
 }
 
@@ -130,11 +133,14 @@ impl Data {
             false => (1, phase.clients),
         };
         self.phase = self.phase.wrapping_add(1);
-        let keys = self.keys();
+        let (first, keys) = (self.loaded, self.keys());
         let Self { store, written_in, loaded, phase: number, random } = self;
         let mut next_record = || {
             let key = match phase.kind {
                 Kind::Load => std::mem::replace(loaded, *loaded + 1),
+                Kind::LoadShuffled => {
+                    first + shuffled(std::mem::replace(loaded, *loaded + 1) - first, keys - first)
+                }
                 Kind::Put | Kind::Get => random.below(keys),
                 Kind::GetAmong(hot) => random.below(hot) * (keys / hot),
             };

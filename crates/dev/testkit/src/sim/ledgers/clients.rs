@@ -20,7 +20,7 @@ use holdfast_gateway::auth::Identity;
 use holdfast_kv::{At, Envelope, EventKind, RevisionEvents};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_node::Node;
-use holdfast_replica::{Hosted, HubItem, ProposeError, Replica, WatchError, WatchFilter};
+use holdfast_replica::{Hosted, HubItem, ProposeError, Replica, WatchFilter};
 use holdfast_runtime::{Deadline, sleep, timeout};
 use parking_lot::Mutex;
 use prost::Message;
@@ -389,17 +389,8 @@ impl Clients {
                 (from, pick(random, &[0, 0, 20, 200]), pick(random, &[200, 200, 1_000, 6_000]))
             });
             let filter = WatchFilter::range(Unbounded, Unbounded);
-            let mut stream =
-                match replica.watch(WatchFilter { from: Some(Revision(from)), ..filter }) {
-                    Ok(stream) => stream,
-                    Err(error @ WatchError::TooMany { .. }) => {
-                        let text =
-                            format!("the only watch on {} is refused: {error}", self.process.name);
-                        self.shared.lock().violation.get_or_insert(text);
-                        return;
-                    }
-                    Err(_) => continue,
-                };
+            let filter = WatchFilter { from: Some(Revision(from)), ..filter };
+            let Ok(mut stream) = replica.watch(filter) else { continue };
             let number = self.with(range, |range, _| {
                 range.ledger.watches.push(Watch { from, ..Watch::default() });
                 range.ledger.watches.len() - 1

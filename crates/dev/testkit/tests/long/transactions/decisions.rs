@@ -134,19 +134,21 @@ fn decision_is_kept_for_a_part_that_misses_its_finish() {
 #[test]
 fn delayed_prepare_does_not_write_again_after_the_transaction() {
     play(|scene| {
+        // Opens the stream that the prepare takes.
+        assert_eq!(sums(scene.execute(0, increment(&[B]))), [2]);
         let forget = scene.hold(point::FORGETS);
         // The first prepare stays in the network while the next leader of its range votes.
         scene.cluster.set_link(0, 1, LinkState::Held);
         let sent = scene.send(0, increment(&[A, B]));
         scene.wait(MOMENT / 4);
         scene.lead(B, 2);
-        assert_eq!(sums(scene.finish(sent)), [2, 2]);
+        assert_eq!(sums(scene.finish(sent)), [2, 3]);
         scene.lead(B, 1);
         let vote = scene.hold(point::RETURNS_VOTE);
         scene.cluster.repair_links();
         scene.reach(&vote);
         drop(vote);
-        assert_eq!(scene.values(), [2, 2, 1]);
+        assert_eq!(scene.values(), [2, 3, 1]);
         drop(forget);
     });
 }

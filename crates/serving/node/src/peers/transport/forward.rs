@@ -2,7 +2,8 @@
 //!
 //! The commands of a batch are passed to the streams for all ranges at once, unless the batch
 //! returns previous values. A frame holds up to 640 commands or 1 MiB. A command above 256 KiB is
-//! sent as a separate request.
+//! sent as a separate request. Reads are batched likewise, on streams of their own, so that their
+//! responses delay neither commands nor Raft.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,25 +12,26 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use holdfast_cluster::versions::READ_STREAMS;
 use holdfast_gateway::{ForwardError, ForwardSender};
 use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1 as wire;
+use holdfast_wire::peer::v1::forward_read::Query;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
+use prost::Message as _;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::{STREAMS_MAX, Transport, WINDOWS};
+use super::{Transport, WINDOWS};
 use crate::peers::conn::Conn;
+use crate::peers::lanes;
 use crate::peers::link::PeerNode;
 
-/// Windows of a stream and a connection for forwarded watches. A client may stop reading a watch,
-/// so the connection has room for all of its streams: an unread one must not delay the others.
-const WATCH_WINDOWS: [u32; 2] = [256 * 1024, STREAMS_MAX * 256 * 1024];
-/// Longest command sent on the stream for short operations. A larger one has a call of its own, so
+/// Longest request sent on the stream for short operations. A larger one has a call of its own, so
 /// that nothing waits behind it.
 const SHORT_BYTES_MAX: usize = 256 * 1024;
 
@@ -85,12 +87,14 @@ impl ForwardSender for Transport {
     {
         let range = RangeId(request.range_id);
         let client = self.present(to).and_then(|(node, silences)| {
-            Ok((self.forward_client(&node, range, WATCH_WINDOWS)?, silences))
+            let connection = self.inner.watch_connection(&node, range);
+            Ok((connection.map_err(|error| ForwardError::NotSent(to, error))?, silences))
         });
         (request.cluster_id, request.from_node) = self.signature();
         let limit = self.inner.options.connect_timeout;
         Box::pin(async move {
-            let (mut client, silences) = client?;
+            let (connection, silences) = client?;
+            let mut client = connection.client.clone();
             let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
             match opened {
                 Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
@@ -99,8 +103,11 @@ impl ForwardSender for Transport {
                     // The watch can continue elsewhere long before this connection times out.
                     let items = response.into_inner().take_until(silence(silences));
                     // An error ends the stream, as the contract of `watch` requires.
-                    let items = items.take_while(|item| std::future::ready(item.is_ok()));
-                    Ok(items.filter_map(|item| std::future::ready(item.ok())).boxed())
+                    let items = tokio_stream::StreamExt::map_while(items, move |item| {
+                        let _held_while_open = &connection;
+                        item.ok()
+                    });
+                    Ok(items.boxed())
                 }
             }
         })
@@ -150,10 +157,16 @@ impl Transport {
         Ok(client)
     }
 
-    /// Returns the node's stream for short operations, if it is open and `request` is one.
-    fn stream(&self, node: &PeerNode, request: &wire::ForwardRequest) -> Option<Arc<Conn>> {
-        let reactor = self.inner.reactor_of(RangeId(request.range_id));
-        is_short(request).then(|| node.conn(reactor, Class::Forward).ok()).flatten()
+    /// Returns the stream that `request` can share with others, if there is one.
+    fn stream(&self, node: &Arc<PeerNode>, request: &wire::ForwardRequest) -> Option<Arc<Conn>> {
+        let class = match request.work.as_ref()? {
+            Work::Command(command) if command.len() <= SHORT_BYTES_MAX => Class::Forward,
+            Work::Read(read) if is_short(read) && self.versions().current() >= READ_STREAMS => {
+                Class::Read
+            }
+            _ => return None,
+        };
+        lanes::conn(&self.inner, node, RangeId(request.range_id), class).ok()
     }
 }
 
@@ -177,10 +190,10 @@ fn forward_error(to: NodeId, status: &tonic::Status) -> ForwardError {
     ForwardError::Unknown(to, status.message().to_owned())
 }
 
-/// Whether an operation may share a stream with others because it is done soon: a command that is
-/// not large and waits for no other.
-fn is_short(request: &wire::ForwardRequest) -> bool {
-    matches!(&request.work, Some(Work::Command(command)) if command.len() <= SHORT_BYTES_MAX)
+/// Whether a read may share a stream. Those that hold scarce resources must not pause with it.
+fn is_short(read: &wire::ForwardRead) -> bool {
+    !matches!(read.query, Some(Query::Backup(_) | Query::SizeFrom(_) | Query::Authenticate(_)))
+        && read.encoded_len() <= SHORT_BYTES_MAX
 }
 
 /// Converts the answer on a stream, or the lack of one.

@@ -5,19 +5,21 @@
 mod cuts;
 mod forward;
 mod raft;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use holdfast_cluster::versions::{AnnouncedVersions, Versions};
 use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, millis};
+pub use holdfast_placement::reactor_of;
 use holdfast_replica::PeerError;
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::{Pool, Reactors, Tasks};
@@ -30,8 +32,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::addresses::Addresses;
 use super::agreement::ClusterClock;
+use super::cadence::Cadence;
 use super::inbound::InboundHandler;
 use super::introduce::{self, PeerVerdict};
+use super::lanes::Lanes;
 use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
 use super::snapshot::Sending;
@@ -112,6 +116,7 @@ pub(super) struct Inner {
     pub(super) net: Arc<dyn Net>,
     pub(super) clock: Arc<dyn Clock>,
     cluster_clock: Arc<ClusterClock>,
+    pings: Cadence,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) identity: Arc<Identity>,
     pub(super) description: Node,
@@ -135,6 +140,7 @@ pub(super) struct Inner {
     changing: Mutex<()>,
     /// Each with the address it calls.
     forwards: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
+    watches: watches::WatchConnections,
     /// Connections that have brought a report, each with the address it calls.
     pub(super) reports: Mutex<BTreeMap<NodeId, (String, PeerClient<Channel>)>>,
     /// Whether another node has opened a stream to this one.
@@ -156,16 +162,16 @@ impl Inner {
         self.identity.membership().map(|(cluster, _)| cluster).unwrap_or_default()
     }
 
-    pub(super) fn outbox_options(&self, reactor: usize, class: Class) -> OutboxOptions {
+    pub(super) fn outbox_options(&self, lane: usize, class: Class) -> OutboxOptions {
         let heartbeat_batch = self.options.heartbeat_batch;
-        OutboxOptions { heartbeat_batch, ping: self.ping(reactor, class) }
+        OutboxOptions { heartbeat_batch, ping: self.ping(lane, class) }
     }
 
-    /// Returns the interval at which both ends of a stream send a frame even if it is empty.
-    pub(super) fn ping(&self, reactor: usize, class: Class) -> Duration {
-        match link::is_lead(reactor, class) {
-            true => self.options.ping,
-            false => self.options.silent_after,
+    /// Returns the times at which both ends of a stream send a frame even if it is empty.
+    pub(super) fn ping(&self, lane: usize, class: Class) -> Cadence {
+        match link::is_lead(lane, class) {
+            true => self.pings,
+            false => self.pings.every(self.options.silent_after),
         }
     }
 
@@ -264,11 +270,6 @@ impl Inner {
     }
 }
 
-/// Returns the reactor, out of `count`, that the replica of `range` is pinned to.
-pub fn reactor_of(range: RangeId, count: usize) -> usize {
-    usize::try_from(range.0 % count as u64).unwrap_or(0)
-}
-
 impl Transport {
     /// Creates a transport that knows no node yet.
     pub fn new(options: TransportOptions, deps: TransportDeps) -> Self {
@@ -287,6 +288,7 @@ impl Transport {
         let inner = Inner {
             started_at_ms: millis(clock.monotonic()),
             arrivals: Mutex::default(),
+            pings: Cadence::new(options.ping),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
             net,
@@ -308,6 +310,7 @@ impl Transport {
             nodes: ArcSwap::default(),
             changing: Mutex::new(()),
             forwards: Mutex::default(),
+            watches: Mutex::default(),
             reports: Mutex::default(),
             is_reached: AtomicBool::new(false),
             newest_map: AtomicU64::default(),
@@ -381,6 +384,7 @@ impl Transport {
             node.tasks.ask_to_stop();
         }
         self.inner.reports.lock().retain(|id, _| next.contains_key(id));
+        self.inner.watches.lock().retain(|(id, _), _| next.contains_key(id));
         self.inner.nodes.store(Arc::new(next));
         self.inner.compare_clocks();
     }
@@ -390,7 +394,9 @@ impl Transport {
         let node = Arc::new(PeerNode {
             id,
             addresses: Mutex::new(Addresses::new(address, self.inner.identity.address_of(id))),
-            links: (0..reactors.len()).map(|_| Default::default()).collect(),
+            lead: ArcSwapOption::empty(),
+            lanes: Lanes::new(reactors.len()),
+            boot_id: AtomicU64::default(),
             is_present: AtomicBool::new(false),
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
             room: AtomicI32::default(),
@@ -401,17 +407,12 @@ impl Transport {
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),
             silences: watch::Sender::new(0),
-            timed_out: Notify::new(),
+            reset: Notify::new(),
             wall: PeerWall::default(),
             introduced: Notify::new(),
             tasks: self.inner.tasks.child(),
         });
-        for reactor in 0..reactors.len() {
-            for class in [Class::Replication, Class::Control, Class::Forward] {
-                let kept = link::keep_up(self.inner.clone(), node.clone(), reactor, class);
-                node.tasks.spawn_on(reactors.handle(reactor), kept);
-            }
-        }
+        node.tasks.spawn_on(reactors.handle(0), link::keep_up(self.inner.clone(), node.clone()));
         node
     }
 

@@ -13,7 +13,7 @@ use holdfast_wire::peer::v1::message::Body;
 use super::{Inner, Transport};
 use crate::peers::conn::{Conn, Urgency};
 use crate::peers::link::PeerNode;
-use crate::peers::snapshot;
+use crate::peers::{lanes, snapshot};
 
 /// Limit of a heartbeat or read-index request; a later answer is useless.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,6 +66,8 @@ impl Peers for Transport {
         request: wire::VoteRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<wire::VoteResponse, PeerError>> {
+        // The stream for entries opens during the election, so that the winner need not wait.
+        let _ = self.inner.conn(to, Class::Replication);
         self.inner.call(to, Body::Vote(request), Urgency::Now, timeout, |b| match b {
             Body::VoteResponse(response) => Some(response),
             _ => None,
@@ -129,8 +131,8 @@ impl Peers for Transport {
 }
 
 impl Inner {
-    fn conn(&self, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
-        self.peer(to)?.conn(self.reactor_of(to.range), class)
+    fn conn(self: &Arc<Self>, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
+        lanes::conn(self, &self.peer(to)?, to.range, class)
     }
 
     /// Returns the node of `to`, unless a recovery holds the range.
@@ -142,7 +144,7 @@ impl Inner {
     }
 
     fn call<T: 'static>(
-        &self,
+        self: &Arc<Self>,
         to: &PeerAddress,
         body: Body,
         urgency: Urgency,

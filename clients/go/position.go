@@ -1,0 +1,76 @@
+package holdfast
+
+import (
+	"bytes"
+
+	"github.com/zeebo/xxh3"
+
+	"holdfast.example/holdfast/internal/pb"
+)
+
+// positionOf returns the point on the hash ring whose leader should get a request. For several keys, it
+// is that of the first. ok is false for a request that belongs at the endpoint.
+func positionOf(request any) (position uint64, ok bool) {
+	// Follower reads exist to spare the leader, and to be served nearby.
+	read, ok := request.(interface{ GetRead() *pb.ReadOptions })
+	if ok && read.GetRead().GetLevel() == pb.ReadLevel_READ_LEVEL_FOLLOWER {
+		return 0, false
+	}
+	if key := firstKey(request); len(key) > 0 {
+		return keyPosition(key), true
+	}
+	if lease, ok := request.(interface{ GetLeaseId() uint64 }); ok && lease.GetLeaseId() != 0 {
+		return lease.GetLeaseId() >> 32 << 32, true
+	}
+	return 0, false
+}
+
+// keyPosition hashes the first {tag} of a key, or all of it if that is missing or empty.
+func keyPosition(key []byte) uint64 {
+	_, rest, _ := bytes.Cut(key, []byte("{"))
+	if end := bytes.IndexByte(rest, '}'); end > 0 {
+		key = rest[:end]
+	}
+	return xxh3.Hash(key)
+}
+
+func firstKey(message any) []byte {
+	switch m := message.(type) {
+	case *pb.DeleteRequest:
+		// The deletion of a prefix may not get a second attempt.
+		if !m.Prefix {
+			return m.Key
+		}
+	case *pb.BatchGetRequest:
+		return head(m.Keys)
+	case *pb.BatchWriteRequest:
+		item := head(m.Items)
+		return anyKey(item.GetPut(), item.GetDelete(), item.GetIncrement())
+	case *pb.TxnRequest:
+		op := head(m.Success)
+		return anyKey(head(m.Compares), op.GetGet(), op.GetPut(), op.GetDelete(), op.GetIncrement())
+	case keyed:
+		return m.GetKey()
+	case interface{ GetName() []byte }:
+		return m.GetName()
+	}
+	return nil
+}
+
+type keyed interface{ GetKey() []byte }
+
+func anyKey(messages ...keyed) []byte {
+	for _, message := range messages {
+		if key := message.GetKey(); len(key) > 0 {
+			return key
+		}
+	}
+	return nil
+}
+
+func head[T any](items []T) (first T) {
+	if len(items) > 0 {
+		first = items[0]
+	}
+	return first
+}

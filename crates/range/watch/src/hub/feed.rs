@@ -1,0 +1,145 @@
+//! The buffer through which the hub passes live events to one watch.
+//!
+//! Unlike a channel, it allocates no slots before the first event: most watches are idle.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use holdfast_env::lock::{Mutex, MutexGuard};
+use holdfast_kv::ReadPoint;
+use holdfast_model::Revision;
+
+use super::{HubItem, Waiting};
+use crate::filter::WatchFilter;
+use crate::shared::Share;
+
+/// Items that may wait in one buffer, in addition to the bound in bytes.
+const ITEMS_MAX: usize = 4_096;
+/// The same for all buffers of a replica. Shared events count once, but take a slot in each buffer.
+const ITEMS_TOTAL_MAX: usize = 1 << 19;
+/// Slots that an empty buffer keeps.
+const IDLE_SLOTS_MAX: usize = 4;
+
+/// A live watch, as the hub and the stream of the watch share it.
+pub(super) struct Feed {
+    /// Unique among the feeds of a hub.
+    pub(super) id: u64,
+    pub(super) filter: Arc<WatchFilter>,
+    /// Revisions below this one were delivered from history.
+    pub(super) from: Revision,
+    /// A lock, since a watch is read on another thread than the one that applies. It is taken after
+    /// that of the hub.
+    buffer: Mutex<Buffer>,
+    /// Items in all buffers of the hub.
+    items_total: Arc<AtomicUsize>,
+}
+
+#[derive(Default)]
+struct Buffer {
+    items: VecDeque<Waiting>,
+    bytes: usize,
+    waker: Option<Waker>,
+    /// Set when live delivery ends: everything up to this revision has been added.
+    complete_to: Option<Revision>,
+}
+
+impl Feed {
+    pub(super) fn new(
+        id: u64,
+        filter: Arc<WatchFilter>,
+        from: Revision,
+        items_total: Arc<AtomicUsize>,
+    ) -> Arc<Self> {
+        Arc::new(Self { id, filter, from, buffer: Mutex::default(), items_total })
+    }
+
+    /// Adds a revision, unless the buffer is full or has more than `bytes_max` bytes already.
+    /// Returns whether it did. A buffer without events accepts any revision.
+    ///
+    /// The revision itself does not count: otherwise a removal of many keys would end live delivery
+    /// for every watch that has anything in its buffer, and each of them would read it again.
+    pub(super) fn offer(&self, share: Share, bytes_max: usize) -> bool {
+        let mut buffer = self.buffer.lock();
+        let is_full = buffer.bytes > bytes_max
+            || buffer.items.len() >= ITEMS_MAX
+            || self.items_total.load(Ordering::Relaxed) >= ITEMS_TOTAL_MAX;
+        if is_full && buffer.bytes != 0 {
+            return false;
+        }
+        buffer.bytes += share.bytes;
+        self.push(buffer, Waiting::Shared(share.revision, share.bytes));
+        true
+    }
+
+    /// Adds a report of progress, or updates one that no event follows. Returns false if live
+    /// delivery has ended.
+    pub(super) fn report(&self, point: ReadPoint) -> bool {
+        let mut buffer = self.buffer.lock();
+        if buffer.complete_to.is_some() {
+            return false;
+        }
+        match buffer.items.back_mut() {
+            Some(Waiting::Item(HubItem::Progress(last))) => *last = point,
+            _ => self.push(buffer, Waiting::Item(HubItem::Progress(point))),
+        }
+        true
+    }
+
+    /// Ends live delivery. All events up to `complete_to` must have been added.
+    pub(super) fn close(&self, complete_to: Revision) {
+        let mut buffer = self.buffer.lock();
+        buffer.complete_to = Some(complete_to);
+        wake(buffer);
+    }
+
+    /// Takes the next item.
+    ///
+    /// # Errors
+    /// Live delivery has ended, and everything up to the returned revision has been taken.
+    pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Waiting, Revision>> {
+        let mut buffer = self.buffer.lock();
+        if let Some(waiting) = buffer.items.pop_front() {
+            self.items_total.fetch_sub(1, Ordering::Relaxed);
+            if let Waiting::Shared(_, bytes) = &waiting {
+                buffer.bytes -= bytes;
+            }
+            return Poll::Ready(Ok(waiting));
+        }
+        if let Some(complete_to) = buffer.complete_to {
+            return Poll::Ready(Err(complete_to));
+        }
+        buffer.items.shrink_to(IDLE_SLOTS_MAX);
+        buffer.waker = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Returns the revision up to which everything has been taken, in a hub that is at `published`;
+    /// `None` if an item waits.
+    pub(super) fn taken_to(&self, published: Revision) -> Option<Revision> {
+        let buffer = self.buffer.lock();
+        buffer.items.is_empty().then(|| buffer.complete_to.unwrap_or(published))
+    }
+
+    fn push(&self, mut buffer: MutexGuard<'_, Buffer>, waiting: Waiting) {
+        self.items_total.fetch_add(1, Ordering::Relaxed);
+        buffer.items.push_back(waiting);
+        wake(buffer);
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.items_total.fetch_sub(self.buffer.lock().items.len(), Ordering::Relaxed);
+    }
+}
+
+/// Unlocks the buffer and wakes its watch.
+fn wake(mut buffer: MutexGuard<'_, Buffer>) {
+    let waker = buffer.waker.take();
+    drop(buffer);
+    if let Some(waker) = waker {
+        waker.wake();
+    }
+}

@@ -1,0 +1,169 @@
+//! The streams to a node that open on demand, and close when they are unused.
+//!
+//! A *lane* is the set of ranges whose IDs have the same remainder. The number of lanes is a
+//! multiple of both nodes' numbers of reactors, so a lane has one reactor at each end.
+//! Invariants:
+//! * Votes and heartbeats never wait for a connection: they take the lead stream meanwhile.
+//! * While a stream cannot be opened, as without free file descriptors, the lead stream carries its
+//!   entries and commands. Otherwise heartbeats would keep a leader that cannot replicate.
+//! * Opening needs no handshake, and thus no disk. Instead, nothing is sent unless the responder is
+//!   the process that the lead stream has checked.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
+use holdfast_replica::PeerError;
+use holdfast_wire::peer::v1::hello::Class;
+
+use super::conn::Conn;
+use super::link::{self, Opened, PeerNode, RECONNECT_MIN, TIMED_OUT};
+use super::outbox::Outbox;
+use super::transport::{Inner, reactor_of};
+
+/// Maximum number of lanes. More would batch so little that changing threads is cheaper.
+const LANES_MAX: usize = 64;
+/// A stream is closed after one to two such periods without use.
+const UNUSED_PERIOD: Duration = Duration::from_secs(30);
+
+/// The streams to one node, except the lead stream.
+#[derive(Debug)]
+pub(super) struct Lanes {
+    count: AtomicUsize,
+    /// One lock for each local reactor, so that they do not contend.
+    streams: Vec<Mutex<Streams>>,
+}
+
+/// The streams that have a task, by lane and class.
+type Streams = BTreeMap<(usize, Class), State>;
+
+#[derive(Clone, Debug)]
+enum State {
+    /// Messages wait in the outbox.
+    Opening(Arc<Conn>),
+    Open(Arc<Conn>),
+    /// The last attempt has failed, and another follows.
+    Failed,
+}
+
+impl Lanes {
+    pub(super) fn new(reactors: usize) -> Self {
+        let streams = (0..reactors).map(|_| Mutex::default()).collect();
+        Self { count: AtomicUsize::new(reactors), streams }
+    }
+
+    /// Sets the number of lanes for a peer with `remote` reactors.
+    pub(super) fn fit(&self, remote: usize) {
+        let local = self.streams.len();
+        let common = (local..=LANES_MAX).step_by(local).find(|count| count.is_multiple_of(remote));
+        self.count.store(common.unwrap_or(local), Ordering::Relaxed);
+    }
+
+    fn lane_of(&self, range: RangeId) -> usize {
+        reactor_of(range, self.count.load(Ordering::Relaxed))
+    }
+
+    fn streams(&self, lane: usize) -> &Mutex<Streams> {
+        &self.streams[lane % self.streams.len()]
+    }
+}
+
+/// Returns the stream for the messages of `class` about `range`, and opens it if necessary.
+///
+/// # Errors
+/// [`PeerError::Unreachable`].
+pub(super) fn conn(
+    inner: &Arc<Inner>,
+    node: &Arc<PeerNode>,
+    range: RangeId,
+    class: Class,
+) -> Result<Arc<Conn>, PeerError> {
+    let unreachable = || PeerError::Unreachable(format!("node {} is not connected", node.id.0));
+    let lead = || node.lead.load_full().ok_or_else(unreachable);
+    let lane = node.lanes.lane_of(range);
+    if link::is_lead(lane, class) {
+        return lead();
+    }
+    let mut streams = node.lanes.streams(lane).lock();
+    let state = match streams.get(&(lane, class)) {
+        Some(state) => state.clone(),
+        None => {
+            lead()?;
+            let (conn, outbox) = link::prepare(inner, node, lane, class);
+            streams.insert((lane, class), State::Opening(conn.clone()));
+            let stream = LaneStream { inner: inner.clone(), node: node.clone(), lane, class };
+            node.tasks.spawn_on(inner.reactors.handle(lane), stream.run(conn.clone(), outbox));
+            State::Opening(conn)
+        }
+    };
+    match (state, class) {
+        // Large responses must not delay heartbeats.
+        (State::Failed, Class::Read) => Err(unreachable()),
+        (State::Failed, _) | (State::Opening(_), Class::Control) => lead(),
+        (State::Opening(conn) | State::Open(conn), _) => Ok(conn),
+    }
+}
+
+/// The task of one stream.
+struct LaneStream {
+    inner: Arc<Inner>,
+    node: Arc<PeerNode>,
+    lane: usize,
+    class: Class,
+}
+
+impl LaneStream {
+    async fn run(self, mut conn: Arc<Conn>, outbox: Outbox) {
+        let stop = self.node.tasks.stop_signal();
+        let served = stop.or(async {
+            let opened = self.connect(&mut conn, outbox).await?;
+            Some(self.exchange(&conn, opened).await)
+        });
+        let problem = served.await.flatten().unwrap_or_else(|| "stopping".into());
+        self.node.lanes.streams(self.lane).lock().remove(&(self.lane, self.class));
+        conn.fail(&PeerError::Broken(problem));
+    }
+
+    /// Tries to open the stream for as long as the lead stream is open. Each retry replaces `conn`.
+    async fn connect(&self, conn: &mut Arc<Conn>, mut outbox: Outbox) -> Option<Opened> {
+        let Self { inner, node, lane, class } = self;
+        let mut wait = RECONNECT_MIN;
+        loop {
+            let attempt =
+                async { link::open(inner, node, inner.dial(&node.address())?, outbox).await };
+            let problem = match attempt.await {
+                Ok(opened) => return Some(opened),
+                Err(problem) => problem,
+            };
+            tracing::debug!(node = %node.id, problem, "cannot open a stream to the node");
+            self.set(State::Failed);
+            conn.fail(&PeerError::Refused(problem));
+            holdfast_runtime::sleep(link::jittered(inner, wait)).await;
+            wait = (wait * 2).min(inner.options.reconnect_max);
+            node.lead.load_full()?;
+            (*conn, outbox) = link::prepare(inner, node, *lane, *class);
+        }
+    }
+
+    /// Delivers responses; returns why the stream has to be closed.
+    async fn exchange(&self, conn: &Arc<Conn>, opened: Opened) -> String {
+        let Self { inner, node, lane, class } = self;
+        self.set(State::Open(conn.clone()));
+        if let (Class::Replication, Some(lead)) = (class, node.lead.load_full()) {
+            lead.close_sessions(|range| node.lanes.lane_of(range) == *lane);
+        }
+        tokio::select! {
+            biased;
+            () = node.reset.notified() => TIMED_OUT.into(),
+            problem = link::read(inner, node, conn, opened, false) => problem,
+            () = conn.retire_when_unused(UNUSED_PERIOD) => "the stream was closed".into(),
+        }
+    }
+
+    fn set(&self, state: State) {
+        self.node.lanes.streams(self.lane).lock().insert((self.lane, self.class), state);
+    }
+}

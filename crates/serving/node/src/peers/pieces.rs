@@ -1,0 +1,107 @@
+//! Large messages travel in pieces, so that small ones can pass them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
+use holdfast_wire::peer::v1::message::Body;
+use holdfast_wire::peer::v1::{Message, Piece};
+use prost::Message as _;
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+/// Size of a piece of a response, and of a frame of responses to reads.
+pub(super) const PIECE_BYTES: usize = 128 * 1024;
+/// Unsent bytes of large responses at which the requests of a stream pause.
+const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The unsent parts of large responses, with their IDs. They are sent one after another.
+#[derive(Default)]
+pub(super) struct Backlog {
+    responses: VecDeque<(u64, Bytes)>,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= BACKLOG_BYTES_MAX
+    }
+
+    pub(super) fn push(&mut self, response: &Message) {
+        let encoded = response.encode_to_vec();
+        self.bytes += encoded.len();
+        self.responses.push_back((response.id, encoded.into()));
+    }
+
+    pub(super) fn next_piece(&mut self) -> Option<Message> {
+        let (id, mut rest) = self.responses.pop_front()?;
+        let bytes = rest.split_to(PIECE_BYTES.min(rest.len()));
+        self.bytes -= bytes.len();
+        let last = rest.is_empty();
+        if !last {
+            self.responses.push_front((id, rest));
+        }
+        Some(Message { id, body: Some(Body::Piece(Piece { bytes, last })), ..Message::default() })
+    }
+}
+
+/// The pieces of a message that have arrived.
+#[derive(Debug, Default)]
+pub(super) struct Assembly(Vec<u8>);
+
+impl Assembly {
+    /// Adds a piece. After the last one, returns the body of the message or why it is invalid.
+    pub(super) fn add(&mut self, piece: &Piece) -> Option<Result<Body, String>> {
+        if self.0.is_empty() {
+            // The message keeps this buffer, and one that grows ends up to twice as long.
+            self.0.reserve_exact(announced_bytes(&piece.bytes).min(PEER_MESSAGE_BYTES_MAX));
+        }
+        self.0.extend_from_slice(&piece.bytes);
+        let fits = self.0.len() <= PEER_MESSAGE_BYTES_MAX;
+        if !piece.last && fits {
+            return None;
+        }
+        let message = Message::decode(Bytes::from(std::mem::take(&mut self.0))).ok();
+        let body = message.filter(|_| fits).and_then(|message| message.body);
+        Some(body.ok_or_else(|| "the received fragments do not form a valid message".into()))
+    }
+}
+
+/// Returns the length of the encoded message that begins with `start`; 0 if that does not show it.
+///
+/// The body of a message is its last field, and the only one with a length.
+fn announced_bytes(start: &[u8]) -> usize {
+    let mut rest = start;
+    while let Ok((_, kind)) = decode_key(&mut rest)
+        && let Ok(value) = decode_varint(&mut rest)
+    {
+        if kind == WireType::LengthDelimited {
+            let head = start.len() - rest.len();
+            return usize::try_from(value).unwrap_or(usize::MAX).saturating_add(head);
+        }
+    }
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::peer::v1::{AppendRequest, LogEntry};
+
+    use super::*;
+
+    #[test]
+    fn a_request_in_pieces_takes_hardly_more_memory_than_it_is_long() {
+        let entry = LogEntry { payload: vec![7; 3_000_000].into(), ..LogEntry::default() };
+        let request = AppendRequest { entries: vec![entry], ..AppendRequest::default() };
+        let message =
+            Message { id: 7, body: Some(Body::Append(request.into())), ..Message::default() };
+        let encoded = message.encode_to_vec();
+        let mut assembly = Assembly::default();
+        for bytes in encoded.chunks(700_000).map(Bytes::copy_from_slice) {
+            assert_eq!(assembly.add(&Piece { bytes, last: false }), None);
+        }
+        assert!(assembly.0 == encoded);
+        let capacity = assembly.0.capacity();
+        assert!(capacity < encoded.len() + 1_000, "{capacity} for {} bytes", encoded.len());
+        assert_eq!([&b""[..], b"\x08", b"\x08\x01", &[0xff; 20]].map(announced_bytes), [0; 4]);
+    }
+}

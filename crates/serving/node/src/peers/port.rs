@@ -1,0 +1,63 @@
+//! The HTTP/2 connections of the peer port. Each request carries its connection's [`Affinity`].
+
+use std::pin::pin;
+
+use futures_util::{FutureExt, StreamExt};
+use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
+use holdfast_runtime::Affinity;
+use holdfast_runtime::net::{self, Listener, Stream};
+use holdfast_wire::peer::v1::peer_server::PeerServer;
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tonic::codegen::Service;
+
+use super::service::PeerService;
+use super::transport::{
+    CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
+    STREAMS_MAX,
+};
+
+/// Runs the requests of a connection on its reactor.
+#[derive(Clone)]
+struct Executor(Affinity);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, request: F) {
+        self.0.spawn(Box::pin(request));
+    }
+}
+
+/// Serves the connections of `listener`; never returns.
+pub(super) async fn accept(listener: Box<dyn Listener>, service: PeerService) {
+    let server = PeerServer::new(service)
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
+    let mut incoming = pin!(net::incoming(listener));
+    while let Some(Ok(stream)) = incoming.next().await {
+        serve(stream, server.clone());
+    }
+}
+
+fn serve(stream: Stream, server: PeerServer<PeerService>) {
+    let affinity = Affinity::default();
+    let extension = affinity.clone();
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(extension.clone());
+        server.clone().call(request)
+    });
+    let connection = http2::Builder::new(Executor(affinity.clone()))
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_MAX)
+        // As many calls as can exist may be cancelled at once.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .max_local_error_reset_streams(None)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .serve_connection(TokioIo::new(stream.following(affinity.clone())), service);
+    // The node that opened a connection reports its failure.
+    affinity.spawn(Box::pin(connection.map(drop)));
+}

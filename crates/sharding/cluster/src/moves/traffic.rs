@@ -1,0 +1,30 @@
+//! Keeps the request rates in range 0 close to those that the nodes report.
+
+use std::time::Duration;
+
+use holdfast_placement::Drift;
+
+use crate::shared::cluster_view::NodeReports;
+use crate::system_range::convert;
+use crate::system_range::layout::{Records, TRAFFIC};
+use crate::system_range::transaction::{Transaction, revision_of};
+
+/// Returns the write that replaces the recorded rates, if that is due. It is not while the
+/// measurement of a reachable node is missing: its ranges would seem idle.
+pub(super) fn next_record(
+    records: &Records,
+    heard: &NodeReports,
+    drift: &mut Drift,
+    now: Duration,
+) -> Option<Transaction> {
+    let reachable = heard.reports.iter().filter(|(node, _)| !heard.silences.contains_key(node));
+    let parts: Option<Vec<_>> = reachable.map(|(_, report)| report.traffic.as_ref()).collect();
+    let measured = convert::traffic(&parts.filter(|_| records.allows_spreading())?);
+    let leaders = heard.leaders().into_iter().map(|(range, (node, _))| (range, node)).collect();
+    drift.observe(&records.traffic(), &measured, &leaders, now).then(|| {
+        let mut transaction = Transaction::new(records);
+        let revision = revision_of(records.traffic.as_ref());
+        transaction.put(TRAFFIC.into(), revision, &convert::traffic_record(&measured));
+        transaction
+    })
+}

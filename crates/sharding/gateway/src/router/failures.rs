@@ -1,0 +1,55 @@
+//! The ranges for which a forwarded request has failed recently.
+//!
+//! The leader in the map may be connected and still be cut off from its range, hang, or have lost
+//! its replica. One attempt there can take a whole deadline, so later requests must know of it too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
+use holdfast_runtime::Deadline;
+
+/// Time for which a failure counts.
+const FAILURE_COUNTS: Duration = Duration::from_secs(10);
+
+/// The time until which the last failure of each range counts.
+#[derive(Debug, Default)]
+pub(super) struct Failures(Mutex<BTreeMap<RangeId, Deadline>>);
+
+/// A request in flight. One that its caller abandons counts as failed.
+pub(super) struct Attempt<'a> {
+    failures: &'a Failures,
+    range: RangeId,
+    has_succeeded: bool,
+}
+
+impl Failures {
+    pub(super) fn attempt(&self, range: RangeId) -> Attempt<'_> {
+        Attempt { failures: self, range, has_succeeded: false }
+    }
+
+    pub(super) fn contains(&self, range: RangeId) -> bool {
+        self.0.lock().get(&range).is_some_and(|until| !until.has_passed())
+    }
+}
+
+impl Attempt<'_> {
+    pub(super) fn finish(mut self, has_succeeded: bool) {
+        self.has_succeeded = has_succeeded;
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.has_succeeded {
+            return;
+        }
+        let mut ranges = self.failures.0.lock();
+        if ranges.insert(self.range, Deadline::after(FAILURE_COUNTS)).is_none() {
+            // This bounds the table.
+            let now = Deadline::after(Duration::ZERO);
+            ranges.retain(|_, until| *until > now);
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The recent revisions of one range, and the position of each watch that reads them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use holdfast_kv::RevisionEvents;
+use holdfast_model::Revision;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use crate::api::{ApiError, Header};
+use crate::topology::Part;
+use crate::watch::arm::{BYTES_TOGETHER, REVISIONS_TOGETHER_MAX};
+use crate::watch_budget::WatchCharge;
+
+/// Bytes that the fastest reader may leave unread before the feed pauses.
+const AHEAD_BYTES_MAX: usize = 32 << 10;
+/// Bytes of delivered events that are kept per reader, for watches that begin with a recent token.
+const HISTORY_BYTES_PER_READER: usize = 128;
+/// Revisions that a joining reader may have to wait for while the feed catches up.
+const SKIPPED_REVISIONS_MAX: u64 = 256;
+/// Readers of a feed that get each progress report as its own response.
+const REPORTED_READERS_MAX: usize = 16;
+
+/// A revision in the log.
+pub(super) struct Logged {
+    pub events: Arc<RevisionEvents>,
+    pub bytes: usize,
+    /// `None` if the node has no memory to keep it for slow readers.
+    pub permit: Option<OwnedSemaphorePermit>,
+    pub _charge: WatchCharge,
+}
+
+/// One watch in one feed.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reader {
+    /// The revision up to which nothing is left to deliver.
+    pub position: Revision,
+    /// The revision that a requested progress report has to reach.
+    pub owed: Option<Revision>,
+    /// Whether the range has reported progress, or the lack of a leader, since it last read.
+    pub has_report: bool,
+    /// Whether the feed is in the queue of its watch.
+    pub is_queued: bool,
+}
+
+/// The reason why a reader cannot stay in a feed.
+#[derive(Clone)]
+pub(super) enum End {
+    /// It needs another feed of the same part.
+    Displaced,
+    Divided(Vec<Part>),
+    Failed(ApiError),
+}
+
+/// The next thing that a feed has for a reader.
+pub(super) enum Read {
+    Events { header: Header, revisions: Vec<Arc<RevisionEvents>>, bytes: usize },
+    Progress { header: Header, may_wait: bool },
+    Unled(ApiError),
+    Left(Reader, End),
+}
+
+/// One source and its readers. Dropping it stops the task that fills it.
+pub(super) struct Feed {
+    pub part: Part,
+    /// The log has all events after this revision, up to that of `header`.
+    floor: Revision,
+    pub header: Header,
+    log: VecDeque<Logged>,
+    bytes: usize,
+    pub readers: BTreeMap<u64, Reader>,
+    /// The highest position of a reader.
+    fastest: Revision,
+    /// The readers that have not read the last revision yet.
+    lagging: usize,
+    /// Whether it has had a source, so that `header` is complete.
+    pub is_open: bool,
+    /// Whether the range is known to have reached `header`. A watch may begin in the future.
+    pub is_reached: bool,
+    /// Whether the source has no backlog.
+    pub is_current: bool,
+    pub is_paused: bool,
+    pub unled: Option<ApiError>,
+    pub end: Option<End>,
+    /// The highest revision that a progress report was requested for.
+    pub wanted: Revision,
+    /// Asks the source for progress.
+    pub asks: watch::Sender<u64>,
+    /// Signals the end of a pause.
+    pub resumes: watch::Sender<()>,
+}
+
+impl Feed {
+    /// An empty feed that continues after the revision of `header`.
+    pub fn new(part: Part, header: Header) -> Self {
+        Self {
+            part,
+            floor: header.revision,
+            header,
+            log: VecDeque::new(),
+            bytes: 0,
+            readers: BTreeMap::new(),
+            fastest: header.revision,
+            lagging: 0,
+            is_open: false,
+            is_reached: false,
+            is_current: false,
+            is_paused: false,
+            unled: None,
+            end: None,
+            wanted: Revision(0),
+            asks: watch::Sender::new(0),
+            resumes: watch::Sender::new(()),
+        }
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.is_open && self.end.is_none() && self.unled.is_none()
+    }
+
+    pub fn is_crowded(&self) -> bool {
+        self.readers.len() > REPORTED_READERS_MAX
+    }
+
+    /// Whether a reader at `position` misses nothing here, and does not wait for others' backlog.
+    pub fn admits(&self, position: Revision) -> bool {
+        let skipped = position.0.saturating_sub(self.header.revision.0);
+        self.end.is_none()
+            && self.floor <= position
+            && (self.is_current || skipped <= SKIPPED_REVISIONS_MAX)
+    }
+
+    pub fn add(&mut self, id: u64, reader: Reader) {
+        self.readers.insert(id, reader);
+        self.note_position(reader.position);
+    }
+
+    /// Requests a progress report of at least `revision`, unless the feed can give one already.
+    pub fn ask(&mut self, revision: Revision) {
+        self.wanted = self.wanted.max(revision);
+        if !self.is_current || self.header.revision < self.wanted {
+            self.asks.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Records an item of the source. At most `bytes_max` stay for readers that are behind.
+    pub fn append(&mut self, header: Header, revisions: Vec<Logged>, bytes_max: usize) {
+        let is_short = revisions.iter().any(|logged| logged.permit.is_none());
+        if let Some(first) = revisions.first() {
+            // A reader that is displaced later must not need history in which it has no events.
+            let last = self.log.back().map_or(self.floor, |last| last.events.revision);
+            let quiet = Revision(first.events.revision.0.saturating_sub(1));
+            for reader in self.readers.values_mut().filter(|reader| reader.position >= last) {
+                reader.position = reader.position.max(quiet);
+            }
+            let lags = |reader: &&Reader| (self.floor..header.revision).contains(&reader.position);
+            self.lagging = self.readers.values().filter(lags).count();
+        }
+        self.is_reached |= header.revision > self.header.revision;
+        (self.header, self.is_open, self.unled) = (header, true, None);
+        self.bytes += revisions.iter().map(|logged| logged.bytes).sum::<usize>();
+        self.log.extend(revisions);
+        self.trim(if is_short { 0 } else { bytes_max });
+        self.is_paused = self.is_full();
+        self.is_current &= !self.is_paused;
+    }
+
+    /// Whether the readers of `other` can continue here. The smaller group of readers moves.
+    pub fn can_absorb(&self, other: &Self, bytes_max: usize) -> bool {
+        let older = other.log.iter().take_while(|logged| logged.events.revision <= self.floor);
+        self.is_healthy()
+            && self.readers.len() >= other.readers.len()
+            && self.floor <= other.header.revision
+            && (self.is_current || self.header.revision >= other.header.revision)
+            && older.map(|logged| logged.bytes).sum::<usize>()
+                <= bytes_max.saturating_sub(self.bytes)
+    }
+
+    /// Extends the log into the past with that of `other`, and returns the readers of `other`.
+    pub fn absorb(&mut self, other: Self) -> BTreeMap<u64, Reader> {
+        let floor = self.floor;
+        for logged in other.log.into_iter().rev().filter(|one| one.events.revision <= floor) {
+            self.bytes += logged.bytes;
+            self.log.push_front(logged);
+        }
+        self.floor = floor.min(other.floor);
+        self.is_reached |= other.is_reached;
+        self.is_current |= other.is_current && !self.is_paused;
+        other.readers
+    }
+
+    /// Returns what is next for the reader `id`. It is removed if that is [`Read::Left`].
+    pub fn read(&mut self, id: u64) -> Option<Read> {
+        let is_crowded = self.is_crowded();
+        let reader = self.readers.get_mut(&id)?;
+        let (position, head) = (reader.position, self.header.revision);
+        if position < self.floor {
+            return Some(Read::Left(self.readers.remove(&id)?, End::Displaced));
+        }
+        let (revisions, bytes) = together(&self.log, position);
+        if let Some(revision) = revisions.last().map(|last| last.revision) {
+            reader.position = revision;
+            self.note_position(revision);
+            if self.log.back().is_some_and(|last| last.events.revision == revision) {
+                if self.lagging == 1 {
+                    self.trim(usize::MAX);
+                }
+                self.lagging = self.lagging.saturating_sub(1);
+            }
+            let header = Header { revision, ..self.header };
+            return Some(Read::Events { header, revisions, bytes });
+        }
+        reader.position = position.max(head);
+        if let Some(end) = &self.end {
+            let end = match end {
+                // It may not need what was compacted.
+                End::Failed(ApiError::Compacted { .. }) if position > head => End::Displaced,
+                end => end.clone(),
+            };
+            return Some(Read::Left(self.readers.remove(&id)?, end));
+        }
+        let has_report = std::mem::take(&mut reader.has_report);
+        if let (true, Some(error)) = (has_report, &self.unled) {
+            return Some(Read::Unled(error.clone()));
+        }
+        let header = Header { revision: reader.position, ..self.header };
+        if reader.owed.take_if(|owed| self.is_current && *owed <= head).is_some() {
+            return Some(Read::Progress { header, may_wait: false });
+        }
+        // The caller would take an earlier report for the one that it has requested.
+        let is_due = has_report && self.is_current && reader.owed.is_none();
+        is_due.then_some(Read::Progress { header, may_wait: is_crowded })
+    }
+
+    fn note_position(&mut self, position: Revision) {
+        if position > self.fastest {
+            self.fastest = position;
+            if self.is_paused && !self.is_full() {
+                self.is_paused = false;
+                self.resumes.send_replace(());
+            }
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        let unread = self.log.iter().rev().take_while(|one| one.events.revision > self.fastest);
+        unread.map(|logged| logged.bytes).sum::<usize>() >= AHEAD_BYTES_MAX
+    }
+
+    /// Drops what all readers have read, except for a short history. Beyond `bytes_max`, it also
+    /// drops what only some have read.
+    fn trim(&mut self, bytes_max: usize) {
+        let positions = self.readers.values().map(|reader| reader.position);
+        self.fastest = positions.clone().max().unwrap_or(self.floor);
+        let slowest = positions.filter(|position| *position >= self.floor).min();
+        let history_bytes = (HISTORY_BYTES_PER_READER * self.readers.len()).min(bytes_max / 2);
+        while let Some(first) = self.log.front() {
+            let revision = first.events.revision;
+            let is_read = slowest.is_some_and(|slowest| revision <= slowest);
+            let kept_bytes = if is_read { history_bytes } else { bytes_max };
+            if revision > self.fastest || self.bytes <= kept_bytes {
+                break;
+            }
+            (self.floor, self.bytes) = (revision, self.bytes - first.bytes);
+            self.log.pop_front();
+        }
+        self.log.shrink_to(4 * (self.log.len() + 1));
+    }
+}
+
+/// Returns the first revisions after `position` that make one item, and their bytes.
+fn together(log: &VecDeque<Logged>, position: Revision) -> (Vec<Arc<RevisionEvents>>, usize) {
+    let first = log.partition_point(|logged| logged.events.revision <= position);
+    let (mut revisions, mut bytes) = (Vec::new(), 0);
+    for logged in log.range(first..).take(REVISIONS_TOGETHER_MAX) {
+        revisions.push(logged.events.clone());
+        bytes += logged.bytes;
+        if bytes >= BYTES_TOGETHER {
+            break;
+        }
+    }
+    (revisions, bytes)
+}

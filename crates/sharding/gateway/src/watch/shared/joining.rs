@@ -1,0 +1,199 @@
+//! The choice of a feed for each range of a watch, which opens one only if none has its position.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use holdfast_model::Revision;
+use holdfast_runtime::request::contain;
+use holdfast_runtime::{Deadline, sleep, spawn, timeout, yield_now};
+use tokio::sync::oneshot;
+
+use super::feed::{Feed, Reader};
+use super::pump;
+use super::subscription::Subscription;
+use super::topic::Topic;
+use crate::api::{ApiError, Call, Header, Watch};
+use crate::auth::Identity;
+use crate::topology::{Locator, Part};
+use crate::watch::arm::{Arm, is_stalled, open_here};
+use crate::watch::{Begin, Opened, Question, WatchService, open_arms};
+use crate::watch_budget::WatchCharge;
+
+/// Memory of a subscription without its readers.
+const SUBSCRIPTION_BYTES: usize = 1_024;
+/// Memory of a watch for each range: its reader, its place in the queue and its part of the token.
+const READER_BYTES: usize = 192;
+/// The part of its time for which a watch waits for the feeds that others are opening. It then
+/// fails, since a node would only get slower if all waiting watches opened their own.
+const WAITING_SHARE: f32 = 0.75;
+/// Time for which feeds stay open although the client that needed them has stopped waiting. On a
+/// busy node, each of its retries would otherwise start from scratch.
+const ABANDONED_STAY: Duration = Duration::from_secs(5);
+
+/// A watch in a topic. It leaves all feeds when this is dropped.
+pub(super) struct Member {
+    pub topic: Arc<Topic>,
+    pub id: u64,
+    _charge: WatchCharge,
+}
+
+/// A watch that is being opened.
+struct Joining {
+    member: Member,
+    /// The call of the feeds.
+    call: Call,
+    missing: Vec<Begin>,
+    begun: Vec<(Part, Header)>,
+}
+
+/// Opens a watch that shares its sources with equal ones.
+pub(in crate::watch) async fn subscribe(
+    service: &Arc<WatchService>,
+    call: &Call,
+    request: &Watch,
+    question: Question,
+) -> Result<Opened, ApiError> {
+    let missing = question.begins;
+    let _charge = service.budget.charge(SUBSCRIPTION_BYTES + missing.len() * READER_BYTES)?;
+    let topic = Topic::of(service, &request.keyspace, &question.filter);
+    let member = Member { id: topic.with(|state| state.add_watch()), topic, _charge };
+    let mut joining = Joining { member, call: own_call(call.deadline), missing, begun: Vec::new() };
+    joining.join_existing();
+    if !joining.missing.is_empty() {
+        let (done, opened) = oneshot::channel();
+        spawn(contain(Box::pin(joining.finish(done))));
+        let stopped = |_| ApiError::NotHere("the watch could not be started".into());
+        joining = opened.await.map_err(stopped)??;
+    }
+    let Joining { member, begun, .. } = joining;
+    let ranges = begun.iter().map(|(part, _)| part.range).collect();
+    let items = Subscription::new(member, call.clone(), ranges, request.progress.clone());
+    Ok(Opened { begun, items: items.boxed() })
+}
+
+fn own_call(deadline: Deadline) -> Call {
+    Call { identity: Identity::system(), deadline, direct: false }
+}
+
+impl Joining {
+    fn join_existing(&mut self) {
+        for begin in std::mem::take(&mut self.missing) {
+            match self.join(begin) {
+                Some(header) => self.begun.push((begin.part, header)),
+                None => self.missing.push(begin),
+            }
+        }
+    }
+
+    /// Joins a feed, and returns the header of the position in it.
+    fn join(&self, Begin { part, from }: Begin) -> Option<Header> {
+        let Member { topic, id: watch, .. } = &self.member;
+        let (service, keyspace) = (&topic.service, &*topic.keyspace);
+        topic.with(|state| state.feeds_of(part).next().map(drop))?;
+        let here = match service.topology.voter(part.range) {
+            Some(replica) if !is_stalled(&replica) => {
+                // The replica decides what "now" is, and whether the watch can begin at all.
+                let target = service.topology.resolve(Locator::Part { keyspace, part }).ok()?;
+                let (call, filter) = (&self.call, &topic.filter);
+                Some(open_here(service, call, replica, target.planned, from, filter).ok()?.2)
+            }
+            // A feed at such a replica does not know what "now" is either.
+            Some(_) if from.is_none() => return None,
+            _ => None,
+        };
+        let shown = service.router.seen_revision(part.range);
+        let epoch = service.topology.map.routes.newest_epoch(part.range);
+        let start_in = |feed: &Feed| {
+            let at = |revision| Header { revision, ..feed.header };
+            let header = match (here, from) {
+                (Some(header), _) => header,
+                (None, Some(from)) => at(Revision(from.0.saturating_sub(1))),
+                _ if feed.is_current && feed.is_reached => at(feed.header.revision.max(shown)),
+                _ => return None,
+            };
+            // After a split, "now" may be a revision that only the lower half has reached.
+            let has_split = epoch > header.epoch && epoch.0 > 1;
+            (!has_split && feed.is_healthy() && feed.admits(header.revision)).then_some(header)
+        };
+        topic.with(|state| {
+            let (id, feed, header) =
+                state.feeds_of(part).find_map(|(id, feed)| Some((id, feed, start_in(feed)?)))?;
+            let reports = here.is_none() && from.is_some() && !feed.is_crowded();
+            state.join(id, *watch, reader_at(&header, reports));
+            Some(header)
+        })
+    }
+
+    /// Waits for its turn, and opens the feeds that are still missing then.
+    async fn finish(mut self, mut done: oneshot::Sender<Result<Self, ApiError>>) {
+        let topic = self.member.topic.clone();
+        let patience = self.call.deadline.remaining().mul_f32(WAITING_SHARE);
+        let turn = tokio::select! {
+            biased;
+            () = done.closed() => return,
+            turn = timeout(patience, topic.opening.acquire()) => turn,
+        };
+        self.join_existing();
+        let opened = match self.missing.first().map(|begin| begin.part.range.0) {
+            None => Ok(self),
+            Some(_) if turn.is_ok() => self.open_missing().await,
+            Some(range) => {
+                Err(ApiError::NotHere(format!("the watch on range {range} did not open in time")))
+            }
+        };
+        drop(turn);
+        if let Err(Ok(_abandoned)) = done.send(opened) {
+            sleep(ABANDONED_STAY).await;
+        }
+    }
+
+    async fn open_missing(mut self) -> Result<Self, ApiError> {
+        let topic = self.member.topic.clone();
+        let missing = std::mem::take(&mut self.missing);
+        let is_now = missing.iter().all(|begin| begin.from.is_none());
+        let Topic { service, keyspace, filter, .. } = &*topic;
+        for (arm, header) in open_arms(service, &self.call, keyspace, missing, filter).await? {
+            let mut feed = Feed::new(arm.part(), header);
+            (feed.is_open, feed.is_current, feed.is_reached) = (true, is_now, is_now);
+            let reader = reader_at(&header, !is_now && arm.is_remote());
+            self.begun.push((arm.part(), header));
+            pump::start(&topic, arm, feed, self.member.id, reader);
+        }
+        // The feeds can catch up before the next watch looks at them.
+        yield_now().await;
+        Ok(self)
+    }
+}
+
+/// Returns a reader at the revision of `header`. If `reports`, it gets a progress report once it
+/// has caught up, as a resumed watch does from another node.
+fn reader_at(header: &Header, reports: bool) -> Reader {
+    Reader { position: header.revision, owed: reports.then_some(Revision(0)), ..Reader::default() }
+}
+
+impl Member {
+    /// Continues with `reader` in a feed of `part`, after it has left another one.
+    pub fn rejoin(&self, part: Part, reader: Reader, is_child: bool) {
+        let joined = self.topic.with(|state| {
+            let (id, _) = state.feeds_of(part).find(|(_, feed)| feed.admits(reader.position))?;
+            state.join(id, self.id, reader);
+            Some(())
+        });
+        if joined.is_none() {
+            let Topic { service, keyspace, filter, .. } = &*self.topic;
+            // The arm sets the deadline whenever it opens a source.
+            let call = own_call(Deadline::after(Duration::ZERO));
+            let next = Revision(reader.position.0 + 1);
+            let arm = Arm::unopened(service, &call, keyspace, part, next, filter, is_child);
+            let header = Header { range: part.range, revision: reader.position, ..<_>::default() };
+            pump::start(&self.topic, arm, Feed::new(part, header), self.id, reader);
+        }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.topic.with(|state| state.remove_watch(self.id));
+    }
+}

@@ -1,0 +1,186 @@
+//! The task that fills a feed from its arm.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_kv::RevisionEvents;
+use holdfast_model::Revision;
+use holdfast_runtime::request::contain;
+use holdfast_runtime::{Deadline, interval, sleep, spawn, timeout};
+use tokio::sync::watch::Receiver;
+
+use super::feed::{End, Feed, Logged, Reader};
+use super::topic::{FeedId, Topic};
+use crate::api::{ApiError, Header};
+use crate::watch::arm::{Arm, ArmItem, PROGRESS_EVERY};
+
+/// Memory of a feed and its task, without the arm and the log.
+const FEED_BYTES: usize = 2_560;
+/// Shortest time between progress reports to readers that have not requested one.
+const REPORT_GAP_MIN: Duration = Duration::from_secs(5);
+/// Pause before progress is requested again from a replica that has yet to publish a revision.
+const ASK_AGAIN: Duration = Duration::from_millis(2);
+/// Time limit for this node to receive a change of the users that the source knows.
+const USERS_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The writing end of a feed. Dropping it ends the feed, so that no reader waits in vain.
+struct Pump {
+    topic: Arc<Topic>,
+    id: FeedId,
+    next_report: Deadline,
+}
+
+/// Adds `feed` to `topic` with its first reader, and fills it until it has no readers.
+pub(super) fn start(topic: &Arc<Topic>, arm: Arm, mut feed: Feed, watch: u64, reader: Reader) {
+    let (asks, resumes) = (feed.asks.subscribe(), feed.resumes.subscribe());
+    // The report shows that the source has caught up.
+    feed.ask(Revision(0));
+    let id = topic.with(|state| state.add_feed(feed, watch, reader));
+    let mut pump = Pump { topic: topic.clone(), id, next_report: Deadline::after(REPORT_GAP_MIN) };
+    let (mut arm, mut dropped) = (Box::new(arm), resumes.clone());
+    spawn(contain(Box::pin(async move {
+        let _charge = pump.topic.service.budget.charge_anyway(FEED_BYTES);
+        tokio::select! {
+            biased;
+            () = async { while dropped.changed().await.is_ok() {} } => {}
+            () = pump.run(&mut arm, asks, resumes) => {}
+        }
+    })));
+}
+
+impl Pump {
+    async fn run(&mut self, arm: &mut Arm, asks: Receiver<u64>, mut resumes: Receiver<()>) {
+        let (mut asks, mut beat) = (Some(asks), interval(PROGRESS_EVERY));
+        loop {
+            let item = arm.next(&mut asks, &mut beat).await;
+            if let Err(error) = self.await_users(arm.users_revision()).await {
+                return self.end(End::Failed(error));
+            }
+            match item {
+                ArmItem::Events { header, revisions } => self.append(header, revisions),
+                ArmItem::Progress { header } | ArmItem::Passed { header } => {
+                    self.append(header, Vec::new());
+                    if self.feed(|feed| feed.header.revision < feed.wanted) == Some(true) {
+                        sleep(ASK_AGAIN).await;
+                    }
+                }
+                ArmItem::Unled { error, .. } => {
+                    self.note_unled(error);
+                    continue;
+                }
+                ArmItem::Divided { halves, .. } => {
+                    self.feed(|feed| feed.header.revision = arm.delivered());
+                    return self.end(End::Divided(halves));
+                }
+                ArmItem::Failed(error) => return self.end(End::Failed(error)),
+            }
+            while self.feed(|feed| feed.is_paused) != Some(false) {
+                if resumes.changed().await.is_err() {
+                    return;
+                }
+            }
+            self.feed(|feed| feed.ask(Revision(0)));
+        }
+    }
+
+    /// Waits until this node has the rules by which the source would have judged the readers.
+    async fn await_users(&self, revision: u64) -> Result<(), ApiError> {
+        let roles = &self.topic.service.authorizer.roles;
+        if roles.revision() >= revision {
+            return Ok(());
+        }
+        let mut changes = roles.changes();
+        let known = async { drop(changes.wait_for(|_| roles.revision() >= revision).await) };
+        timeout(USERS_WAIT_MAX, known).await.map_err(|_| {
+            let text = "this node has not received the latest changes to users and roles yet";
+            ApiError::NotReady(text.into())
+        })
+    }
+
+    /// Passes on events, or a progress report if there are none.
+    fn append(&mut self, header: Header, revisions: Vec<RevisionEvents>) {
+        let is_report = revisions.is_empty();
+        let concerns: fn(&mut Reader) -> bool = if !is_report {
+            |_| true
+        } else if self.feed(|feed| feed.is_crowded()) == Some(false) && self.take_report() {
+            report
+        } else {
+            |reader| reader.owed.is_some()
+        };
+        let revisions = revisions.into_iter().map(|events| self.logged(events)).collect();
+        self.topic.with(|state| {
+            let bytes_max = state.log_bytes_max();
+            let Some(feed) = state.feeds.get_mut(&self.id) else { return };
+            feed.is_current |= is_report;
+            feed.append(header, revisions, bytes_max);
+            state.notify(self.id, concerns);
+            state.merge(self.id);
+        });
+    }
+
+    /// Whether it is time for another report to all readers.
+    fn take_report(&mut self) -> bool {
+        let is_due = self.next_report.has_passed();
+        if is_due {
+            self.next_report = Deadline::after(REPORT_GAP_MIN);
+        }
+        is_due
+    }
+
+    /// Records that the range has no leader. A crowd is woken only if that can end its watches,
+    /// since the work would keep a busy node from hearing the leaders of further ranges.
+    fn note_unled(&mut self, error: ApiError) {
+        self.feed(|feed| feed.unled = Some(error));
+        let is_crowded = self.feed(|feed| feed.is_crowded()) == Some(true);
+        if !is_crowded || (self.may_be_cut_off() && self.take_report()) {
+            self.topic.with(|state| state.notify(self.id, report));
+        }
+    }
+
+    /// Whether every range of the topic that this node hosts has reported the lack of a leader.
+    fn may_be_cut_off(&self) -> bool {
+        let mut ranges = BTreeMap::new();
+        self.topic.with(|state| {
+            for feed in state.feeds.values().filter(|feed| feed.end.is_none()) {
+                *ranges.entry(feed.part.range).or_insert(false) |= feed.unled.is_some();
+            }
+        });
+        let topology = &self.topic.service.topology;
+        ranges.into_iter().all(|(range, is_unled)| is_unled || topology.voter(range).is_none())
+    }
+
+    fn logged(&self, events: RevisionEvents) -> Logged {
+        let service = &self.topic.service;
+        let bytes = events.weight() + size_of::<Logged>() + size_of::<RevisionEvents>();
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let (permit, _charge) = match service.budget.charge(bytes) {
+            Ok(charge) => {
+                (service.sharing.log_bytes.clone().try_acquire_many_owned(permits).ok(), charge)
+            }
+            Err(_) => (None, service.budget.charge_anyway(bytes)),
+        };
+        Logged { events: Arc::new(events), bytes, permit, _charge }
+    }
+
+    fn end(&self, end: End) {
+        self.feed(|feed| feed.end = feed.end.take().or(Some(end)));
+        self.topic.with(|state| state.notify(self.id, |_| true));
+    }
+
+    /// Applies `change` to the feed; `None` if it no longer exists.
+    fn feed<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> Option<T> {
+        self.topic.with(|state| state.feeds.get_mut(&self.id).map(|feed| change(feed)))
+    }
+}
+
+impl Drop for Pump {
+    fn drop(&mut self) {
+        self.end(End::Failed(crate::watch::forwarded::broken(self.id.0)));
+    }
+}
+
+fn report(reader: &mut Reader) -> bool {
+    reader.has_report = true;
+    true
+}

@@ -1,0 +1,184 @@
+//! The stream of one watch that reads feeds, with its own permissions and progress reports.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{FutureExt, Stream, StreamExt};
+use holdfast_kv::RevisionEvents;
+use holdfast_model::{RangeId, Revision};
+use holdfast_runtime::sleep;
+use tokio::sync::watch::Receiver;
+use tokio_stream::wrappers::WatchStream;
+
+use super::feed::{End, Read};
+use super::joining::Member;
+use crate::api::{Call, Header, Point};
+use crate::topology::Part;
+use crate::watch::arm::{ArmItem, BYTES_TOGETHER, permit};
+use crate::watch::forwarded::broken;
+
+/// Interval at which a watch combines the progress of its crowded feeds into one report. Otherwise
+/// thousands of quiet watches would each get a response for each of hundreds of ranges.
+const COLLECT_EVERY: Duration = Duration::from_secs(30);
+/// Watches are spread over this many moments of that interval, so that Raft runs between them.
+const COLLECT_PHASES: u32 = 256;
+/// Bytes of events that a watch copies without a memory slot.
+const COPY_BYTES_MAX: usize = 2 * BYTES_TOGETHER;
+
+enum Signal {
+    RolesChanged,
+    ProgressRequested,
+    ProgressDue,
+}
+
+/// The items of all ranges of a watch.
+pub(super) struct Subscription {
+    member: Member,
+    call: Call,
+    ranges: Vec<RangeId>,
+    /// They are polled only once they have fired.
+    signals: SelectAll<BoxStream<'static, Signal>>,
+    /// Whether the caller has ever requested progress. The halves of a range then report too.
+    has_asked: bool,
+    /// The last progress that no token has brought to the caller yet.
+    unreported: Option<Header>,
+    /// The next item, while it waits for a memory slot.
+    copying: Option<BoxFuture<'static, ArmItem>>,
+}
+
+impl Subscription {
+    pub fn new(
+        member: Member,
+        call: Call,
+        ranges: Vec<RangeId>,
+        progress: Option<Receiver<u64>>,
+    ) -> Self {
+        let mut signals = SelectAll::new();
+        let roles = WatchStream::from_changes(member.topic.service.authorizer.roles.changes());
+        signals.push(roles.map(|_| Signal::RolesChanged).boxed());
+        let phase = (member.id % u64::from(COLLECT_PHASES)) as u32;
+        let first = COLLECT_EVERY + COLLECT_EVERY / COLLECT_PHASES * phase;
+        let tick = |pause| sleep(pause).map(|()| Some((Signal::ProgressDue, COLLECT_EVERY)));
+        signals.push(stream::unfold(first, tick).boxed());
+        let mut has_asked = false;
+        if let Some(mut progress) = progress {
+            has_asked = progress.borrow_and_update().has_changed();
+            let requests = WatchStream::from_changes(progress);
+            signals.push(requests.map(|_| Signal::ProgressRequested).boxed());
+        }
+        let (unreported, copying) = (None, None);
+        let this = Self { member, call, ranges, signals, has_asked, unreported, copying };
+        if has_asked {
+            this.ranges.iter().for_each(|range| this.ask(*range, Revision(0)));
+        }
+        this
+    }
+
+    /// Requests a report that covers what this node's replica has applied, or else `elsewhere`.
+    fn ask(&self, range: RangeId, elsewhere: Revision) {
+        let Member { topic, id, .. } = &self.member;
+        let here = topic.service.topology.voter(range).map(|replica| replica.reader().point());
+        let (revision, clock_ms) = here.map_or((elsewhere, 0), |at| (at.revision, at.clock_ms));
+        topic.with(|state| state.ask(*id, range, Point { revision, clock_ms }));
+    }
+
+    fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<ArmItem> {
+        loop {
+            if let Some(copying) = &mut self.copying {
+                let item = ready!(copying.poll_unpin(context));
+                self.copying = None;
+                return Poll::Ready(item);
+            }
+            let Member { topic, id, .. } = &self.member;
+            let Some((part, read)) = topic.with(|state| state.read(*id, context.waker())) else {
+                let Some(header) = self.unreported else { return Poll::Pending };
+                return Poll::Ready(ArmItem::Progress { header });
+            };
+            if let Some(item) = self.item_of(part, read) {
+                return Poll::Ready(item);
+            }
+        }
+    }
+
+    fn item_of(&mut self, part: Part, read: Read) -> Option<ArmItem> {
+        let range = part.range;
+        Some(match read {
+            Read::Events { header, revisions, bytes } if bytes <= COPY_BYTES_MAX => {
+                copied(header, &revisions)
+            }
+            Read::Events { header, revisions, .. } => {
+                let sharing = self.member.topic.service.sharing.clone();
+                let copy = move || std::future::ready(copied(header, &revisions));
+                self.copying = Some(Box::pin(async move {
+                    sharing.slots.run(copy).await.unwrap_or_else(|| ArmItem::Failed(broken(range)))
+                }));
+                return None;
+            }
+            Read::Progress { header, may_wait: true } => {
+                self.unreported = Some(header);
+                ArmItem::Passed { header }
+            }
+            Read::Progress { header, .. } => ArmItem::Progress { header },
+            Read::Unled(error) => ArmItem::Unled { range, error },
+            Read::Left(reader, End::Displaced) => {
+                self.member.rejoin(part, reader, false);
+                return None;
+            }
+            Read::Left(mut reader, End::Divided(halves)) => {
+                // The upper half may never reach a revision that was taken from the lower one.
+                let reports = reader.owed.take().is_some() || self.has_asked;
+                self.ranges.retain(|other| *other != range);
+                for half in &halves {
+                    self.ranges.push(half.range);
+                    self.member.rejoin(*half, reader, half.range != range);
+                    if reports {
+                        self.ask(half.range, Revision(0));
+                    }
+                }
+                ArmItem::Divided { range, halves }
+            }
+            Read::Left(_, End::Failed(error)) => ArmItem::Failed(error),
+        })
+    }
+}
+
+impl Stream for Subscription {
+    type Item = ArmItem;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ArmItem>> {
+        let this = self.get_mut();
+        while let Poll::Ready(Some(signal)) = this.signals.poll_next_unpin(context) {
+            let Member { topic, id, .. } = &this.member;
+            match signal {
+                Signal::RolesChanged => {}
+                Signal::ProgressDue => topic.with(|state| state.collect_progress(*id)),
+                Signal::ProgressRequested => {
+                    (this.has_asked, this.unreported) = (true, None);
+                    for range in &this.ranges {
+                        this.ask(*range, topic.service.router.seen_revision(*range));
+                    }
+                }
+            }
+        }
+        let item = this.poll_item(context);
+        // After the read, so that the rules are not older than the item.
+        let topic = &this.member.topic;
+        if let Err(error) = permit(&topic.service, &this.call, &topic.keyspace, &topic.filter) {
+            return Poll::Ready(Some(ArmItem::Failed(error)));
+        }
+        if let Poll::Ready(ArmItem::Events { .. } | ArmItem::Progress { .. }) = item {
+            this.unreported = None;
+        }
+        item.map(Some)
+    }
+}
+
+/// Returns an item of its own for one watch. Keys and values stay shared.
+fn copied(header: Header, revisions: &[Arc<RevisionEvents>]) -> ArmItem {
+    let revisions = revisions.iter().map(|events| RevisionEvents::clone(events)).collect();
+    ArmItem::Events { header, revisions }
+}
