@@ -452,7 +452,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_token_of_many_ranges_is_short_although_they_never_split() {
-        let gateway = gateway_beside(Arc::new(Brittle), 256);
+        let gateway = crate::testing::upgraded(&gateway_beside(Arc::new(Brittle), 256));
         let watch = Watch { prefix: true, compact_tokens: true, ..Watch::default() };
         let first = gateway.watch(&call(), watch).next().await;
         let Some(Ok(WatchItem::Created { resume_token, .. })) = first else { panic!("{first:?}") };
