@@ -11,7 +11,7 @@ import (
 	"holdfast.example/holdfast"
 )
 
-// putBesideWatches measures puts while 10,000 watches wait for keys that nobody writes.
+// putBesideWatches measures puts while 10,000 watches wait for keys that are never written.
 func putBesideWatches(s *session) {
 	var contenders []contender
 	for _, c := range s.startBoth(3) {

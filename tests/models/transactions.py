@@ -372,7 +372,7 @@ class Commit(Model[World]):
         )
 
     def recover(self, s: World, a: int, attempt: Attempt) -> Iterator[Step]:
-        """The steps that the leaders of home and parts take, whoever they are."""
+        """The steps that the current leaders of home and parts take."""
         txn = self.scene.txns[attempt.txn]
         if attempt.record:
             for key in sorted(set(txn.parts()) - attempt.finished):

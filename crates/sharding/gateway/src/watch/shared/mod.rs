@@ -42,7 +42,7 @@ const NODE_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// The watches of a node that others can share with.
 pub(crate) struct Sharing {
-    /// The number of open watches by fingerprint. Watches come and go on all threads.
+    /// The number of open watches by fingerprint. Watches open and close on all threads.
     counts: Mutex<BTreeMap<u64, usize>>,
     topics: Mutex<BTreeMap<TopicKey, Weak<Topic>>>,
     /// A permit for each byte of [`NODE_LOG_BYTES_MAX`].
