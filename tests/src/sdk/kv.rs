@@ -16,7 +16,7 @@ use super::holders::{Claim, Holders};
 use super::protocol::{Entry, Failure, Fields, encode};
 use super::watches::Watches;
 
-/// The ranges of the load's keyspace. Revisions count per range, and the SDKs know no map.
+/// The ranges of the load's keyspace. Revisions count per range, and the SDKs expose no map.
 ///
 /// Around a split, the range of a key may be the parent or the child. The checkers accept both.
 #[derive(Clone)]
