@@ -9,6 +9,8 @@ const (
 	capacityKeys = 4000
 	// idleWindow is the time over which the idle CPU usage of the nodes is measured.
 	idleWindow = 3 * time.Second
+	// warmUp lets every SDK client fetch the map, connect to the leaders and open its session in all ranges.
+	warmUp = 4 * time.Second
 )
 
 // A loadedCluster is a cluster whose ranges and requests in flight are proportional to its nodes.
@@ -34,8 +36,7 @@ func scaleOut(s *session) {
 		var puts, gets []contender
 		for _, c := range clusters {
 			put, get := generators[client](c)
-			// An SDK fetches the map and connects to the leaders only once it is in use.
-			put(time.Second)
+			put(warmUp)
 			puts, gets = append(puts, c.lessIdle(put)), append(gets, c.lessIdle(get))
 		}
 		s.reportCapacity(client+" get", s.alternate(gets...), client != "REST")

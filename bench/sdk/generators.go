@@ -75,9 +75,30 @@ func goLoad(c *loadedCluster) (put, get contender) {
 	return c.loops(c.inFlight, c.sdkPut(db, capacityKeys)), c.loops(c.inFlight, c.sdkGet(db, capacityKeys))
 }
 
+// pythonLoad runs one process per node. The threads of a single process would wait for the interpreter's
+// lock, and keep no more requests in flight on 12 nodes than on 3.
 func pythonLoad(c *loadedCluster) (put, get contender) {
+	var processes []pythonProcess
+	for range c.endpoints {
+		processes = append(processes, c.startPython())
+	}
+	load := func(operation string) contender {
+		return func(d time.Duration) sample {
+			var operations atomic.Int64
+			before := c.read()
+			c.parallel(len(processes), len(processes), func(i int) { operations.Add(processes[i](operation, d)) })
+			return sample{usage: c.read().since(before), operations: int(operations.Load())}
+		}
+	}
+	return load("put"), load("get")
+}
+
+// A pythonProcess sends requests for the given time, and returns their number.
+type pythonProcess func(operation string, d time.Duration) int64
+
+func (c *loadedCluster) startPython() pythonProcess {
 	python := c.command(c.python, "-B", "-c", pythonProgram, strings.Join(c.endpoints, ","), c.keyspace,
-		fmt.Sprint(c.inFlight), fmt.Sprint(capacityKeys), fmt.Sprint(c.valueBytes))
+		fmt.Sprint(c.perNode), fmt.Sprint(capacityKeys), fmt.Sprint(c.valueBytes))
 	python.Stderr = os.Stderr
 	input, err := python.StdinPipe()
 	c.check(err)
@@ -85,19 +106,14 @@ func pythonLoad(c *loadedCluster) (put, get contender) {
 	c.check(err)
 	c.check(python.Start())
 	c.cleanup(python.Wait)
-	load := func(operation string) contender {
-		return func(d time.Duration) (measured sample) {
-			before := c.read()
-			_, err := fmt.Fprintln(input, operation, d.Seconds())
-			if err == nil {
-				_, err = fmt.Fscanln(output, &measured.operations)
-			}
-			c.require(err == nil, "the Python client has failed: %v", err)
-			measured.usage = c.read().since(before)
-			return measured
+	return func(operation string, d time.Duration) (requests int64) {
+		_, err := fmt.Fprintln(input, operation, d.Seconds())
+		if err == nil {
+			_, err = fmt.Fscanln(output, &requests)
 		}
+		c.require(err == nil, "the Python client has failed: %v", err)
+		return requests
 	}
-	return load("put"), load("get")
 }
 
 // restLoad spreads its connections evenly over the nodes, as a load balancer does.
