@@ -319,6 +319,18 @@ impl Journal {
         self.lock().durable
     }
 
+    /// Makes the writer write and sync one block, which shows whether an idle disk still responds.
+    /// The journal does not grow.
+    pub fn probe(&self) {
+        self.lock().is_probing = true;
+        self.wake();
+    }
+
+    /// Whether nothing has been synced since the last [`Journal::probe`].
+    pub fn is_probing(&self) -> bool {
+        self.lock().is_probing
+    }
+
     /// Returns the groups that keep the oldest segment from being reused, with their bytes in it,
     /// most first. To free it, make their engines durable and purge their logs.
     pub fn pins(&self) -> Vec<(GroupId, u64)> {

@@ -56,6 +56,8 @@ pub(crate) struct JournalState {
     pub(crate) parked: bool,
     /// Whether the writer is not to sleep next time, although there may be nothing to do.
     pub(crate) is_woken: bool,
+    /// Whether a probe of the disk was requested, and nothing has been synced since.
+    pub(crate) is_probing: bool,
     /// Groups found damaged since the writer last looked; their verdicts are to be written.
     pub(crate) verdicts: Vec<GroupId>,
     /// Whether the writer will look by itself within the delay of a mark. Records that no caller
@@ -91,6 +93,7 @@ impl JournalState {
             poisoned: None,
             parked: false,
             is_woken: false,
+            is_probing: false,
             verdicts: Vec::new(),
             looks_soon: false,
             counters: Stats::default(),

@@ -14,9 +14,9 @@
 //! there is a batch).
 //!
 //! It is written after the first sync in a segment, before the records of that sync are
-//! acknowledged; after every mark that ends a burst; before a segment is freed; and once per
-//! [`WITNESS_PERIOD`] while writing never pauses. Without a whole slot no loss is noticed, and the
-//! witness is created again.
+//! acknowledged; after every mark that ends a burst; before a segment is freed; for a probe of the
+//! disk; and once per [`WITNESS_PERIOD`] while writing never pauses. Without a whole slot no loss
+//! is noticed, and the witness is created again.
 //!
 //! ```text
 //! offset bytes field
@@ -170,6 +170,11 @@ impl Witness {
     /// Returns its current content.
     pub(crate) fn last(&self) -> &Testimony {
         &self.last
+    }
+
+    /// Writes its current content again.
+    pub(crate) fn repeat(&mut self) -> Result<()> {
+        self.say(self.last.oldest, self.last.newest, self.last.records)
     }
 
     /// Durably replaces its content. A whole block is written, because the kernel can write a part

@@ -155,6 +155,11 @@ impl Writer {
             if tended {
                 return Ok(Step::Tended);
             }
+            if self.journal.is_probing() {
+                self.witness.repeat().map_err(|error| self.fail(None, error))?;
+                self.journal.lock().is_probing = false;
+                return Ok(Step::Tended);
+            }
             return Ok(Step::Idle { next: self.mark_due(&mut self.journal.lock()) });
         };
         if let Err(error) = self.write(&mut work, mark) {
@@ -293,6 +298,7 @@ impl Writer {
         assert!(self.sequence >= state.durable, "what is durable stays durable");
         state.place(&work.records);
         state.durable = self.sequence;
+        state.is_probing = false;
         state.writing_bytes = 0;
         state.writing_largest = 0;
         state.current_room = self.current.bytes - self.offset;

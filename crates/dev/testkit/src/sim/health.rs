@@ -358,6 +358,25 @@ mod tests {
     }
 
     #[test]
+    fn an_idle_node_notices_that_its_disk_hangs() {
+        let (outcome, _) = scheduled(1, Options::coarse(1), |cluster| {
+            cluster.bootstrap(1)?;
+            // Without a quorum, no range writes anything.
+            (0..2).for_each(|machine| cluster.kill(machine));
+            cluster.run_for(6 * LASTED)?;
+            let hangs = |cluster: &Cluster| cluster.node(2).unwrap().registry().does_disk_hang();
+            assert!(!hangs(cluster));
+            cluster.hang(2, HANG);
+            cluster.run_for(LASTED)?;
+            assert!(hangs(cluster));
+            cluster.run_for(HANG)?;
+            assert!(!hangs(cluster));
+            Ok(())
+        });
+        assert_eq!(outcome, Ok(()));
+    }
+
+    #[test]
     fn a_transfer_without_a_target_skips_a_successor_that_reaches_no_quorum() {
         let options = Options::coarse(1);
         let (outcome, _) = scheduled(1, options, |cluster| {

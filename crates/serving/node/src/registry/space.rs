@@ -18,6 +18,8 @@ const MOMENT: Duration = Duration::from_secs(5);
 /// Time after which a disk that writes nothing gets no more leaderships. It is shorter than a
 /// [`MOMENT`], so that of nodes whose disks hang together none takes over from another.
 const SILENCE: Duration = Duration::from_secs(2);
+/// Shortest time between two probes of an idle disk, whose hang no write would reveal.
+const PROBE_GAP_MIN: Duration = Duration::from_millis(1_500);
 /// Time for which flushes may fail before the node transfers its leaderships. Without flushes the
 /// journal fills up, and a leader with a full journal blocks its range.
 const FLUSH_FAILURE_MAX: Duration = Duration::from_secs(2);
@@ -38,7 +40,7 @@ pub(super) struct Space {
     journal_refuses: Lasting,
     /// Logs do not advance because the journal is full.
     logs_stand_still: Lasting,
-    /// Data waits to be written to the journal, and none becomes durable.
+    /// Data or a probe waits to be written to the journal, and nothing becomes durable.
     disk_hangs: Lasting,
     /// A memtable cannot be flushed.
     flushes_fail: Lasting,
@@ -46,6 +48,8 @@ pub(super) struct Space {
     flushes_fail_until_ms: AtomicU64,
     /// The durable end of the journal at the last check.
     durable: AtomicU64,
+    /// The monotonic time in milliseconds from which an idle disk is probed.
+    probe_at_ms: AtomicU64,
     /// The disk has enough room.
     is_good: Lasting,
 }
@@ -183,7 +187,13 @@ impl Registry {
         let end = journal.logical_end();
         let durable = journal.durable();
         let stands = space.durable.swap(durable, Ordering::Relaxed) == durable;
-        space.disk_hangs.note(stands && durable < end, now);
+        space.disk_hangs.note(stands && (durable < end || journal.is_probing()), now);
+        // On a copy-on-write file system, even a probe needs disk space.
+        let is_due = millis(now) >= space.probe_at_ms.load(Ordering::Relaxed);
+        if stands && is_due && !self.is_disk_full() {
+            space.probe_at_ms.store(millis(now + PROBE_GAP_MIN), Ordering::Relaxed);
+            journal.probe();
+        }
     }
 
     /// Creates or deletes the headroom file if that is due after the change `before`.
