@@ -151,13 +151,14 @@ impl Writer {
         }
         let now = self.clock.monotonic();
         let Some((mut work, mark)) = self.take(now)? else {
-            let tended = self.tend().map_err(|error| self.fail(None, error))?;
-            if tended {
-                return Ok(Step::Tended);
-            }
+            // First, because filling a spare file can take longer than a probe may.
             if self.journal.is_probing() {
                 self.witness.repeat().map_err(|error| self.fail(None, error))?;
                 self.journal.lock().is_probing = false;
+                return Ok(Step::Tended);
+            }
+            let tended = self.tend().map_err(|error| self.fail(None, error))?;
+            if tended {
                 return Ok(Step::Tended);
             }
             return Ok(Step::Idle { next: self.mark_due(&mut self.journal.lock()) });

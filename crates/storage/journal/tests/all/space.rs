@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk, SimEntropy};
 use holdfast_env::{Ballast, Disk};
-use holdfast_journal::{Error, JournalOptions};
+use holdfast_journal::{Error, JournalOptions, Step};
 
 use crate::rig::{DIR, Rig, at, entries, group, ignore, small};
 
@@ -380,4 +380,14 @@ fn votes_go_on_for_ever_on_a_full_disk_that_copies_on_write_if_it_has_a_ballast(
     leave_nothing(&rig.disk);
     rig.journal.save_vote(voter, Bytes::from_static(b"v"), ignore()).unwrap();
     assert!(rig.writer.step().is_err(), "the disk has room, and this test shows nothing");
+}
+
+#[test]
+fn probe_does_not_wait_for_spare_files_to_be_filled() {
+    let mut rig = Rig::new(JournalOptions::default());
+    rig.writer.step().unwrap();
+    rig.journal.probe();
+    rig.writer.step().unwrap();
+    assert!(!rig.journal.is_probing());
+    assert_eq!(rig.writer.step().unwrap(), Step::Tended, "the spares are still being filled");
 }
