@@ -17,7 +17,7 @@ use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilt
 use holdfast_runtime::{Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
 
-use super::forwarded::{self, Remote};
+use super::forwarded::{self, Backlog, Remote};
 use super::replaced::replaced;
 use super::{WatchService, last_revision};
 use crate::api::{ApiError, Call, Header};
@@ -198,7 +198,17 @@ impl Arm {
         matches!(self.source, Source::Remote(_))
     }
 
-    /// The last change of the cluster's users that such a node knew when it sent the last item.
+    /// Records that its source may have a backlog, because it was not read. If that source is at
+    /// another node, the next request for progress opens it again, which makes it report.
+    pub fn note_pause(&mut self) {
+        if let Source::Remote(remote) = &mut self.source
+            && remote.backlog == Backlog::None
+        {
+            remote.backlog = Backlog::Unknown;
+        }
+    }
+
+    /// The last change of the cluster's users that a remote source knew when it sent its last item.
     pub fn users_revision(&self) -> u64 {
         if let Source::Remote(remote) = &self.source { remote.users_revision } else { 0 }
     }
@@ -264,15 +274,21 @@ impl Arm {
                 let is_here = matches!(self.source, Source::Local(_));
                 if is_here && self.filter.needs_leader && self.is_stalled() {
                     // This was not reported yet, since another node might have gone on.
-                    return ArmItem::Unled {
-                        range: self.part.range,
-                        error: leader_lost(self.part.range),
-                    };
+                    let range = self.part.range;
+                    return ArmItem::Unled { range, error: leader_lost(range) };
                 }
             }
             let found = match &mut self.source {
                 Source::Local(local) => local.next(&self.service, progress, beat).await,
-                Source::Remote(remote) => remote.next().await,
+                Source::Remote(remote) => tokio::select! {
+                    biased;
+                    () = asked(progress), if remote.backlog == Backlog::Unknown => {
+                        // After a failure, the present source continues until the next request.
+                        let _ = Box::pin(self.open_elsewhere()).await;
+                        continue;
+                    }
+                    found = remote.next() => found,
+                },
                 Source::Broken => {
                     holdfast_runtime::sleep(BROKEN_PAUSE).await;
                     Err(not_hosted(self.part.range))
@@ -388,23 +404,25 @@ impl Arm {
             return Ok(());
         }
         self.note_quiet();
-        let Ok(target) = self.target() else { return Ok(()) };
-        let Ok(node) = self.service.router.any_host(&target) else { return Ok(()) };
-        let call = Call { deadline: Deadline::after(ELSEWHERE_MAX), ..self.call.clone() };
-        let service = &self.service;
-        let range = self.part.range;
-        let from = Some(self.next);
-        match forwarded::open(service, &call, node, &target, from, &self.filter).await {
-            Ok((remote, _)) => self.continue_with(Source::Remote(remote)),
-            Err(error @ ApiError::Compacted { .. }) => {
-                let wait = || Deadline::after(HISTORY_WAIT);
-                let is_over = self.left_behind.get_or_insert_with(wait).has_passed();
-                if is_over || service.topology.voter(range).is_none() {
-                    return Err(error);
-                }
+        if let Err(error @ ApiError::Compacted { .. }) = self.open_elsewhere().await {
+            let wait = || Deadline::after(HISTORY_WAIT);
+            let is_over = self.left_behind.get_or_insert_with(wait).has_passed();
+            if is_over || self.service.topology.voter(self.part.range).is_none() {
+                return Err(error);
             }
-            Err(_) => {}
         }
+        Ok(())
+    }
+
+    /// Makes one attempt to replace the source by one at another node.
+    async fn open_elsewhere(&mut self) -> Result<(), ApiError> {
+        let target = self.target()?;
+        let node = self.service.router.any_host(&target)?;
+        let call = Call { deadline: Deadline::after(ELSEWHERE_MAX), ..self.call.clone() };
+        let (service, from) = (&self.service, Some(self.next));
+        let (remote, _) =
+            forwarded::open(service, &call, node, &target, from, &self.filter).await?;
+        self.continue_with(Source::Remote(remote));
         Ok(())
     }
 

@@ -36,7 +36,19 @@ pub(super) struct Remote {
     parts: Vec<kv::Event>,
     /// The last change of the cluster's users that the other node has reported.
     pub users_revision: u64,
+    pub backlog: Backlog,
     _charge: WatchCharge,
+}
+
+/// The events that the other node has yet to send. That node cannot be asked for progress, and
+/// reports it only when it has caught up after a resumption, or has no events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backlog {
+    None,
+    /// A progress report will mark its end.
+    Resumed,
+    /// The stream was not read for a while, and a busy range never reports.
+    Unknown,
 }
 
 /// Opens a watch at `node`. Nothing is left to deliver up to the revision of the returned header.
@@ -74,7 +86,8 @@ pub(super) async fn open(
     let late = |_| ApiError::NotHere(format!("node {} did not open the watch in time", node.0));
     let (answers, header) = opened.map_err(late)??;
     let _charge = service.budget.charge_anyway(STREAM_BYTES);
-    Ok((Remote { range, answers, parts: Vec::new(), users_revision: 0, _charge }, header))
+    let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
+    Ok((Remote { range, answers, parts: Vec::new(), users_revision: 0, backlog, _charge }, header))
 }
 
 fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
@@ -104,6 +117,7 @@ impl Remote {
                 continue;
             }
             if self.parts.is_empty() {
+                self.backlog = Backlog::None;
                 return Ok(ArmItem::Progress { header });
             }
             let events = std::mem::take(&mut self.parts);
@@ -232,8 +246,9 @@ mod tests {
     async fn received(answers: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
         let answers = stream::iter(answers).boxed();
         let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
+        let (range, backlog) = (RangeId(1), Backlog::None);
         let mut remote =
-            Remote { range: RangeId(1), answers, parts: Vec::new(), users_revision: 0, _charge };
+            Remote { range, answers, parts: Vec::new(), users_revision: 0, backlog, _charge };
         let mut revisions = Vec::new();
         while let Ok(ArmItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);

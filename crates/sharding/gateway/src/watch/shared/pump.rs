@@ -80,7 +80,15 @@ impl Pump {
                     return;
                 }
             }
-            self.feed(|feed| feed.ask(Revision(0)));
+            self.feed(|feed| {
+                if !feed.is_current {
+                    arm.note_pause();
+                }
+                // A remote source has to be opened again for a report.
+                if !arm.is_remote() || feed.readers.values().any(|reader| reader.owed.is_some()) {
+                    feed.ask(Revision(0));
+                }
+            });
         }
     }
 

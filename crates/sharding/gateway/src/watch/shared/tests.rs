@@ -30,6 +30,7 @@ static VALUE: [u8; 20_000] = [0; 20_000];
 struct Host {
     revision: watch::Sender<u64>,
     users_revision: Arc<AtomicU64>,
+    opened: AtomicU64,
 }
 
 impl ForwardSender for Host {
@@ -47,6 +48,7 @@ impl ForwardSender for Host {
         _: NodeId,
         request: peer::ForwardWatchRequest,
     ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+        self.opened.fetch_add(1, Ordering::Relaxed);
         let (range, users) = (RangeId(request.range_id), self.users_revision.clone());
         let response = move |(revision, has_event): (u64, bool)| {
             let header = Header { range, revision: Revision(revision), ..Header::default() };
@@ -61,13 +63,16 @@ impl ForwardSender for Host {
             }
         };
         let first = request.from_revision.checked_sub(1).unwrap_or(*self.revision.borrow());
-        let step = |(sent, mut newest): (u64, watch::Receiver<u64>)| async move {
+        // A resumed watch reports once that it has caught up.
+        let step = |(sent, owes, mut newest): (u64, bool, watch::Receiver<u64>)| async move {
+            let patience = if owes { Duration::ZERO } else { Duration::from_secs(10) };
             let more = async { newest.wait_for(|newest| *newest > sent).await.is_ok() };
-            let has_event = timeout(Duration::from_secs(10), more).await.unwrap_or(false);
+            let has_event = timeout(patience, more).await.unwrap_or(false);
             let sent = sent + u64::from(has_event);
-            Some(((sent, has_event), (sent, newest)))
+            Some(((sent, has_event), (sent, owes && has_event, newest)))
         };
-        let rest = stream::unfold((first, self.revision.subscribe()), step);
+        let is_resumed = request.from_revision != 0;
+        let rest = stream::unfold((first, is_resumed, self.revision.subscribe()), step);
         let responses = stream::iter([(first, false)]).chain(rest).map(response).boxed();
         Box::pin(async {
             sleep(MOMENT / 10).await;
@@ -213,6 +218,24 @@ async fn crowd_gets_requested_progress_of_each_range_and_other_progress_combined
     assert_eq!(others[0].expect(0..0).await, 0);
     assert!(matches!(others[0].items.next().await, Some(Ok(WatchItem::Progress { .. }))));
     assert_eq!(others[0].expect(0..0).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_is_reported_at_once_after_a_burst_has_paused_the_feed() {
+    let (host, gateway, _first) = watched().await;
+    let (asks, progress) = watch::channel(0);
+    let request = Watch { progress: Some(progress), ..Watch::default() };
+    let mut asking = Watcher::open(&gateway, request).await;
+    for burst in [1..6, 6..11] {
+        let opened = host.opened.load(Ordering::Relaxed);
+        host.revision.send_replace(burst.end - 1);
+        sleep(MOMENT).await;
+        assert_eq!(asking.expect(burst).await, 0);
+        assert_eq!(host.opened.load(Ordering::Relaxed), opened, "no report is needed yet");
+        asks.send_modify(|count| *count += 1);
+        assert_eq!(asking.expect(0..0).await, RANGES);
+        assert_eq!(host.sources_per_range().await, 2);
+    }
 }
 
 #[tokio::test(start_paused = true)]
