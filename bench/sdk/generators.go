@@ -16,8 +16,13 @@ import (
 	"time"
 )
 
-// readingInterval is the time between two readings of the nodes while `holdfast bench` runs.
-const readingInterval = 10 * time.Millisecond
+const (
+	// readingInterval is the time between two readings of the nodes while `holdfast bench` runs.
+	readingInterval = 50 * time.Millisecond
+	// commandSecondsMin is the shortest run of that command. Unlike the other clients, it connects to every
+	// node and opens its sessions in each round.
+	commandSecondsMin = 3
+)
 
 //go:embed generator.py
 var pythonProgram string
@@ -46,7 +51,7 @@ type benchReport struct {
 func rustLoad(c *loadedCluster) (put, get contender) {
 	load := func(operation string) contender {
 		return func(d time.Duration) sample {
-			seconds := math.Ceil(d.Seconds())
+			seconds := max(math.Ceil(d.Seconds()), commandSecondsMin)
 			var report benchReport
 			var readings []usage
 			var done atomic.Bool
