@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // maxBatchItems is the most items that one request may have.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 const (

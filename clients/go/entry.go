@@ -3,7 +3,7 @@ package holdfast
 import (
 	"time"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // A LeaseID identifies a lease. 0 means none.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // The kinds of errors. Test for them with [errors.Is].

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // A handler scripts one method of a fake node. n counts the calls of the method, starting at 1.

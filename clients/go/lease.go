@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // A Lease keeps the keys that are attached to it alive. The client renews it in the background until

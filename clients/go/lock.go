@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 const (

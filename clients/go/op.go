@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 type opKind int

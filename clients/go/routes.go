@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sort"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // routes is a copy of the cluster map, whose leaders the responses keep current. The zero value knows

@@ -4,7 +4,7 @@ import (
 	"context"
 	"iter"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // pagePatience is the time for a further page, which may have 10 MiB.

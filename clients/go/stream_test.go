@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 func TestWatchRepeatsAnIncompleteRevisionWhole(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 func TestLossIsVisibleBeforeTheRenewalWakes(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // A Watch selects changes. The zero value selects all changes to the keyspace from now on.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"holdfast.example/holdfast/internal/pb"
+	pb "holdfast.example/holdfast/holdfastpb"
 )
 
 // Put sets the value of a key. If a condition does not hold, the error is a [*ConditionError].

@@ -1,27 +1,31 @@
-// Command generate writes the Go messages of the SDK from the proto files. It needs no protoc, and
+// Command generate writes the messages and gRPC stubs of the public API. It needs no protoc, and
 // is a module of its own so that users of the SDK do not depend on the compiler.
 //
 // Usage: generate PROTO_DIRECTORY OUTPUT_DIRECTORY
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log"
 	"os"
+	"os/exec"
 	"path/filepath"
 
 	"github.com/bufbuild/protocompile"
 	gengo "google.golang.org/protobuf/cmd/protoc-gen-go/internal_gengo"
 	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/types/pluginpb"
 )
 
-// The files that the SDK uses. A file follows those that it imports.
+// The files of the public API. A file follows those that it imports.
 var names = []string{
 	"holdfast/v1/common.proto", "holdfast/v1/kv.proto", "holdfast/v1/session.proto",
-	"holdfast/v1/backup.proto", "holdfast/v1/cluster.proto",
+	"holdfast/v1/backup.proto", "holdfast/v1/cluster.proto", "holdfast/v1/auth.proto",
+	"holdfast/v1/recovery.proto",
 }
 
 func main() {
@@ -51,7 +55,30 @@ func generate(source, output string) error {
 	for _, file := range plugin.Files {
 		gengo.GenerateFile(plugin, file)
 	}
-	response := plugin.Response()
+	stubs, err := generateStubs(request)
+	if err != nil {
+		return err
+	}
+	return errors.Join(write(plugin.Response(), output), write(stubs, output))
+}
+
+// generateStubs runs gRPC's plugin, which is available only as a command.
+func generateStubs(request *pluginpb.CodeGeneratorRequest) (*pluginpb.CodeGeneratorResponse, error) {
+	input, err := proto.Marshal(request)
+	if err != nil {
+		return nil, err
+	}
+	command := exec.Command("go", "tool", "protoc-gen-go-grpc")
+	command.Stdin, command.Stderr = bytes.NewReader(input), os.Stderr
+	output, err := command.Output()
+	if err != nil {
+		return nil, err
+	}
+	response := &pluginpb.CodeGeneratorResponse{}
+	return response, proto.Unmarshal(output, response)
+}
+
+func write(response *pluginpb.CodeGeneratorResponse, output string) error {
 	if response.Error != nil {
 		return errors.New(response.GetError())
 	}

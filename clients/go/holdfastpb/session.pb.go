@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/session.proto
 
-package pb
+package holdfastpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -1575,7 +1575,7 @@ const file_holdfast_v1_session_proto_rawDesc = "" +
 	"\aAcquire\x12\x1f.holdfast.v1.LockAcquireRequest\x1a .holdfast.v1.LockAcquireResponse\x12R\n" +
 	"\tKeepAlive\x12!.holdfast.v1.LockKeepAliveRequest\x1a\".holdfast.v1.LockKeepAliveResponse\x12L\n" +
 	"\aRelease\x12\x1f.holdfast.v1.LockReleaseRequest\x1a .holdfast.v1.LockReleaseResponse\x12L\n" +
-	"\aInspect\x12\x1f.holdfast.v1.LockInspectRequest\x1a .holdfast.v1.LockInspectResponseB'Z%holdfast.example/holdfast/internal/pbb\x06proto3"
+	"\aInspect\x12\x1f.holdfast.v1.LockInspectRequest\x1a .holdfast.v1.LockInspectResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3"
 
 var (
 	file_holdfast_v1_session_proto_rawDescOnce sync.Once

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/backup.proto
 
-package pb
+package holdfastpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -2142,7 +2142,7 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x05Claim\x12!.holdfast.v1.ClaimScheduleRequest\x1a\".holdfast.v1.ClaimScheduleResponse\x12Q\n" +
 	"\x06Update\x12\".holdfast.v1.UpdateScheduleRequest\x1a#.holdfast.v1.UpdateScheduleResponse\x12M\n" +
 	"\x04List\x12!.holdfast.v1.ListSchedulesRequest\x1a\".holdfast.v1.ListSchedulesResponse\x12Q\n" +
-	"\x06Forget\x12\".holdfast.v1.ForgetScheduleRequest\x1a#.holdfast.v1.ForgetScheduleResponseB'Z%holdfast.example/holdfast/internal/pbb\x06proto3"
+	"\x06Forget\x12\".holdfast.v1.ForgetScheduleRequest\x1a#.holdfast.v1.ForgetScheduleResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3"
 
 var (
 	file_holdfast_v1_backup_proto_rawDescOnce sync.Once

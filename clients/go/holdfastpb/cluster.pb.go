@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/cluster.proto
 
-package pb
+package holdfastpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -5206,7 +5206,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x05Check\x12\x19.holdfast.v1.CheckRequest\x1a\x1a.holdfast.v1.CheckResponse0\x01\x128\n" +
 	"\x03Cut\x12\x17.holdfast.v1.CutRequest\x1a\x18.holdfast.v1.CutResponse\x12S\n" +
 	"\fReleaseMarks\x12 .holdfast.v1.ReleaseMarksRequest\x1a!.holdfast.v1.ReleaseMarksResponse\x12\\\n" +
-	"\x0fReplaceKeyspace\x12#.holdfast.v1.ReplaceKeyspaceRequest\x1a$.holdfast.v1.ReplaceKeyspaceResponseB'Z%holdfast.example/holdfast/internal/pbb\x06proto3"
+	"\x0fReplaceKeyspace\x12#.holdfast.v1.ReplaceKeyspaceRequest\x1a$.holdfast.v1.ReplaceKeyspaceResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3"
 
 var (
 	file_holdfast_v1_cluster_proto_rawDescOnce sync.Once

@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/kv.proto
 
-package pb
+package holdfastpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -280,6 +280,7 @@ type PutRequest struct {
 	ReturnPrevious bool                   `protobuf:"varint,7,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	Session        *SessionTag            `protobuf:"bytes,8,opt,name=session,proto3" json:"session,omitempty"`
 	Direct         bool                   `protobuf:"varint,9,opt,name=direct,proto3" json:"direct,omitempty"`
+	KeepExpiry     bool                   `protobuf:"varint,10,opt,name=keep_expiry,json=keepExpiry,proto3" json:"keep_expiry,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -373,6 +374,13 @@ func (x *PutRequest) GetSession() *SessionTag {
 func (x *PutRequest) GetDirect() bool {
 	if x != nil {
 		return x.Direct
+	}
+	return false
+}
+
+func (x *PutRequest) GetKeepExpiry() bool {
+	if x != nil {
+		return x.KeepExpiry
 	}
 	return false
 }
@@ -809,6 +817,7 @@ type Compare struct {
 	//	*Compare_Value
 	//	*Compare_LeaseId
 	//	*Compare_Exists
+	//	*Compare_Guard
 	Target        isCompare_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -919,6 +928,15 @@ func (x *Compare) GetExists() bool {
 	return false
 }
 
+func (x *Compare) GetGuard() *Guard {
+	if x != nil {
+		if x, ok := x.Target.(*Compare_Guard); ok {
+			return x.Guard
+		}
+	}
+	return nil
+}
+
 type isCompare_Target interface {
 	isCompare_Target()
 }
@@ -947,6 +965,10 @@ type Compare_Exists struct {
 	Exists bool `protobuf:"varint,8,opt,name=exists,proto3,oneof"`
 }
 
+type Compare_Guard struct {
+	Guard *Guard `protobuf:"bytes,9,opt,name=guard,proto3,oneof"`
+}
+
 func (*Compare_Revision) isCompare_Target() {}
 
 func (*Compare_CreateRevision) isCompare_Target() {}
@@ -958,6 +980,8 @@ func (*Compare_Value) isCompare_Target() {}
 func (*Compare_LeaseId) isCompare_Target() {}
 
 func (*Compare_Exists) isCompare_Target() {}
+
+func (*Compare_Guard) isCompare_Target() {}
 
 type TxnOperation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1284,6 +1308,7 @@ type TxnPut struct {
 	TtlMs          *uint64                `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
 	LeaseId        uint64                 `protobuf:"varint,4,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
 	ReturnPrevious bool                   `protobuf:"varint,5,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
+	KeepExpiry     bool                   `protobuf:"varint,6,opt,name=keep_expiry,json=keepExpiry,proto3" json:"keep_expiry,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1349,6 +1374,13 @@ func (x *TxnPut) GetLeaseId() uint64 {
 func (x *TxnPut) GetReturnPrevious() bool {
 	if x != nil {
 		return x.ReturnPrevious
+	}
+	return false
+}
+
+func (x *TxnPut) GetKeepExpiry() bool {
+	if x != nil {
+		return x.KeepExpiry
 	}
 	return false
 }
@@ -3009,7 +3041,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05found\x18\x02 \x01(\bR\x05found\x12(\n" +
 	"\x05entry\x18\x03 \x01(\v2\x12.holdfast.v1.EntryR\x05entry\x124\n" +
-	"\tstaleness\x18\x04 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\"\xbc\x02\n" +
+	"\tstaleness\x18\x04 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\"\xdd\x02\n" +
 	"\n" +
 	"PutRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
@@ -3020,7 +3052,10 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\tcondition\x18\x06 \x01(\v2\x16.holdfast.v1.ConditionR\tcondition\x12'\n" +
 	"\x0freturn_previous\x18\a \x01(\bR\x0ereturnPrevious\x121\n" +
 	"\asession\x18\b \x01(\v2\x17.holdfast.v1.SessionTagR\asession\x12\x16\n" +
-	"\x06direct\x18\t \x01(\bR\x06directB\t\n" +
+	"\x06direct\x18\t \x01(\bR\x06direct\x12\x1f\n" +
+	"\vkeep_expiry\x18\n" +
+	" \x01(\bR\n" +
+	"keepExpiryB\t\n" +
 	"\a_ttl_ms\"\x91\x02\n" +
 	"\vPutResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x18\n" +
@@ -3057,7 +3092,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x11IncrementResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x8f\x03\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xbb\x03\n" +
 	"\aCompare\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x129\n" +
 	"\boperator\x18\x02 \x01(\x0e2\x1d.holdfast.v1.Compare.OperatorR\boperator\x12\x1c\n" +
@@ -3066,7 +3101,8 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\x04H\x00R\aversion\x12\x16\n" +
 	"\x05value\x18\x06 \x01(\fH\x00R\x05value\x12\x1b\n" +
 	"\blease_id\x18\a \x01(\x04H\x00R\aleaseId\x12\x18\n" +
-	"\x06exists\x18\b \x01(\bH\x00R\x06exists\"y\n" +
+	"\x06exists\x18\b \x01(\bH\x00R\x06exists\x12*\n" +
+	"\x05guard\x18\t \x01(\v2\x12.holdfast.v1.GuardH\x00R\x05guard\"y\n" +
 	"\bOperator\x12\x18\n" +
 	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eOPERATOR_EQUAL\x10\x01\x12\x16\n" +
@@ -3092,13 +3128,15 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x06TxnGet\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x9b\x01\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xbc\x01\n" +
 	"\x06TxnPut\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01\x12\x19\n" +
 	"\blease_id\x18\x04 \x01(\x04R\aleaseId\x12'\n" +
-	"\x0freturn_previous\x18\x05 \x01(\bR\x0ereturnPreviousB\t\n" +
+	"\x0freturn_previous\x18\x05 \x01(\bR\x0ereturnPrevious\x12\x1f\n" +
+	"\vkeep_expiry\x18\x06 \x01(\bR\n" +
+	"keepExpiryB\t\n" +
 	"\a_ttl_ms\"F\n" +
 	"\tTxnDelete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
@@ -3245,7 +3283,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"BatchWrite\x12\x1e.holdfast.v1.BatchWriteRequest\x1a\x1f.holdfast.v1.BatchWriteResponse\x12=\n" +
 	"\x04Scan\x12\x18.holdfast.v1.ScanRequest\x1a\x19.holdfast.v1.ScanResponse0\x01\x12B\n" +
-	"\x05Watch\x12\x19.holdfast.v1.WatchRequest\x1a\x1a.holdfast.v1.WatchResponse(\x010\x01B'Z%holdfast.example/holdfast/internal/pbb\x06proto3"
+	"\x05Watch\x12\x19.holdfast.v1.WatchRequest\x1a\x1a.holdfast.v1.WatchResponse(\x010\x01B&Z$holdfast.example/holdfast/holdfastpbb\x06proto3"
 
 var (
 	file_holdfast_v1_kv_proto_rawDescOnce sync.Once
@@ -3306,7 +3344,8 @@ var file_holdfast_v1_kv_proto_goTypes = []any{
 	(*Condition)(nil),          // 41: holdfast.v1.Condition
 	(*SessionTag)(nil),         // 42: holdfast.v1.SessionTag
 	(*ReadPoint)(nil),          // 43: holdfast.v1.ReadPoint
-	(*ErrorInfo)(nil),          // 44: holdfast.v1.ErrorInfo
+	(*Guard)(nil),              // 44: holdfast.v1.Guard
+	(*ErrorInfo)(nil),          // 45: holdfast.v1.ErrorInfo
 }
 var file_holdfast_v1_kv_proto_depIdxs = []int32{
 	37, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
@@ -3327,75 +3366,76 @@ var file_holdfast_v1_kv_proto_depIdxs = []int32{
 	42, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
 	38, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
 	0,  // 17: holdfast.v1.Compare.operator:type_name -> holdfast.v1.Compare.Operator
-	14, // 18: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
-	15, // 19: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
-	16, // 20: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
-	17, // 21: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
-	13, // 22: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
-	12, // 23: holdfast.v1.TxnOperation.get_range:type_name -> holdfast.v1.TxnGetRange
-	10, // 24: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
-	11, // 25: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
-	11, // 26: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
-	42, // 27: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
-	39, // 28: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
-	38, // 29: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	19, // 30: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
-	43, // 31: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
-	44, // 32: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
-	37, // 33: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
-	21, // 34: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
-	39, // 35: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
-	40, // 36: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
-	38, // 37: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
-	23, // 38: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
-	15, // 39: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
-	16, // 40: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
-	17, // 41: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
-	41, // 42: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
-	25, // 43: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
-	42, // 44: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
-	21, // 45: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
-	39, // 46: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
-	39, // 47: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
-	38, // 48: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
-	27, // 49: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
-	37, // 50: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
-	38, // 51: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
-	39, // 52: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
-	43, // 53: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
-	40, // 54: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
-	32, // 55: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
-	33, // 56: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	34, // 57: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
-	1,  // 58: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
-	39, // 59: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
-	39, // 60: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
-	38, // 61: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
-	44, // 62: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
-	35, // 63: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
-	2,  // 64: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
-	4,  // 65: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
-	6,  // 66: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
-	8,  // 67: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
-	18, // 68: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
-	22, // 69: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
-	26, // 70: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
-	29, // 71: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
-	31, // 72: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
-	3,  // 73: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
-	5,  // 74: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
-	7,  // 75: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
-	9,  // 76: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
-	20, // 77: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
-	24, // 78: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
-	28, // 79: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
-	30, // 80: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
-	36, // 81: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
-	73, // [73:82] is the sub-list for method output_type
-	64, // [64:73] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	44, // 18: holdfast.v1.Compare.guard:type_name -> holdfast.v1.Guard
+	14, // 19: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
+	15, // 20: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
+	16, // 21: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
+	17, // 22: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
+	13, // 23: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
+	12, // 24: holdfast.v1.TxnOperation.get_range:type_name -> holdfast.v1.TxnGetRange
+	10, // 25: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
+	11, // 26: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
+	11, // 27: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
+	42, // 28: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
+	39, // 29: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
+	38, // 30: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	19, // 31: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
+	43, // 32: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
+	45, // 33: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
+	37, // 34: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
+	21, // 35: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
+	39, // 36: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
+	40, // 37: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
+	38, // 38: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
+	23, // 39: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
+	15, // 40: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
+	16, // 41: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
+	17, // 42: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
+	41, // 43: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
+	25, // 44: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
+	42, // 45: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
+	21, // 46: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
+	39, // 47: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
+	39, // 48: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
+	38, // 49: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
+	27, // 50: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
+	37, // 51: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
+	38, // 52: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
+	39, // 53: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
+	43, // 54: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
+	40, // 55: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
+	32, // 56: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
+	33, // 57: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	34, // 58: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
+	1,  // 59: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
+	39, // 60: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
+	39, // 61: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
+	38, // 62: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
+	45, // 63: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
+	35, // 64: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
+	2,  // 65: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
+	4,  // 66: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
+	6,  // 67: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
+	8,  // 68: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
+	18, // 69: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
+	22, // 70: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
+	26, // 71: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
+	29, // 72: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
+	31, // 73: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
+	3,  // 74: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
+	5,  // 75: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
+	7,  // 76: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
+	9,  // 77: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
+	20, // 78: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
+	24, // 79: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
+	28, // 80: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
+	30, // 81: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
+	36, // 82: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
+	74, // [74:83] is the sub-list for method output_type
+	65, // [65:74] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_kv_proto_init() }
@@ -3413,6 +3453,7 @@ func file_holdfast_v1_kv_proto_init() {
 		(*Compare_Value)(nil),
 		(*Compare_LeaseId)(nil),
 		(*Compare_Exists)(nil),
+		(*Compare_Guard)(nil),
 	}
 	file_holdfast_v1_kv_proto_msgTypes[9].OneofWrappers = []any{
 		(*TxnOperation_Get)(nil),

@@ -1,4 +1,4 @@
-package pb
+package holdfastpb
 
 import (
 	"bytes"
@@ -9,11 +9,11 @@ import (
 )
 
 func TestGeneratedCodeMatchesProto(t *testing.T) {
-	if _, err := os.Stat("../../../../proto"); err != nil {
+	if _, err := os.Stat("../../../proto"); err != nil {
 		t.Skip("the module is not in a checkout of Holdfast")
 	}
 	directory := t.TempDir()
-	if output, err := exec.Command("../../generate", directory).CombinedOutput(); err != nil {
+	if output, err := exec.Command("../generate", directory).CombinedOutput(); err != nil {
 		t.Fatalf("generate: %v\n%s", err, output)
 	}
 	files, err := os.ReadDir(directory)

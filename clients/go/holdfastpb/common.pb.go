@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/common.proto
 
-package pb
+package holdfastpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
@@ -634,6 +634,7 @@ type Condition struct {
 	//	*Condition_IfAbsent
 	//	*Condition_IfRevision
 	//	*Condition_IfValue
+	//	*Condition_Guarded
 	Kind          isCondition_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -703,6 +704,15 @@ func (x *Condition) GetIfValue() []byte {
 	return nil
 }
 
+func (x *Condition) GetGuarded() *GuardedCondition {
+	if x != nil {
+		if x, ok := x.Kind.(*Condition_Guarded); ok {
+			return x.Guarded
+		}
+	}
+	return nil
+}
+
 type isCondition_Kind interface {
 	isCondition_Kind()
 }
@@ -719,11 +729,167 @@ type Condition_IfValue struct {
 	IfValue []byte `protobuf:"bytes,3,opt,name=if_value,json=ifValue,proto3,oneof"`
 }
 
+type Condition_Guarded struct {
+	Guarded *GuardedCondition `protobuf:"bytes,4,opt,name=guarded,proto3,oneof"`
+}
+
 func (*Condition_IfAbsent) isCondition_Kind() {}
 
 func (*Condition_IfRevision) isCondition_Kind() {}
 
 func (*Condition_IfValue) isCondition_Kind() {}
+
+func (*Condition_Guarded) isCondition_Kind() {}
+
+type GuardedCondition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Guard         *Guard                 `protobuf:"bytes,1,opt,name=guard,proto3" json:"guard,omitempty"`
+	Condition     *Condition             `protobuf:"bytes,2,opt,name=condition,proto3" json:"condition,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuardedCondition) Reset() {
+	*x = GuardedCondition{}
+	mi := &file_holdfast_v1_common_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuardedCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuardedCondition) ProtoMessage() {}
+
+func (x *GuardedCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_common_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuardedCondition.ProtoReflect.Descriptor instead.
+func (*GuardedCondition) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_common_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GuardedCondition) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
+func (x *GuardedCondition) GetCondition() *Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return nil
+}
+
+type Guard struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	FencingToken uint64                 `protobuf:"varint,2,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
+	// Types that are valid to be assigned to Holder:
+	//
+	//	*Guard_OwnerHash
+	//	*Guard_LeaseId
+	Holder        isGuard_Holder `protobuf_oneof:"holder"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Guard) Reset() {
+	*x = Guard{}
+	mi := &file_holdfast_v1_common_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Guard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Guard) ProtoMessage() {}
+
+func (x *Guard) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_common_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Guard.ProtoReflect.Descriptor instead.
+func (*Guard) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_common_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Guard) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Guard) GetFencingToken() uint64 {
+	if x != nil {
+		return x.FencingToken
+	}
+	return 0
+}
+
+func (x *Guard) GetHolder() isGuard_Holder {
+	if x != nil {
+		return x.Holder
+	}
+	return nil
+}
+
+func (x *Guard) GetOwnerHash() uint64 {
+	if x != nil {
+		if x, ok := x.Holder.(*Guard_OwnerHash); ok {
+			return x.OwnerHash
+		}
+	}
+	return 0
+}
+
+func (x *Guard) GetLeaseId() uint64 {
+	if x != nil {
+		if x, ok := x.Holder.(*Guard_LeaseId); ok {
+			return x.LeaseId
+		}
+	}
+	return 0
+}
+
+type isGuard_Holder interface {
+	isGuard_Holder()
+}
+
+type Guard_OwnerHash struct {
+	OwnerHash uint64 `protobuf:"fixed64,3,opt,name=owner_hash,json=ownerHash,proto3,oneof"`
+}
+
+type Guard_LeaseId struct {
+	LeaseId uint64 `protobuf:"varint,4,opt,name=lease_id,json=leaseId,proto3,oneof"`
+}
+
+func (*Guard_OwnerHash) isGuard_Holder() {}
+
+func (*Guard_LeaseId) isGuard_Holder() {}
 
 type ErrorInfo struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -744,7 +910,7 @@ type ErrorInfo struct {
 
 func (x *ErrorInfo) Reset() {
 	*x = ErrorInfo{}
-	mi := &file_holdfast_v1_common_proto_msgTypes[7]
+	mi := &file_holdfast_v1_common_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -756,7 +922,7 @@ func (x *ErrorInfo) String() string {
 func (*ErrorInfo) ProtoMessage() {}
 
 func (x *ErrorInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_common_proto_msgTypes[7]
+	mi := &file_holdfast_v1_common_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -769,7 +935,7 @@ func (x *ErrorInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorInfo.ProtoReflect.Descriptor instead.
 func (*ErrorInfo) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_common_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_common_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ErrorInfo) GetCode() ErrorCode {
@@ -890,13 +1056,24 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"SessionTag\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\fR\bclientId\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x1c\n" +
-	"\twatermark\x18\x03 \x01(\x04R\twatermark\"r\n" +
+	"\twatermark\x18\x03 \x01(\x04R\twatermark\"\xad\x01\n" +
 	"\tCondition\x12\x1d\n" +
 	"\tif_absent\x18\x01 \x01(\bH\x00R\bifAbsent\x12!\n" +
 	"\vif_revision\x18\x02 \x01(\x04H\x00R\n" +
 	"ifRevision\x12\x1b\n" +
-	"\bif_value\x18\x03 \x01(\fH\x00R\aifValueB\x06\n" +
-	"\x04kind\"\x89\x03\n" +
+	"\bif_value\x18\x03 \x01(\fH\x00R\aifValue\x129\n" +
+	"\aguarded\x18\x04 \x01(\v2\x1d.holdfast.v1.GuardedConditionH\x00R\aguardedB\x06\n" +
+	"\x04kind\"r\n" +
+	"\x10GuardedCondition\x12(\n" +
+	"\x05guard\x18\x01 \x01(\v2\x12.holdfast.v1.GuardR\x05guard\x124\n" +
+	"\tcondition\x18\x02 \x01(\v2\x16.holdfast.v1.ConditionR\tcondition\"\x88\x01\n" +
+	"\x05Guard\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12#\n" +
+	"\rfencing_token\x18\x02 \x01(\x04R\ffencingToken\x12\x1f\n" +
+	"\n" +
+	"owner_hash\x18\x03 \x01(\x06H\x00R\townerHash\x12\x1b\n" +
+	"\blease_id\x18\x04 \x01(\x04H\x00R\aleaseIdB\b\n" +
+	"\x06holder\"\x89\x03\n" +
 	"\tErrorInfo\x12*\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x16.holdfast.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
@@ -947,7 +1124,7 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"\x1cERROR_CODE_PERMISSION_DENIED\x10\x1a\x12\x15\n" +
 	"\x11ERROR_CODE_BEHIND\x10\x1b\x12\x1c\n" +
 	"\x18ERROR_CODE_DUPLICATE_KEY\x10\x1c\x12\x16\n" +
-	"\x12ERROR_CODE_CORRUPT\x10\x1dB'Z%holdfast.example/holdfast/internal/pbb\x06proto3"
+	"\x12ERROR_CODE_CORRUPT\x10\x1dB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3"
 
 var (
 	file_holdfast_v1_common_proto_rawDescOnce sync.Once
@@ -962,28 +1139,33 @@ func file_holdfast_v1_common_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_holdfast_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_holdfast_v1_common_proto_goTypes = []any{
-	(ReadLevel)(0),      // 0: holdfast.v1.ReadLevel
-	(ErrorCode)(0),      // 1: holdfast.v1.ErrorCode
-	(*ReadPoint)(nil),   // 2: holdfast.v1.ReadPoint
-	(*Header)(nil),      // 3: holdfast.v1.Header
-	(*ReadOptions)(nil), // 4: holdfast.v1.ReadOptions
-	(*Staleness)(nil),   // 5: holdfast.v1.Staleness
-	(*Entry)(nil),       // 6: holdfast.v1.Entry
-	(*SessionTag)(nil),  // 7: holdfast.v1.SessionTag
-	(*Condition)(nil),   // 8: holdfast.v1.Condition
-	(*ErrorInfo)(nil),   // 9: holdfast.v1.ErrorInfo
+	(ReadLevel)(0),           // 0: holdfast.v1.ReadLevel
+	(ErrorCode)(0),           // 1: holdfast.v1.ErrorCode
+	(*ReadPoint)(nil),        // 2: holdfast.v1.ReadPoint
+	(*Header)(nil),           // 3: holdfast.v1.Header
+	(*ReadOptions)(nil),      // 4: holdfast.v1.ReadOptions
+	(*Staleness)(nil),        // 5: holdfast.v1.Staleness
+	(*Entry)(nil),            // 6: holdfast.v1.Entry
+	(*SessionTag)(nil),       // 7: holdfast.v1.SessionTag
+	(*Condition)(nil),        // 8: holdfast.v1.Condition
+	(*GuardedCondition)(nil), // 9: holdfast.v1.GuardedCondition
+	(*Guard)(nil),            // 10: holdfast.v1.Guard
+	(*ErrorInfo)(nil),        // 11: holdfast.v1.ErrorInfo
 }
 var file_holdfast_v1_common_proto_depIdxs = []int32{
-	0, // 0: holdfast.v1.ReadOptions.level:type_name -> holdfast.v1.ReadLevel
-	2, // 1: holdfast.v1.ReadOptions.min_points:type_name -> holdfast.v1.ReadPoint
-	1, // 2: holdfast.v1.ErrorInfo.code:type_name -> holdfast.v1.ErrorCode
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	0,  // 0: holdfast.v1.ReadOptions.level:type_name -> holdfast.v1.ReadLevel
+	2,  // 1: holdfast.v1.ReadOptions.min_points:type_name -> holdfast.v1.ReadPoint
+	9,  // 2: holdfast.v1.Condition.guarded:type_name -> holdfast.v1.GuardedCondition
+	10, // 3: holdfast.v1.GuardedCondition.guard:type_name -> holdfast.v1.Guard
+	8,  // 4: holdfast.v1.GuardedCondition.condition:type_name -> holdfast.v1.Condition
+	1,  // 5: holdfast.v1.ErrorInfo.code:type_name -> holdfast.v1.ErrorCode
+	6,  // [6:6] is the sub-list for method output_type
+	6,  // [6:6] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_common_proto_init() }
@@ -995,6 +1177,11 @@ func file_holdfast_v1_common_proto_init() {
 		(*Condition_IfAbsent)(nil),
 		(*Condition_IfRevision)(nil),
 		(*Condition_IfValue)(nil),
+		(*Condition_Guarded)(nil),
+	}
+	file_holdfast_v1_common_proto_msgTypes[8].OneofWrappers = []any{
+		(*Guard_OwnerHash)(nil),
+		(*Guard_LeaseId)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1002,7 +1189,7 @@ func file_holdfast_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_common_proto_rawDesc), len(file_holdfast_v1_common_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
