@@ -24,7 +24,7 @@ use crate::call::{Ended, Kind, Limit, Plan, Prefer};
 use crate::error::{Error, error_of_failure, error_of_info, error_of_status};
 use crate::map::Range;
 use crate::pauses::Pauses;
-use crate::transport::{Connection, Failure};
+use crate::transport::{Connection, Dial, Failure, Traffic};
 
 /// Pauses between attempts.
 pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(4), Duration::from_millis(200));
@@ -118,6 +118,8 @@ pub(crate) struct Attempts {
     hinted: bool,
     /// The node that the next attempt avoids if there is another one.
     avoided: Option<Arc<Connection>>,
+    /// The connection of the last attempt; `None` if that was shared with other ranges.
+    pub(crate) dial: Option<Dial>,
     /// Whether the last failure suggests that this client's map is out of date.
     wants_map: bool,
     /// The revision of the map that routed the last attempt, if its node did not have the range.
@@ -143,6 +145,7 @@ impl Attempts {
             timeouts: 0,
             hinted: false,
             avoided: None,
+            dial: None,
             wants_map: false,
             misrouted_by: None,
             is_unknown: false,
@@ -182,7 +185,10 @@ impl Attempts {
         range: Option<&Range>,
         asked: &Arc<Connection>,
     ) -> Next {
-        self.begin_next(is_cut_off(failure).then_some(asked));
+        self.begin_next();
+        if is_cut_off(failure) {
+            self.leave(asked);
+        }
         let error = error_of_failure(failure, asked);
         self.note(&error, failure, asked);
         match failure {
@@ -248,7 +254,7 @@ impl Attempts {
         range: Option<&Range>,
         asked: &Arc<Connection>,
     ) -> Duration {
-        self.begin_next(None);
+        self.begin_next();
         let mut news = false;
         let mut advice = Duration::ZERO;
         let errors: Vec<_> = errors.collect();
@@ -256,7 +262,7 @@ impl Attempts {
         range.into_iter().for_each(|range| range.state.is_late.store(is_late, Ordering::Relaxed));
         for info in errors {
             if is_cut_off_by(info) {
-                self.avoided = Some(asked.clone());
+                self.leave(asked);
             }
             news |= self.heed(info, range, asked);
             advice = advice.max(Duration::from_millis(info.retry_after_ms));
@@ -272,10 +278,10 @@ impl Attempts {
         is_late
     }
 
-    fn begin_next(&mut self, avoided: Option<&Arc<Connection>>) {
+    fn begin_next(&mut self) {
         self.count += 1;
         self.pauses.grow();
-        self.avoided = avoided.cloned();
+        self.avoided = None;
         // The node may be gone for good; refresh the map after every eighth failure.
         self.wants_map = self.count.is_multiple_of(8);
         self.misrouted_by = None;
@@ -341,7 +347,7 @@ impl Attempts {
         if self.avoided.is_none() {
             (self.last, self.told_by) = (Some(error), None);
         }
-        self.begin_next(None);
+        self.begin_next();
         self.pause(Duration::ZERO)
     }
 
@@ -393,6 +399,13 @@ impl Attempts {
     /// Makes the next attempt avoid `connection` if there is another node.
     pub(crate) fn avoid(&mut self, connection: &Arc<Connection>) {
         self.avoided = Some(connection.clone());
+    }
+
+    /// Makes the next attempt avoid the node that has just failed at `asked`, even if a load
+    /// balancer has that address.
+    pub(crate) fn leave(&mut self, asked: &Arc<Connection>) {
+        self.avoid(asked);
+        asked.redial(*self.dial.get_or_insert_with(|| asked.dial(Traffic::Calls)));
     }
 
     /// Forgets earlier failures, because the call or stream works again.
@@ -479,7 +492,7 @@ mod tests {
     use crate::call::Target;
     use crate::environment::Environment;
     use crate::home::Home;
-    use crate::transport::Token;
+    use crate::token::Token;
 
     fn attempts(prefer: Prefer, kind: Kind) -> Attempts {
         let limit = Limit::after(Duration::from_secs(60));

@@ -18,7 +18,7 @@ use crate::error::{Error, error_of_info};
 use crate::items::{Unwritten, item_of, place_of};
 use crate::map::Range;
 use crate::method;
-use crate::operation::Operation;
+use crate::operation::{Operation, check_expiry};
 use crate::options::{awaitable, with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
 use crate::transport::{Connection, Failure};
@@ -389,6 +389,11 @@ impl Batch {
         if self.items.iter().any(|item| item.operation.is_none()) {
             let text = "a batch cannot contain reads or intervals; use batch_get or txn";
             return Err(Error::Invalid(text.to_owned()));
+        }
+        for item in &self.items {
+            if let Some(v1::batch_write_item::Operation::Put(put)) = &item.operation {
+                check_expiry(put.keep_expiry, put.ttl_ms, put.lease_id)?;
+            }
         }
         let Self { client, items } = self;
         let count = items.len();

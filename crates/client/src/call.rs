@@ -327,7 +327,7 @@ impl Inner {
                 if self.config.direct {
                     return Err(attempts.end_direct(&failure).into());
                 }
-                tracing::debug!(path, node = asked.address(), %failure, "attempt");
+                tracing::debug!(path, node = asked.address(), %failure, "an attempt failed");
                 let pause = match attempts.judge(&failure, range.as_deref(), &asked) {
                     Next::End(ended) => return Err(ended),
                     Next::Again(pause) => pause,

@@ -9,7 +9,6 @@
 //! * An address is probed again as long as requests would go there, and used once it responds.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -21,26 +20,20 @@ use crate::map::Range;
 use crate::reachability::Urgency;
 use crate::transport::{Connection, Traffic};
 
-/// A connection is not replaced in search of a better node before it is this old.
-const RECONNECT_AGE_MIN: Duration = Duration::from_millis(250);
-
 impl Inner {
     /// Returns the connection for the next attempt, for which [`Inner::choose`] has `chosen` one.
     pub(crate) async fn route(
         &self,
         chosen: Arc<Connection>,
         range: Option<&Range>,
-        attempts: &Attempts,
+        attempts: &mut Attempts,
         traffic: Traffic,
     ) -> Arc<Connection> {
         let routed = match chosen.is_doubtful() {
             true => self.detour(chosen, range, attempts, traffic).await,
             false => chosen,
         };
-        // A load balancer may lead a new connection to a better node than the one that has failed.
-        if attempts.avoids(&routed) && !self.config.direct && !self.is_of_one_node(&routed) {
-            routed.reconnect(RECONNECT_AGE_MIN);
-        }
+        attempts.dial = Some(routed.dial(traffic));
         routed
     }
 
@@ -90,12 +83,6 @@ impl Inner {
     fn replicas_and_endpoints(&self, range: Option<&Range>) -> Vec<Arc<Connection>> {
         let replicas = range.iter().flat_map(|range| &range.replicas).map(|peer| &peer.connection);
         replicas.chain(self.cache.pool.seeds_for(range)).cloned().collect()
-    }
-
-    /// Whether exactly one node advertises the address of `connection`.
-    pub(crate) fn is_of_one_node(&self, connection: &Arc<Connection>) -> bool {
-        let routes = self.cache.routes();
-        routes.nodes.iter().filter(|peer| Arc::ptr_eq(&peer.connection, connection)).count() == 1
     }
 }
 

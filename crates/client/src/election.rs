@@ -11,6 +11,7 @@ use crate::begun::Begun;
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::fair_queue::{FairQueue, HeldSlot, PAUSES, QueueKeys};
+use crate::guard::Guard;
 use crate::options::with_deadline;
 use crate::pauses::Pauses;
 use crate::types::{Entry, ReadLevel};
@@ -268,7 +269,12 @@ impl Leadership {
     /// Send it with every request to the resource that the leader manages. The resource should
     /// reject tokens lower than the highest it has seen.
     pub fn fencing_token(&self) -> u64 {
-        self.0.token
+        self.0.guard.fencing_token()
+    }
+
+    /// Returns the guard with which a write requires that this leadership still holds.
+    pub fn guard(&self) -> Guard {
+        self.0.guard.clone()
     }
 
     /// Returns whether the leadership is known to be lost, in which case another candidate may
@@ -291,5 +297,11 @@ impl Leadership {
     /// after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         self.0.release().await
+    }
+}
+
+impl From<&Leadership> for Guard {
+    fn from(leadership: &Leadership) -> Self {
+        leadership.guard()
     }
 }

@@ -67,7 +67,8 @@ pub enum Error {
     /// `{tag}`, the lease exists but the key cannot be attached to it.
     #[error("{}{}", if .0.ends_with("{tag}") { "" } else { "no such lease: " }, .0)]
     LeaseNotFound(String),
-    /// The lock is not held with this fencing token. Stop the work that it protects.
+    /// The lock is not held with this fencing token, or the [`Guard`](crate::Guard) of a write does
+    /// not hold. Stop the work that it protects.
     #[error("lock not held: {0}")]
     LockNotHeld(String),
     /// The value is not a decimal 64-bit integer, or the sum would overflow.

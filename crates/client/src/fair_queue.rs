@@ -25,15 +25,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_model::limits::SCAN_PAGE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
-use holdfast_runtime::{Deadline, Elapsed, Handle, sleep};
+use holdfast_runtime::{Deadline, Elapsed, sleep};
 
 use crate::attempts::as_unknown;
 use crate::client::Client;
 use crate::error::Error;
-use crate::lease::{BEATS_PER_TTL, KeepAlive, Lease};
+use crate::guard::Guard;
+use crate::lease::{GIVE_UP_MAX, KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
 use crate::pauses::Pauses;
 use crate::streams::shared_position;
+use crate::tenure::BEATS_PER_TTL;
 use crate::types::{Entry, ReadLevel};
 
 /// Maximum number of slots of a queue.
@@ -45,8 +47,6 @@ const PARTIES_MAX: usize = 2_000;
 const NAME_BYTES_MAX: usize = 200;
 /// Longest value of a party; the same as for a lock.
 const VALUE_BYTES_MAX: usize = 1_024;
-/// Time for which a dropped claim tries to revoke its lease; after that the TTL ends it.
-const GIVE_UP_MAX: Duration = Duration::from_secs(2);
 /// Time for which a party that stops waiting tries to revoke its lease before it returns.
 const GIVE_UP_MIN: Duration = Duration::from_millis(250);
 /// Pauses between attempts at a queue or an election; after a success the next follows at once.
@@ -414,10 +414,12 @@ impl FairQueue {
         self.ttl.saturating_mul(ttls).min(QUIET_MAX.max(self.ttl))
     }
 
-    /// Returns the guard of a slot that `claim` has taken. It is lost with its lease or its key.
+    /// Returns the handle of a slot that `claim` has taken. It is lost with its lease or its key.
     fn hold(&self, mut claim: Claim, slot: u32, token: u64) -> HeldSlot {
         let lease = claim.lease.id();
-        let read = self.client.get(self.keys.slot(slot)).level(ReadLevel::Linearizable);
+        let key = Bytes::from(self.keys.slot(slot));
+        let guard = Guard::of_slot(key.clone(), token, lease);
+        let read = self.client.get(key.clone()).level(ReadLevel::Linearizable);
         let pause = claim.lease.ttl() / BEATS_PER_TTL;
         // A read that fails proves nothing. If the range is unavailable, the renewals fail too.
         claim.alive = claim.lease.keep_claim_unless(async move {
@@ -426,11 +428,12 @@ impl FairQueue {
                 if let Ok(found) = read.clone().await
                     && found.is_none_or(|entry| entry.lease != Some(lease))
                 {
+                    tracing::warn!(key = %key.escape_ascii(), "lost a leadership or permit");
                     return;
                 }
             }
         });
-        HeldSlot { claim, slot, token }
+        HeldSlot { claim, slot, guard }
     }
 
     /// Takes `slot`; returns `None` if it is occupied or the party's place is gone.
@@ -479,16 +482,9 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Outside a runtime nothing can be sent; the TTL ends the lease then.
-        if !self.is_open || Handle::try_current().is_err() {
-            return;
+        if self.is_open {
+            self.lease.client().inner.clean_up(self.lease.clone().give_up());
         }
-        let lease = self.lease.clone();
-        self.lease.client().inner.farewells.spawn(async move {
-            if let Err(error) = lease.revoke_within(GIVE_UP_MAX).await {
-                tracing::debug!(%error, "a place in a queue was left to its TTL");
-            }
-        });
     }
 }
 
@@ -497,7 +493,7 @@ impl Drop for Claim {
 pub(crate) struct HeldSlot {
     claim: Claim,
     pub(crate) slot: u32,
-    pub(crate) token: u64,
+    pub(crate) guard: Guard,
 }
 
 impl HeldSlot {

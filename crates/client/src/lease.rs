@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select;
 use holdfast_model::{LeaseId, millis, position};
+use holdfast_runtime::{BoxFuture, timeout};
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
@@ -15,10 +16,10 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{awaitable, with_deadline};
-use crate::tenure::{Renewed, Tenure};
+use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed};
 
-/// A lease is renewed after this fraction of its remaining time.
-pub(crate) const BEATS_PER_TTL: u32 = 3;
+/// Time for which a lease that has no holder is revoked in the background; then the TTL ends it.
+pub(crate) const GIVE_UP_MAX: Duration = Duration::from_secs(2);
 /// Pause after a failed renewal.
 const BEAT_MIN: Duration = Duration::from_millis(200);
 
@@ -76,7 +77,8 @@ impl GrantLease {
         self
     }
 
-    /// Sends the request.
+    /// Sends the request. If the future is dropped, a lease whose id the server chooses is revoked
+    /// in the background.
     ///
     /// # Errors
     /// * [`Error::AlreadyExists`] if the id is in use.
@@ -84,6 +86,16 @@ impl GrantLease {
     ///   After any other error, it was not granted.
     pub async fn send(self) -> Result<Lease, Error> {
         check_deadline(self.client.deadline)?;
+        if self.id != LeaseId(0) {
+            return Box::pin(self.grant()).await;
+        }
+        let mut pending = PendingGrant { client: self.client.clone(), request: None };
+        let granted = pending.request.insert(Box::pin(self.grant())).await;
+        pending.request = None;
+        granted
+    }
+
+    async fn grant(self) -> Result<Lease, Error> {
         let Self { client, key, ttl, id } = self;
         let place = position(&key);
         let request = v1::LeaseGrantRequest {
@@ -105,6 +117,24 @@ impl GrantLease {
 }
 
 awaitable!(GrantLease => Lease, send);
+
+/// A request for a lease that is in flight. Only its response has the id, so if the caller stops
+/// waiting, the request is completed in order to revoke the lease.
+struct PendingGrant {
+    client: Client,
+    request: Option<BoxFuture<'static, Result<Lease, Error>>>,
+}
+
+impl Drop for PendingGrant {
+    fn drop(&mut self) {
+        let Some(request) = self.request.take() else { return };
+        self.client.inner.clean_up(async move {
+            if let Ok(Ok(lease)) = timeout(GIVE_UP_MAX, request).await {
+                lease.give_up().await;
+            }
+        });
+    }
+}
 
 /// The state of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -248,6 +278,11 @@ impl Lease {
     /// Renews the lease until it has ended or must be assumed to have ended. The first renewal
     /// follows at once if the remaining time is unknown.
     async fn beat(&self, renewed: Renewed, is_known: bool) {
+        let reason = self.renew_until_lost(renewed, is_known).await;
+        tracing::warn!(lease = %self.id, %reason, "lost a lease");
+    }
+
+    async fn renew_until_lost(&self, renewed: Renewed, is_known: bool) -> Error {
         let clock = &self.client.inner.environment.clock;
         let mut pause = if is_known { renewed.left() / BEATS_PER_TTL } else { Duration::ZERO };
         loop {
@@ -258,7 +293,7 @@ impl Lease {
             }
             let left = renewed.left();
             if left.is_zero() {
-                return;
+                return not_renewed();
             }
             match self.renew_within(Limit::after(left)).await {
                 Ok(_) => {
@@ -266,8 +301,10 @@ impl Lease {
                     renewed.ends_at(self.ends.get());
                     pause = renewed.left() / BEATS_PER_TTL;
                 }
-                Err(error) if error.is_callers() => return,
-                Err(_) => pause = BEAT_MIN.min(left),
+                Err(error) => match renewed.pause_after(error, BEAT_MIN) {
+                    Ok(next) => pause = next,
+                    Err(error) => return error,
+                },
             }
         }
     }
@@ -280,6 +317,13 @@ impl Lease {
     pub async fn revoke(self) -> Result<u64, Error> {
         let patience = self.client.deadline;
         self.revoke_within(patience).await
+    }
+
+    /// Revokes the lease of a holder that is gone, if that is possible soon.
+    pub(crate) async fn give_up(self) {
+        if let Err(error) = self.revoke_within(GIVE_UP_MAX).await {
+            tracing::debug!(%error, "a lease was left to its TTL");
+        }
     }
 
     pub(crate) async fn revoke_within(self, patience: Duration) -> Result<u64, Error> {

@@ -25,7 +25,7 @@
 //! | To | Use |
 //! |---|---|
 //! | read or write one key | [`Client::get`], [`Client::put`], [`Client::delete`] |
-//! | update one key atomically | [`Client::cas`], [`Client::increment`] |
+//! | update one key atomically | [`Client::update`], [`Client::cas`], [`Client::increment`] |
 //! | update several keys atomically | [`Client::transact`], [`Client::txn`] |
 //! | read several keys at one moment | [`Client::get_together`], [`ScanBuilder::snapshot`] |
 //! | read or write many keys | [`Client::scan`], [`Client::batch_get`], [`Client::batch`] |
@@ -33,6 +33,7 @@
 //! | keep a copy of some keys | [`Client::follow`], [`ScanBuilder::collect_and_watch`] |
 //! | tie keys to the life of a process | [`Client::grant_lease`] |
 //! | coordinate processes | [`Client::lock`], [`Client::semaphore`], [`Client::election`] |
+//! | write only while holding a lock | [`Guard`] |
 //! | manage keyspaces and nodes | [`Client::cluster`] |
 //! | build a backup tool | [`Client::backups`] |
 //!
@@ -49,6 +50,12 @@
 //! The client routes each request to the right node, and retries it until its deadline, which is
 //! 5 s by default. A write is applied only once, however often it is sent. If the client cannot
 //! find out whether a write was applied, it returns [`Error::Unknown`].
+//!
+//! # Logging
+//!
+//! The SDK emits `tracing` events: a warning for a lost lock or lease, information about new
+//! connections after a failure and about resumed watches, and retries at the debug level. They
+//! never contain tokens or values.
 //!
 //! # Design
 //!
@@ -77,6 +84,7 @@ mod environment;
 mod error;
 mod fair_queue;
 mod follow;
+mod guard;
 mod home;
 mod items;
 mod lease;
@@ -98,10 +106,12 @@ mod splits;
 mod streams;
 mod tenure;
 mod together;
+mod token;
 mod transact;
 mod transport;
 mod txn;
 mod types;
+mod update;
 mod watch;
 mod write;
 
@@ -121,6 +131,7 @@ pub use environment::Environment;
 pub use environment::Environment as Doors;
 pub use error::Error;
 pub use follow::Follow;
+pub use guard::Guard;
 pub use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, LeaseId,
     NodeId, RangeEpoch, RangeId, Revision, Splits,
@@ -139,5 +150,6 @@ pub use together::GetTogether;
 pub use transact::Transaction;
 pub use txn::{Txn, TxnAnswer, TxnDetails, TxnResult};
 pub use types::{Condition, Entry, FollowerChoice, Origin, ReadLevel, ReadPoint, Staleness};
+pub use update::Update;
 pub use watch::{Event, EventKind, Watch, WatchBatch, WatchBuilder};
 pub use write::{Delete, DeleteAnswer, Increment, IncrementAnswer, Put, PutAnswer};

@@ -3,26 +3,26 @@
 //! A lock expires if its holder stops renewing it, so a holder that was paused may believe that it
 //! has a lock which another one holds by now. The fencing token protects against that: it grows
 //! with every grant, and the protected resource refuses a token below the highest it has seen.
+//! For writes to Holdfast itself, a [`Guard`] does that.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_model::{millis, position};
-use holdfast_runtime::{Handle, sleep};
+use holdfast_runtime::sleep;
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
+use crate::guard::Guard;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
-use crate::tenure::{Renewed, Tenure};
+use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed};
 
 /// TTL of a lock that does not set one.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-/// A lock is renewed after this fraction of its remaining time.
-const BEATS_PER_TTL: u32 = 3;
 /// Pause after a failed renewal.
 const BEAT_MIN: Duration = Duration::from_millis(100);
 /// Time limit of a release in the background.
@@ -240,26 +240,26 @@ impl Party {
         answer.map(|_| ()).map_err(|ended| ended.error)
     }
 
-    /// Renews the lock until it is lost or must be assumed lost.
-    async fn beat(&self, token: u64, renewed: Renewed) {
+    /// Renews the lock until it is lost or must be assumed lost, and returns the reason.
+    async fn beat(&self, token: u64, renewed: Renewed) -> Error {
+        let mut pause = renewed.left() / BEATS_PER_TTL;
         loop {
-            // Based on the remaining time, so that a slow renewal leaves time for the next.
-            let mut pause = renewed.left() / BEATS_PER_TTL;
-            loop {
-                renewed.wait(pause).await;
-                let left = renewed.left();
-                if left.is_zero() {
-                    return;
-                }
-                match self.renew(token, Limit::after(left)).await {
-                    Ok(later) => {
-                        renewed.until(later);
-                        break;
-                    }
-                    Err(error) if error.is_callers() => return,
-                    Err(_) => pause = BEAT_MIN.min(left),
-                }
+            renewed.wait(pause).await;
+            let left = renewed.left();
+            if left.is_zero() {
+                return not_renewed();
             }
+            pause = match self.renew(token, Limit::after(left)).await {
+                Ok(later) => {
+                    renewed.until(later);
+                    // Based on the remaining time, so that a slow renewal leaves time for the next.
+                    renewed.left() / BEATS_PER_TTL
+                }
+                Err(error) => match renewed.pause_after(error, BEAT_MIN) {
+                    Ok(pause) => pause,
+                    Err(error) => return error,
+                },
+            };
         }
     }
 }
@@ -332,12 +332,11 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Outside a runtime nothing can be sent; the lock then expires after its TTL.
-        if !self.is_open || Handle::try_current().is_err() {
+        if !self.is_open {
             return;
         }
         let party = self.party.clone();
-        self.party.client.inner.farewells.spawn(async move {
+        self.party.client.inner.clean_up(async move {
             let limit = Limit::after(RELEASE_PATIENCE);
             if let Err(error) = party.release(0, limit).await {
                 tracing::debug!(%error, "a lock was left to its TTL");
@@ -358,7 +357,10 @@ pub struct LockGuard {
 impl LockGuard {
     fn new(claim: Claim, token: u64, ends: Duration) -> Self {
         let party = claim.party.clone();
-        let renewals = |renewed| async move { party.beat(token, renewed).await };
+        let renewals = |renewed| async move {
+            let reason = party.beat(token, renewed).await;
+            tracing::warn!(name = %party.name.escape_ascii(), %reason, "lost a lock");
+        };
         let tenure = Tenure::begin(&claim.party.client, ends, renewals);
         Self { claim, token, tenure }
     }
@@ -369,6 +371,11 @@ impl LockGuard {
     /// lower than the highest it has seen.
     pub fn fencing_token(&self) -> u64 {
         self.token
+    }
+
+    /// Returns the guard with which a write requires that this grant still holds.
+    pub fn guard(&self) -> Guard {
+        Guard::of_lock(self.claim.party.name.clone(), self.token, &self.claim.party.owner)
     }
 
     /// Returns whether the lock is known to be lost, in which case another client may hold it.
@@ -399,5 +406,11 @@ impl LockGuard {
         self.claim.party.release(self.token, limit).await?;
         self.claim.is_open = false;
         Ok(())
+    }
+}
+
+impl From<&LockGuard> for Guard {
+    fn from(lock: &LockGuard) -> Self {
+        lock.guard()
     }
 }

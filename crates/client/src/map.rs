@@ -21,6 +21,7 @@ use holdfast_runtime::{BoxFuture, Deadline, Elapsed, Stop, sleep, timeout};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
 
+use crate::attempts::is_cut_off;
 use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
 use crate::home::Home;
@@ -29,7 +30,8 @@ use crate::pauses::Pauses;
 use crate::reachability::Urgency;
 use crate::session::RangeSessions;
 use crate::splits::anticipated;
-use crate::transport::{Connection, Token, Traffic};
+use crate::token::Token;
+use crate::transport::{Connection, Traffic};
 
 /// Time limit of one node's answer to a request for the map; then the next node is asked.
 const MAP_PATIENCE: Duration = Duration::from_secs(1);
@@ -271,13 +273,13 @@ impl Pool {
         self.by_address.lock().entry(address.to_owned()).or_insert_with(make).clone()
     }
 
-    /// Drops the connections to nodes that left the cluster; seeds stay.
+    /// Records which addresses `nodes` advertise, and drops the others; seeds stay.
     fn retain(&self, nodes: &[Peer]) {
-        let is_wanted = |c: &Arc<Connection>| {
-            self.seeds.iter().any(|seed| Arc::ptr_eq(seed, c))
-                || nodes.iter().any(|peer| Arc::ptr_eq(&peer.connection, c))
-        };
-        self.by_address.lock().retain(|_, connection| is_wanted(connection));
+        self.by_address.lock().retain(|_, connection| {
+            let count = nodes.iter().filter(|at| Arc::ptr_eq(&at.connection, connection)).count();
+            connection.set_advertisers(count);
+            count > 0 || connection.is_endpoint()
+        });
     }
 
     /// Returns a number that grows with every call, for choosing nodes in turn.
@@ -613,10 +615,14 @@ impl MapCache {
         connection: &Connection,
         patience: Duration,
     ) -> Result<ClusterMap, Error> {
-        let answer: v1::MapResponse = connection
-            .unary(path, &v1::MapRequest::default(), patience)
-            .await
-            .map_err(|failure| error_of_failure(&failure, connection))?;
+        let dial = connection.dial(Traffic::Calls);
+        let answer = connection.unary(path, &v1::MapRequest::default(), patience).await;
+        let answer: v1::MapResponse = answer.map_err(|failure| {
+            if is_cut_off(&failure) {
+                connection.redial(dial);
+            }
+            error_of_failure(&failure, connection)
+        })?;
         let map = ClusterMap::try_from(answer).map_err(|e| Error::Malformed(e.to_string()))?;
         if map.cluster == ClusterId::default() {
             return Err(Error::FailedPrecondition(

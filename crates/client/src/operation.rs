@@ -6,6 +6,11 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, Revision, millis, prefix_end};
 use holdfast_wire::v1;
 
+use crate::error::Error;
+
+/// The TTL of a put that keeps the expiry. Earlier servers reject it, and so cannot ignore that.
+pub(crate) const KEPT_TTL_MS: Option<u64> = Some(0);
+
 /// One operation of a transaction or a batch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Operation(pub(crate) v1::txn_operation::Operation);
@@ -66,7 +71,7 @@ impl Operation {
     /// `end` means no upper bound.
     ///
     /// Allowed only in transactions. With more than 100,000 keys, the transaction fails with
-    /// [`Error::Invalid`](crate::Error::Invalid).
+    /// [`Error::Invalid`].
     pub fn delete_range(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         let delete = v1::TxnDeleteRange { start: start.into(), end: end.into() };
         Self(v1::txn_operation::Operation::DeleteRange(delete))
@@ -97,6 +102,20 @@ impl Operation {
         self
     }
 
+    /// Makes a put keep the TTL or lease of its key. Has no effect on other operations. Cannot be
+    /// combined with a TTL or a lease, and requires cluster version 6.
+    ///
+    /// If the key does not exist, a transaction fails with [`Error::FailedPrecondition`], and an
+    /// item of a batch is not applied.
+    #[must_use]
+    pub fn keep_expiry(mut self) -> Self {
+        if let v1::txn_operation::Operation::Put(put) = &mut self.0 {
+            put.keep_expiry = true;
+            put.ttl_ms = put.ttl_ms.or(KEPT_TTL_MS);
+        }
+        self
+    }
+
     /// Makes a put or delete return the previous entry. Has no effect on other operations.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
@@ -107,6 +126,15 @@ impl Operation {
         }
         self
     }
+}
+
+/// Rejects a put that keeps the expiry and sets one too. Earlier servers would just set it.
+pub(crate) fn check_expiry(keeps: bool, ttl_ms: Option<u64>, lease_id: u64) -> Result<(), Error> {
+    if keeps && (ttl_ms != KEPT_TTL_MS || lease_id != 0) {
+        let text = "a put that keeps the expiry cannot have a TTL or a lease; remove one of them";
+        return Err(Error::Invalid(text.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the key of an operation; of an interval, its start.

@@ -63,6 +63,19 @@ macro_rules! with_condition {
     };
 }
 
+/// Adds a guard to a request builder with a `guard` field.
+macro_rules! with_guard {
+    () => {
+        /// Requires that a grant of a lock, a leadership or a permit still holds. Otherwise the
+        /// request fails with [`Error::LockNotHeld`](crate::Error::LockNotHeld) and changes
+        /// nothing. A request has one [`Guard`](crate::Guard), so this replaces an earlier one.
+        pub fn guard(mut self, guard: impl Into<$crate::guard::Guard>) -> Self {
+            self.guard = Some(guard.into());
+            self
+        }
+    };
+}
+
 /// Lets a request builder be awaited directly.
 macro_rules! awaitable {
     ($request:ty => $output:ty, $method:ident) => {
@@ -78,4 +91,4 @@ macro_rules! awaitable {
     };
 }
 
-pub(crate) use {awaitable, with_condition, with_deadline, with_read_options};
+pub(crate) use {awaitable, with_condition, with_deadline, with_guard, with_read_options};

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::fair_queue::{FairQueue, HeldSlot, QueueKeys, View};
+use crate::guard::Guard;
 use crate::options::with_deadline;
 
 /// TTL of a permit that does not set one.
@@ -184,7 +185,12 @@ impl Permit {
     /// The number of active holders then never exceeds the number of permits, even if a holder is
     /// paused.
     pub fn fencing_token(&self) -> u64 {
-        self.0.token
+        self.0.guard.fencing_token()
+    }
+
+    /// Returns the guard with which a write requires that this permit still holds.
+    pub fn guard(&self) -> Guard {
+        self.0.guard.clone()
     }
 
     /// Returns whether the permit is known to be lost, in which case another client may have its
@@ -213,5 +219,11 @@ impl Permit {
     /// Fails if the permit could not be released in time. It then expires after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         self.0.release().await
+    }
+}
+
+impl From<&Permit> for Guard {
+    fn from(permit: &Permit) -> Self {
+        permit.guard()
     }
 }

@@ -9,6 +9,7 @@
 //!   It is dropped once a map takes the split back.
 //! * Only the routes anticipate a split. The map that callers get is the published one.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -35,6 +36,13 @@ impl Inner {
     #[cold]
     pub(crate) fn notice_split(&self, range: &Range, header: &v1::Header, path: &str) {
         if path == method::SESSION_OPEN.path && defect!(SDK_IGNORES_EPOCH) {
+            return;
+        }
+        // The response to a guarded write is from the range of its key, not of its guard.
+        let is_known = |other: &Arc<Range>| other.descriptor.epoch.0 >= header.range_epoch;
+        if header.range_id != range.id().0
+            && self.cache.routes().range(RangeId(header.range_id)).is_some_and(is_known)
+        {
             return;
         }
         let child = range.descriptor.child.as_deref();

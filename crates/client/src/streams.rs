@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::{Code, Status, Streaming};
 
 use crate::attempts::{ATTEMPT_MIN, Attempts, Next};
-use crate::call::{Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
 use crate::client::Client;
 use crate::error::{Error, error_of_info, error_of_status};
 use crate::map::Range;
@@ -22,6 +22,8 @@ use crate::transport::{Connection, Failure, Traffic};
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A stream that has lasted this long counts as working, even if no message has arrived yet.
 const PROVEN_AFTER: Duration = Duration::from_secs(1);
+/// Pause before a stream whose token has expired is opened again.
+const TOKEN_PAUSE: Duration = Duration::from_millis(200);
 /// The deadline that the header of a finite stream asks for; the longest that is allowed.
 const STREAM_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -112,7 +114,7 @@ impl Way {
         let asked = found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;
         let range = self.range.as_deref();
         self.attempts.limit = limit;
-        let asked = client.inner.route(asked, range, &self.attempts, Traffic::Streams).await;
+        let asked = client.inner.route(asked, range, &mut self.attempts, Traffic::Streams).await;
         self.asked = Some(asked.clone());
         (self.has_served, self.proven) = (false, None);
         let patience = self.patience_to_open(limit, client.inner.config.direct);
@@ -133,7 +135,7 @@ impl Way {
         other.limit = limit;
         let range = self.range.as_deref();
         let found = client.inner.choose(range, &other).filter(|one| !Arc::ptr_eq(one, asked))?;
-        let found = client.inner.route(found, range, &other, Traffic::Streams).await;
+        let found = client.inner.route(found, range, &mut other, Traffic::Streams).await;
         (!Arc::ptr_eq(&found, asked)).then_some(found)
     }
 
@@ -175,11 +177,18 @@ impl Way {
             other => Error::Unavailable(other.to_string()),
         };
         match self.attempts.judge(&failure, self.range.as_deref(), &asked) {
+            // The token of an open stream has expired, and the client may have a newer one.
+            Next::End(Ended { error: error @ Error::Unauthenticated(_), .. })
+                if self.proven.is_some() =>
+            {
+                self.rests = Deadline::after(client.inner.jitter(TOKEN_PAUSE));
+                Break::Mendable(error)
+            }
             Next::End(ended) => Break::Final(ended.error),
             Next::Again(pause) => {
                 // A node without room for the stream need not be the only one that can serve it.
                 if matches!(error, Error::Overloaded { .. }) && !works {
-                    self.attempts.avoid(&asked);
+                    self.attempts.leave(&asked);
                 }
                 self.rests = Deadline::after(client.inner.jitter(pause));
                 Break::Mendable(error)

@@ -11,9 +11,17 @@ use holdfast_runtime::sleep;
 use tokio::sync::watch;
 
 use crate::client::Client;
+use crate::error::Error;
 
+/// A lock or lease is renewed after this fraction of its remaining time.
+pub(crate) const BEATS_PER_TTL: u32 = 3;
 /// Longest interval between two readings of the clock.
 const LOOK: Duration = Duration::from_secs(1);
+
+/// Returns the reason for the loss of a tenure whose time has passed.
+pub(crate) fn not_renewed() -> Error {
+    Error::Unavailable("no renewal succeeded within the TTL".to_owned())
+}
 
 /// A period that is renewed in the background until this value is dropped.
 #[derive(Debug)]
@@ -94,6 +102,18 @@ impl Renewed {
     /// Returns the remaining time.
     pub(crate) fn left(&self) -> Duration {
         self.ends().saturating_sub(self.clock.monotonic())
+    }
+
+    /// Returns the pause after a renewal that failed with `error`, which is `usual` unless the next
+    /// one would fail too. Returns `error` if the tenure is lost.
+    pub(crate) fn pause_after(&self, error: Error, usual: Duration) -> Result<Duration, Error> {
+        let left = self.left();
+        match error {
+            // The application may replace the token in time.
+            Error::Unauthenticated(_) => Ok((left / BEATS_PER_TTL).max(usual).min(left)),
+            _ if error.is_callers() => Err(error),
+            _ => Ok(usual.min(left)),
+        }
     }
 
     /// Waits for `pause`, counting the time for which the machine sleeps.

@@ -13,13 +13,14 @@ use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::guard::Guard;
 use crate::operation::{Compare, Operation, Relation};
 use crate::pauses::Pauses;
 use crate::txn::Txn;
 use crate::types::{Entry, ReadLevel};
 
 /// The pauses after conflicts.
-const PAUSES: Pauses = Pauses::new(Duration::from_millis(2), Duration::from_millis(250));
+pub(crate) const PAUSES: Pauses = Pauses::new(Duration::from_millis(2), Duration::from_millis(250));
 const CONFLICT: &str = "a key that the transaction read was changed concurrently";
 
 impl Client {
@@ -66,6 +67,7 @@ impl Client {
                     return Ok(value);
                 }
             }
+            tracing::debug!("repeating a transaction after a conflict");
             if !pauses.wait_within(limit.deadline, &self.inner.environment).await {
                 let last = CONFLICT.to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last }.into());
@@ -109,6 +111,33 @@ impl Transaction {
         self.state.lock().writes.insert(key.into(), Write::Put(value.into()));
     }
 
+    /// Sets `key` to `value`, and keeps its TTL or lease. If the key does not exist, the
+    /// transaction fails with [`Error::FailedPrecondition`]. Requires cluster version 6.
+    pub fn put_keeping_expiry(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+        let (key, value) = (key.into(), value.into());
+        let mut state = self.state.lock();
+        let write = match state.writes.get(&key) {
+            Some(Write::Put(_)) => Write::Put(value),
+            // The increment has created the key.
+            Some(Write::Increment { .. }) if state.reads.get(&key) == Some(&None) => {
+                Write::Put(value)
+            }
+            Some(Write::Delete) => {
+                state.missing = Some(key);
+                return;
+            }
+            None | Some(Write::Keep(_) | Write::Increment { .. }) => Write::Keep(value),
+        };
+        state.writes.insert(key, write);
+    }
+
+    /// Requires that a grant of a lock, a leadership or a permit still holds at the commit.
+    /// Otherwise the transaction fails with [`Error::LockNotHeld`], and the closure does not run
+    /// again. A transaction has one [`Guard`], so this replaces an earlier one.
+    pub fn guard(&mut self, guard: impl Into<Guard>) {
+        self.state.lock().guard = Some(guard.into());
+    }
+
     /// Deletes `key`.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         self.state.lock().writes.insert(key.into(), Write::Delete);
@@ -135,6 +164,7 @@ impl Transaction {
             Some(Write::Increment { delta, .. }) => {
                 Write::Increment { delta: add(Some(*delta))?, sum }
             }
+            Some(Write::Keep(_)) => Write::Keep(sum.to_string().into()),
             Some(Write::Put(_) | Write::Delete) => Write::Put(sum.to_string().into()),
         };
         writes.insert(key, write);
@@ -163,6 +193,9 @@ impl Transaction {
 struct State {
     reads: BTreeMap<Bytes, Option<Entry>>,
     writes: BTreeMap<Bytes, Write>,
+    guard: Option<Guard>,
+    /// A key whose expiry was to be kept after the closure had deleted it.
+    missing: Option<Bytes>,
     has_conflict: bool,
 }
 
@@ -170,8 +203,13 @@ struct State {
 #[derive(Debug)]
 enum Write {
     Put(Bytes),
+    /// A put that keeps the expiry.
+    Keep(Bytes),
     Delete,
-    Increment { delta: i64, sum: i64 },
+    Increment {
+        delta: i64,
+        sum: i64,
+    },
 }
 
 impl State {
@@ -184,7 +222,7 @@ impl State {
 
     fn value(&self, key: &Bytes) -> Option<Bytes> {
         match self.writes.get(key) {
-            Some(Write::Put(value)) => Some(value.clone()),
+            Some(Write::Put(value) | Write::Keep(value)) => Some(value.clone()),
             Some(Write::Delete) => None,
             Some(Write::Increment { sum, .. }) => Some(sum.to_string().into()),
             None => Some(self.reads.get(key)?.as_ref()?.value.clone()),
@@ -202,13 +240,22 @@ impl State {
 
     /// Applies the writes; returns `false` after a conflict.
     async fn commit(self, client: &Client) -> Result<bool, Error> {
-        if self.writes.is_empty() {
+        if let Some(key) = &self.missing {
+            let key = key.escape_ascii();
+            let text = format!("cannot keep the expiry of \"{key}\" after deleting it");
+            return Err(Error::FailedPrecondition(text));
+        }
+        if self.writes.is_empty() && self.guard.is_none() {
             return Ok(true);
         }
         let mut txn = self.compares().into_iter().fold(client.txn(), Txn::when);
+        if let Some(guard) = self.guard {
+            txn = txn.guard(guard);
+        }
         for (key, write) in self.writes {
             txn = txn.then(match write {
                 Write::Put(value) => Operation::put(key, value),
+                Write::Keep(value) => Operation::put(key, value).keep_expiry(),
                 Write::Delete => Operation::delete(key),
                 Write::Increment { delta, .. } => Operation::increment(key, delta),
             });

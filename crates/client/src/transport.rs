@@ -31,10 +31,10 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
 use crate::environment::Environment;
-use crate::error::Error;
 use crate::home::{self, Home};
 use crate::method::CLUSTER_MAP;
 use crate::reachability::{Reachability, Urgency};
+use crate::token::Token;
 
 /// Flow-control window of one answer or stream: the unread data it may have in flight.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -57,6 +57,8 @@ const SLEPT_MAX: Duration = Duration::from_secs(30);
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// After a failed connect, calls fail at once for this long instead of connecting again.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+/// A connection is not replaced in search of a better node before it is this old.
+const REDIAL_AGE_MIN: Duration = Duration::from_millis(250);
 /// Steps of a probe, each within the connect timeout: connecting, and two requests.
 const PROBE_STEPS: u32 = 3;
 /// A node that failed is avoided for this long if another one can serve.
@@ -113,53 +115,6 @@ impl http_body::Body for Body {
 
 type Sender = http2::SendRequest<Body>;
 
-/// The token that a client sends with every request, if any; shared by all its connections.
-#[derive(Clone, Default)]
-pub(crate) struct Token(Arc<ArcSwapOption<HeaderValue>>);
-
-impl Token {
-    /// Sends `token` from the next request on; an empty one removes it.
-    pub(crate) fn set(&self, token: &str) -> Result<(), Error> {
-        // A token that was read from a file usually ends in a newline.
-        let token = holdfast_model::setting::unquoted(token);
-        let shown = match token.is_empty() {
-            true => None,
-            false => {
-                let value = HeaderValue::from_str(token);
-                // The token is a secret, so the error does not repeat it.
-                let text = "token contains invalid characters; it must be one line of text";
-                let mut value = value.map_err(|_| Error::Invalid(text.to_owned()))?;
-                value.set_sensitive(true);
-                Some(Arc::new(value))
-            }
-        };
-        self.0.store(shown);
-        Ok(())
-    }
-
-    /// Sends what `other` sends now, from the next request on.
-    pub(crate) fn copy_from(&self, other: &Self) {
-        self.0.store(other.0.load_full());
-    }
-
-    fn is_set(&self) -> bool {
-        self.0.load().is_some()
-    }
-
-    fn show(&self, headers: &mut http::HeaderMap) {
-        if let Some(token) = self.0.load().as_deref() {
-            headers.insert(header::AUTHORIZATION, token.clone());
-        }
-    }
-}
-
-// A token in a log could be used by anyone who reads it.
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Token(…)")
-    }
-}
-
 /// An open connection and the time it was made.
 struct Open {
     sender: Sender,
@@ -191,13 +146,25 @@ impl Open {
 struct Line {
     window_bytes: u32,
     open: ArcSwapOption<Open>,
+    /// The number of connections that were given up in search of a better node.
+    redials: AtomicU64,
     /// Held while connecting; contains the time and the reason of the last failed connect.
     connecting: Mutex<Option<(Duration, String)>>,
 }
 
 impl Line {
     fn new(window_bytes: u32) -> Self {
-        Self { window_bytes, open: ArcSwapOption::empty(), connecting: Mutex::new(None) }
+        let (open, redials) = (ArcSwapOption::empty(), AtomicU64::new(0));
+        Self { window_bytes, open, redials, connecting: Mutex::new(None) }
+    }
+
+    /// Gives up `open` unless it has been replaced, and returns whether it did. Requests in flight
+    /// keep it.
+    fn give_up(&self, open: &Arc<Open>) -> bool {
+        let before = self.open.compare_and_swap(open, None);
+        let is_current = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, open));
+        self.redials.fetch_add(u64::from(is_current), Ordering::Relaxed);
+        is_current
     }
 
     /// Returns the connection if it is usable, and verified if that `is_required`.
@@ -213,6 +180,13 @@ impl Line {
 pub(crate) enum Traffic {
     Calls,
     Streams,
+}
+
+/// The HTTP/2 connection that an attempt uses, which it may have to open first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Dial {
+    traffic: Traffic,
+    redials: u64,
 }
 
 /// The connections to one node.
@@ -232,6 +206,8 @@ pub(crate) struct Connection {
     foreign_until_ms: AtomicU64,
     /// Whether the user has given this address, which is then used without a probe.
     is_endpoint: AtomicBool,
+    /// Whether exactly one node advertises this address, so that it is not a load balancer's.
+    is_of_one_node: AtomicBool,
     pub(crate) reachability: Reachability,
 }
 
@@ -261,6 +237,7 @@ impl Connection {
             suspect_until_ms: AtomicU64::new(0),
             foreign_until_ms: AtomicU64::new(0),
             is_endpoint: AtomicBool::new(false),
+            is_of_one_node: AtomicBool::new(false),
             reachability: Reachability::default(),
         })
     }
@@ -276,6 +253,15 @@ impl Connection {
 
     pub(crate) fn is_endpoint(&self) -> bool {
         self.is_endpoint.load(Ordering::Relaxed)
+    }
+
+    /// Records how many nodes advertise this address.
+    pub(crate) fn set_advertisers(&self, count: usize) {
+        self.is_of_one_node.store(count == 1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_of_one_node(&self) -> bool {
+        self.is_of_one_node.load(Ordering::Relaxed)
     }
 
     /// Whether the address is only advertised, and not known to work.
@@ -302,17 +288,21 @@ impl Connection {
         });
     }
 
-    async fn reaches_cluster(&self, traffic: Traffic) -> bool {
-        let line = match traffic {
+    fn line(&self, traffic: Traffic) -> &Line {
+        match traffic {
             Traffic::Calls => &self.calls,
             Traffic::Streams => &self.streams,
-        };
+        }
+    }
+
+    async fn reaches_cluster(&self, traffic: Traffic) -> bool {
+        let line = self.line(traffic);
         let verified = async {
             self.connect(line, false).await?;
             let open =
                 line.open.load_full().ok_or_else(|| "the connection was closed".to_owned())?;
             // A connection that was accepted and never served would stay open forever.
-            self.verify(&open).await.inspect_err(|_| line.open.store(None))?;
+            self.verify(&open).await.inspect_err(|_| _ = line.give_up(&open))?;
             Ok::<_, String>(open.is_verified.load(Ordering::Relaxed))
         };
         verified.await.unwrap_or_else(|why| {
@@ -321,14 +311,28 @@ impl Connection {
         })
     }
 
-    /// Makes the next request open a new connection, unless the current one is younger than
-    /// `age_min`. Requests in flight keep theirs.
-    pub(crate) fn reconnect(&self, age_min: Duration) {
-        let now = self.environment.clock.monotonic();
-        for line in [&self.calls, &self.streams] {
-            if line.open.load().as_ref().is_some_and(|open| open.made + age_min <= now) {
-                line.open.store(None);
-            }
+    /// Makes the next request open a new connection. Requests in flight keep theirs.
+    pub(crate) fn reconnect(&self) {
+        self.calls.open.store(None);
+        self.streams.open.store(None);
+    }
+
+    /// Identifies the connection that an attempt uses if it begins now.
+    pub(crate) fn dial(&self, traffic: Traffic) -> Dial {
+        Dial { traffic, redials: self.line(traffic).redials.load(Ordering::Relaxed) }
+    }
+
+    /// Gives up the connection `failed`, if a load balancer may lead a new one to a better node.
+    /// Its other requests fail later, and must not cost the client that new connection.
+    pub(crate) fn redial(&self, failed: Dial) {
+        let line = self.line(failed.traffic);
+        if !self.is_of_one_node()
+            && line.redials.load(Ordering::Relaxed) == failed.redials
+            && let Some(open) = line.open.load_full()
+            && open.made + REDIAL_AGE_MIN <= self.environment.clock.monotonic()
+            && line.give_up(&open)
+        {
+            tracing::info!(address = self.address, "connecting again, to reach another node");
         }
     }
 
@@ -357,8 +361,7 @@ impl Connection {
         let until = self.environment.clock.monotonic() + FOREIGN_PERIOD;
         let before = self.foreign_until_ms.swap(millis(until), Ordering::Relaxed);
         self.reachability.doubt();
-        self.calls.open.store(None);
-        self.streams.open.store(None);
+        self.reconnect();
         let text = format!("{}: {}", self.address, cluster_id::mismatch(found, wanted));
         if before == 0 {
             tracing::warn!("{text}");
@@ -431,7 +434,8 @@ impl Connection {
         // A map says itself which cluster it is of, but a token must not reach another one.
         let verifies = path != CLUSTER_MAP.path || self.token.is_set();
         let sender = self.sender(&self.calls, verifies).await?;
-        let answer = self.send(sender, self.request(path, request(), patience)).await;
+        let token = self.token.header().map_err(Failure::NotSent)?;
+        let answer = self.send(sender, self.request(path, request(), token, patience)).await;
         // A proxy may send each request of one connection to another node.
         if let Err(Failure::Status(status)) = &answer
             && let Some(found) = cluster_id::of_refusal(status)
@@ -445,6 +449,7 @@ impl Connection {
         &self,
         path: &'static str,
         message: Bytes,
+        token: Option<HeaderValue>,
         patience: Duration,
     ) -> http::Request<Body> {
         let mut http = http::Request::new(Body::Once(Some(message)));
@@ -455,7 +460,7 @@ impl Connection {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("grpc-timeout", grpc_timeout(told(patience)));
-        self.token.show(headers);
+        headers.extend(token.map(|token| (header::AUTHORIZATION, token)));
         self.home.name_in(headers);
         http
     }
@@ -483,7 +488,8 @@ impl Connection {
 
     async fn grpc_over(&self, line: &Line) -> Result<tonic::client::Grpc<StreamService>, Failure> {
         let sender = self.sender(line, true).await?;
-        let service = StreamService { sender, token: self.token.clone(), home: self.home.clone() };
+        let token = self.token.header().map_err(Failure::NotSent)?;
+        let service = StreamService { sender, token, home: self.home.clone() };
         let grpc = tonic::client::Grpc::with_origin(service, self.uri(None));
         Ok(grpc.max_decoding_message_size(STREAM_MESSAGE_BYTES_MAX))
     }
@@ -574,11 +580,9 @@ impl Connection {
         open: &Open,
         with_token: bool,
     ) -> Result<Option<ClusterId>, Failure> {
-        let mut question = self.request(CLUSTER_MAP.path, frame(&()), self.connect_timeout);
+        let token = if with_token { self.token.header().map_err(Failure::NotSent)? } else { None };
+        let mut question = self.request(CLUSTER_MAP.path, frame(&()), token, self.connect_timeout);
         home::ask_in(question.headers_mut());
-        if !with_token {
-            question.headers_mut().remove(header::AUTHORIZATION);
-        }
         let answer = timeout(self.connect_timeout, self.send(open.sender.clone(), question)).await;
         home::cluster_in(answer.unwrap_or(Err(Failure::TimedOut)))
     }
@@ -745,7 +749,7 @@ fn malformed(what: &str) -> Failure {
 #[derive(Clone)]
 pub(crate) struct StreamService {
     sender: Sender,
-    token: Token,
+    token: Option<HeaderValue>,
     home: Home,
 }
 
@@ -765,7 +769,8 @@ impl tower::Service<http::Request<tonic::body::Body>> for StreamService {
     }
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
-        self.token.show(request.headers_mut());
+        let token = self.token.clone().map(|token| (header::AUTHORIZATION, token));
+        request.headers_mut().extend(token);
         self.home.name_in(request.headers_mut());
         let response = self.sender.send_request(request.map(Body::Stream));
         Box::pin(async move { Ok(response.await?) })

@@ -7,10 +7,11 @@ use holdfast_wire::v1::txn_operation::Operation as Step;
 use crate::call::{Kind, Plan, Prefer, Target};
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
+use crate::guard::Guard;
 use crate::method;
 use crate::mutate::Tagged;
-use crate::operation::{Compare, Operation, key_of};
-use crate::options::{awaitable, with_deadline};
+use crate::operation::{Compare, Operation, check_expiry, key_of};
+use crate::options::{awaitable, with_deadline, with_guard};
 use crate::types::{Entry, Origin, ReadPoint};
 
 impl Client {
@@ -36,7 +37,7 @@ impl Client {
     /// # }
     /// ```
     pub fn txn(&self) -> Txn {
-        Txn { client: self.clone(), request: v1::TxnRequest::default() }
+        Txn { client: self.clone(), request: v1::TxnRequest::default(), guard: None }
     }
 }
 
@@ -46,6 +47,7 @@ impl Client {
 pub struct Txn {
     client: Client,
     request: v1::TxnRequest,
+    guard: Option<Guard>,
 }
 
 /// The result of one operation of a transaction.
@@ -71,7 +73,8 @@ pub struct TxnAnswer {
     /// The revision of the change, or 0 if nothing changed. If several ranges changed, the lowest
     /// of their revisions; use [`TxnDetails::revisions`] in a later condition.
     pub revision: Revision,
-    /// The node that responded, and the point at which the range of the first key ran it.
+    /// The node that responded, and the point at which the range of the guard, or else of the first
+    /// key, ran it.
     pub origin: Origin,
 }
 
@@ -90,6 +93,7 @@ pub struct TxnDetails {
 
 impl Txn {
     with_deadline!();
+    with_guard!();
 
     /// Adds a condition. The `then` branch runs only if all conditions hold.
     pub fn when(mut self, compare: Compare) -> Self {
@@ -113,6 +117,7 @@ impl Txn {
     ///
     /// # Errors
     /// * [`Error::Invalid`] if a key is written twice, or there is no key.
+    /// * [`Error::LockNotHeld`] if its guard does not hold. Neither branch has run.
     /// * [`Error::Unknown`] if the transaction may have been applied. After any other error, it was
     ///   not applied and never will be.
     pub async fn send(self) -> Result<TxnAnswer, Error> {
@@ -164,6 +169,14 @@ impl Txn {
     /// Completes the request, and returns the position of its home range.
     fn address(&mut self) -> Result<u64, Error> {
         check_deadline(self.client.deadline)?;
+        for step in self.request.success.iter().chain(&self.request.failure) {
+            if let Some(Step::Put(put)) = &step.operation {
+                check_expiry(put.keep_expiry, put.ttl_ms, put.lease_id)?;
+            }
+        }
+        if let Some(guard) = self.guard.take() {
+            self.request.compares.insert(0, guard.into_compare());
+        }
         self.request.keyspace = self.client.wire_keyspace();
         self.request.direct = self.client.inner.config.direct;
         let home = first_key(&self.request).map(|key| position(key));
@@ -207,7 +220,10 @@ fn answer_of(response: v1::TxnResponse) -> TxnAnswer {
 /// Returns the key by which nodes choose the home range of a transaction, which has its session.
 /// The start of an interval counts only if there is no single key.
 fn first_key(request: &v1::TxnRequest) -> Option<&bytes::Bytes> {
-    let compared = request.compares.first().map(|compare| &compare.key);
+    let compared = request.compares.first().map(|compare| match &compare.target {
+        Some(v1::compare::Target::Guard(guard)) => &guard.name,
+        _ => &compare.key,
+    });
     let steps = request.success.iter().chain(&request.failure);
     let operations = steps.filter_map(|step| step.operation.as_ref());
     let is_interval = |step: &&Step| match step {

@@ -3,6 +3,7 @@
 //! A watch keeps the resume token of everything it has returned. If its stream breaks, another node
 //! continues from that token, so no event is missed or returned twice.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,7 +59,7 @@ impl Client {
     fn watch_with(&self, key: Bytes, prefix: bool) -> WatchBuilder {
         let (watch_id, parts) = (WATCH_ID, true);
         let create = v1::WatchCreate { watch_id, key, prefix, parts, ..Default::default() };
-        WatchBuilder { client: self.clone(), create, progress: false }
+        WatchBuilder { client: self.clone(), create, progress: false, grouped: false }
     }
 }
 
@@ -69,6 +70,7 @@ pub struct WatchBuilder {
     client: Client,
     create: v1::WatchCreate,
     progress: bool,
+    grouped: bool,
 }
 
 impl WatchBuilder {
@@ -125,6 +127,16 @@ impl WatchBuilder {
         self
     }
 
+    /// Makes each batch contain exactly one revision of one range: the changes that one write or
+    /// transaction made there. By default, a batch can contain several revisions.
+    ///
+    /// A batch's resume token never skips a change, but resuming from it can repeat the batch and
+    /// those that arrived with it.
+    pub fn grouped(mut self) -> Self {
+        self.grouped = true;
+        self
+    }
+
     /// Returns whether this watch starts at one revision although it can cover several ranges, now
     /// or after a split. See [`WatchBuilder::from_revision`].
     pub fn may_skip_changes(&self) -> bool {
@@ -155,7 +167,7 @@ impl WatchBuilder {
                  changes; resume from the watch token of a scan"
             );
         }
-        let Self { client, mut create, progress } = self;
+        let Self { client, mut create, progress, grouped } = self;
         create.keyspace = client.wire_keyspace();
         create.direct = client.inner.config.direct;
         let limit = client.limit();
@@ -164,6 +176,8 @@ impl WatchBuilder {
             client,
             create,
             progress,
+            grouped,
+            groups: Groups::default(),
             opening: None,
             messages: None,
             parts: Parts::default(),
@@ -225,6 +239,8 @@ pub struct Watch {
     client: Client,
     create: v1::WatchCreate,
     progress: bool,
+    grouped: bool,
+    groups: Groups,
     /// The attempt to open a stream that is under way. It also returns what becomes of `way`.
     opening: Option<Begun<(Way, Result<Opened, Break>)>>,
     messages: Option<Messages>,
@@ -244,6 +260,35 @@ struct Messages {
 
 /// An open stream, and the answer that confirms the watch.
 type Opened = (Messages, v1::WatchResponse);
+
+/// The revisions of one message that a grouped watch has not returned yet.
+#[derive(Debug, Default)]
+struct Groups {
+    batches: VecDeque<WatchBatch>,
+    /// The resume token from before the message. Its own covers all of its revisions.
+    token_before: Bytes,
+}
+
+impl Groups {
+    fn of(whole: WatchBatch, token_before: Bytes) -> Self {
+        let mut batches = VecDeque::<WatchBatch>::new();
+        for event in whole.events {
+            let revision = event.entry.revision;
+            match batches.back_mut() {
+                Some(last) if last.revision == revision => last.events.push(event),
+                _ => {
+                    let (range, resume_token) = (whole.range, token_before.clone());
+                    let events = vec![event];
+                    batches.push_back(WatchBatch { range, revision, events, resume_token });
+                }
+            }
+        }
+        if let Some(last) = batches.back_mut() {
+            last.resume_token = whole.resume_token;
+        }
+        Self { batches, token_before }
+    }
+}
 
 /// Events of a revision whose last part has not arrived yet.
 #[derive(Debug, Default)]
@@ -279,14 +324,20 @@ impl Watch {
     /// * Other errors if the request is rejected.
     pub async fn next(&mut self) -> Result<WatchBatch, Error> {
         loop {
+            if let Some(batch) = self.groups.batches.pop_front() {
+                return Ok(batch);
+            }
             if self.is_done {
                 return Err(Error::StreamLost("the watch has stopped".to_owned()));
             }
             match self.step().await {
                 Ok(Some(batch)) => return Ok(batch),
                 Ok(None) => {}
-                Err(Break::Mendable(_)) if !self.client.inner.config.direct => {
-                    self.messages = None;
+                Err(Break::Mendable(reason)) if !self.client.inner.config.direct => {
+                    match self.messages.take() {
+                        Some(_) => tracing::info!(%reason, "resuming a watch"),
+                        None => tracing::debug!(%reason, "an attempt to resume a watch failed"),
+                    }
                 }
                 Err(end) => {
                     self.is_done = true;
@@ -300,7 +351,10 @@ impl Watch {
     /// Returns a token that resumes the watch after all batches returned so far. It is empty if the
     /// server has not sent one yet.
     pub fn resume_token(&self) -> &Bytes {
-        &self.create.resume_token
+        match self.groups.batches.is_empty() {
+            true => &self.create.resume_token,
+            false => &self.groups.token_before,
+        }
     }
 
     /// Converts the watch into a stream of batches, which finishes after the first error.
@@ -384,6 +438,7 @@ impl Watch {
             message.events = std::mem::take(&mut self.parts).events;
             message.events.extend(last);
         }
+        let token_before = self.create.resume_token.clone();
         if !message.resume_token.is_empty() {
             self.create.resume_token = message.resume_token.clone();
         }
@@ -395,12 +450,17 @@ impl Watch {
         }
         let events: Result<Vec<Event>, Break> = message.events.into_iter().map(event_of).collect();
         let header = message.header.unwrap_or_default();
-        Ok(Some(WatchBatch {
+        let batch = WatchBatch {
             range: RangeId(header.range_id),
             revision: Revision(header.revision),
             events: events?,
             resume_token: message.resume_token,
-        }))
+        };
+        if !self.grouped || batch.events.is_empty() {
+            return Ok(Some(batch));
+        }
+        self.groups = Groups::of(batch, token_before);
+        Ok(None)
     }
 
     /// Makes a break final if there is no revision or token to resume from: a new stream

@@ -8,8 +8,10 @@ use holdfast_wire::v1;
 
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
+use crate::guard::{Guard, home_and_condition};
 use crate::method;
-use crate::options::{awaitable, with_condition, with_deadline};
+use crate::operation::{KEPT_TTL_MS, Operation, check_expiry};
+use crate::options::{awaitable, with_condition, with_deadline, with_guard};
 use crate::types::{Condition, Entry, Origin};
 
 impl Client {
@@ -34,7 +36,9 @@ impl Client {
             value: value.into(),
             ttl: None,
             lease: LeaseId(0),
+            keep_expiry: false,
             condition: None,
+            guard: None,
             return_previous: false,
         }
     }
@@ -73,7 +77,7 @@ impl Client {
     pub fn delete(&self, key: impl Into<Bytes>) -> Delete {
         let key = key.into();
         let client = self.clone();
-        Delete { client, key, condition: None, return_previous: false }
+        Delete { client, key, condition: None, guard: None, return_previous: false }
     }
 
     /// Atomically adds `delta` to the decimal integer stored at `key`. A missing key counts as 0.
@@ -86,7 +90,7 @@ impl Client {
     /// # }
     /// ```
     pub fn increment(&self, key: impl Into<Bytes>, delta: i64) -> Increment {
-        Increment { client: self.clone(), key: key.into(), delta, ttl: None }
+        Increment { client: self.clone(), key: key.into(), delta, ttl: None, guard: None }
     }
 }
 
@@ -99,7 +103,9 @@ pub struct Put {
     value: Bytes,
     ttl: Option<Duration>,
     lease: LeaseId,
+    keep_expiry: bool,
     condition: Option<Condition>,
+    guard: Option<Guard>,
     return_previous: bool,
 }
 
@@ -126,6 +132,7 @@ pub struct PutAnswer {
 impl Put {
     with_deadline!();
     with_condition!();
+    with_guard!();
 
     /// Makes the key expire after `ttl`, which must be between 1 s and ten years.
     pub fn ttl(mut self, ttl: Duration) -> Self {
@@ -137,6 +144,14 @@ impl Put {
     /// Cannot be combined with a TTL.
     pub fn lease(mut self, lease: LeaseId) -> Self {
         self.lease = lease;
+        self
+    }
+
+    /// Keeps the TTL or lease of the key, which a put otherwise removes. If the key does not exist,
+    /// the put is not applied. Cannot be combined with a TTL or a lease, and requires cluster
+    /// version 6.
+    pub fn keep_expiry(mut self) -> Self {
+        self.keep_expiry = true;
         self
     }
 
@@ -153,18 +168,21 @@ impl Put {
     /// written and never will be.
     pub async fn send(self) -> Result<PutAnswer, Error> {
         check_deadline(self.client.deadline)?;
-        let Self { client, key, value, ttl, lease, condition, return_previous } = self;
-        let place = position(&key);
+        let Self { client, key, value, ttl, lease, keep_expiry, return_previous, .. } = self;
+        let ttl_ms = ttl.map(millis).or(KEPT_TTL_MS.filter(|_| keep_expiry));
+        check_expiry(keep_expiry, ttl_ms, lease.0)?;
+        let (place, condition) = home_and_condition(&key, self.guard, self.condition);
         let request = v1::PutRequest {
             keyspace: client.wire_keyspace(),
             key,
             value,
-            ttl_ms: ttl.map(millis),
+            ttl_ms,
             lease_id: lease.0,
-            condition: condition.map(Into::into),
+            condition,
             return_previous,
             session: None,
             direct: client.inner.config.direct,
+            keep_expiry,
         };
         let limit = client.limit();
         let answer = client.mutate(&method::PUT, request, place, limit).await?;
@@ -189,6 +207,7 @@ pub struct Delete {
     client: Client,
     key: Bytes,
     condition: Option<Condition>,
+    guard: Option<Guard>,
     return_previous: bool,
 }
 
@@ -211,6 +230,7 @@ pub struct DeleteAnswer {
 impl Delete {
     with_deadline!();
     with_condition!();
+    with_guard!();
 
     /// Includes the deleted entry in the response.
     pub fn return_previous(mut self) -> Self {
@@ -225,12 +245,12 @@ impl Delete {
     /// deleted and never will be.
     pub async fn send(self) -> Result<DeleteAnswer, Error> {
         check_deadline(self.client.deadline)?;
-        let Self { client, key, condition, return_previous } = self;
-        let place = position(&key);
+        let Self { client, key, condition, guard, return_previous } = self;
+        let (place, condition) = home_and_condition(&key, guard, condition);
         let request = v1::DeleteRequest {
             keyspace: client.wire_keyspace(),
             key,
-            condition: condition.map(Into::into),
+            condition,
             return_previous,
             session: None,
             direct: client.inner.config.direct,
@@ -258,6 +278,7 @@ pub struct Increment {
     key: Bytes,
     delta: i64,
     ttl: Option<Duration>,
+    guard: Option<Guard>,
 }
 
 /// The response to an increment.
@@ -273,8 +294,10 @@ pub struct IncrementAnswer {
 
 impl Increment {
     with_deadline!();
+    with_guard!();
 
-    /// Makes the key expire after `ttl`, which must be between 1 s and ten years.
+    /// Makes the key expire after `ttl`, which must be between 1 s and ten years. Cannot be
+    /// combined with a guard.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -286,9 +309,12 @@ impl Increment {
     /// * [`Error::NotANumber`] if the value is not an integer, or the sum would overflow 64 bits.
     /// * [`Error::Unknown`] if the increment may have been applied (at most once). After any other
     ///   error, it was not applied and never will be.
-    pub async fn send(self) -> Result<IncrementAnswer, Error> {
+    pub async fn send(mut self) -> Result<IncrementAnswer, Error> {
         check_deadline(self.client.deadline)?;
-        let Self { client, key, delta, ttl } = self;
+        if let Some(guard) = self.guard.take() {
+            return Box::pin(self.in_transaction(guard)).await;
+        }
+        let Self { client, key, delta, ttl, .. } = self;
         let place = position(&key);
         let request = v1::IncrementRequest {
             keyspace: client.wire_keyspace(),
@@ -305,6 +331,24 @@ impl Increment {
             revision: Revision(answer.revision),
             origin: Origin::from(answer.header.as_ref()),
         })
+    }
+
+    /// Sends the increment as a transaction, because its own request has no guard.
+    async fn in_transaction(self, guard: Guard) -> Result<IncrementAnswer, Error> {
+        if self.ttl.is_some() {
+            let text = "a guarded increment cannot set a TTL; it keeps the expiry of the key";
+            return Err(Error::Invalid(text.to_owned()));
+        }
+        let txn = self.client.txn().guard(guard).then(Operation::increment(self.key, self.delta));
+        let ran = txn.execute().await?;
+        let [result] = ran.results.as_slice() else {
+            return Err(Error::Malformed(format!("{} results for one key", ran.results.len())));
+        };
+        // The header is of the guard's range, but later reads need the point of the key's.
+        let origin = Origin::from(ran.header.as_ref());
+        let changed = ran.points.iter().find(|at| !ran.unchanged_range_ids.contains(&at.range_id));
+        let origin = Origin { point: changed.map_or(origin.point, Into::into), ..origin };
+        Ok(IncrementAnswer { value: result.value, revision: Revision(ran.revision), origin })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The options of a client, and its construction from them.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::endpoint::{parse_endpoint, wants_encryption};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::map::{MapCache, Pool};
+use crate::token::TokenFunction;
 use crate::types::{FollowerChoice, ReadLevel};
 
 /// Time limit of connecting, unless the builder sets another.
@@ -34,13 +36,17 @@ pub struct ClientBuilder {
     environment: Environment,
 }
 
-/// Text that is never printed.
-#[derive(Clone, Default)]
-struct Secret(String);
+/// A token, which is never printed.
+#[derive(Clone)]
+enum Secret {
+    Text(String),
+    Function(TokenFunction),
+}
 
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_empty() { "None" } else { "Some(…)" })
+        let is_none = matches!(self, Self::Text(text) if text.is_empty());
+        f.write_str(if is_none { "None" } else { "Some(…)" })
     }
 }
 
@@ -86,7 +92,7 @@ impl Client {
             sessions: true,
             direct: false,
             follower_choice: FollowerChoice::RoundRobin,
-            token: Secret::default(),
+            token: Secret::Text(String::new()),
             tls: Files::default(),
             environment: Environment::default(),
         }
@@ -162,7 +168,26 @@ impl ClientBuilder {
     /// etcd's `Authenticate`.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Secret(token.into());
+        self.token = Secret::Text(token.into());
+        self
+    }
+
+    /// Sets a function that returns the current API key or token, instead of a fixed one.
+    ///
+    /// The function is called for every attempt of a request, so it must return quickly. All its
+    /// tokens must belong to the same user. If it fails or returns an empty token, nothing is sent,
+    /// and the request is retried until its deadline.
+    ///
+    /// ```no_run
+    /// let builder = holdfast_client::Client::builder(["10.0.0.1:7401"])
+    ///     .token_with(|| std::fs::read_to_string("/run/secrets/holdfast-token"));
+    /// ```
+    #[must_use]
+    pub fn token_with(
+        mut self,
+        function: impl Fn() -> io::Result<String> + Send + Sync + 'static,
+    ) -> Self {
+        self.token = Secret::Function(Arc::new(function));
         self
     }
 
@@ -222,7 +247,10 @@ impl ClientBuilder {
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
         self.encrypt()?;
         let pool = Pool::new(&endpoints, self.environment.clone(), self.connect_timeout);
-        pool.token.set(&self.token.0)?;
+        match self.token {
+            Secret::Text(token) => pool.token.set(&token)?,
+            Secret::Function(function) => pool.token.set_function(function),
+        }
         let config = Config {
             sessions: self.sessions && !self.direct,
             direct: self.direct,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
-use holdfast_runtime::{Tasks, spawn};
+use holdfast_runtime::{Handle, Tasks, spawn};
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
@@ -63,7 +63,7 @@ pub(crate) struct Inner {
     pub(crate) sessions: Sessions,
     tasks: Tasks,
     /// Tasks that release locks and leave queues after their guards have been dropped.
-    pub(crate) farewells: Tasks,
+    farewells: Tasks,
 }
 
 impl Drop for Inner {
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Replaces the API key or token in all clones of this client, from their next request on. An
-    /// empty string removes it.
+    /// empty string removes it. A function of [`ClientBuilder::token_with`] is no longer called.
     ///
     /// A token that a keyspace has issued expires a few minutes after its last use, or when its
     /// user's password changes.
@@ -266,6 +266,14 @@ impl Inner {
             tasks.spawn(upkeep::renew_sessions(Arc::downgrade(&inner), tasks.stop_signal()));
         }
         inner
+    }
+
+    /// Runs `task`, which gives back what a dropped value held; [`Client::close`] waits for it.
+    /// Outside a runtime nothing can be sent, and the TTL has that effect instead.
+    pub(crate) fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if Handle::try_current().is_ok() {
+            self.farewells.spawn(task);
+        }
     }
 
     /// Runs `task` until it ends or the client is dropped.

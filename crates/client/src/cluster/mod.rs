@@ -305,7 +305,7 @@ impl Cluster {
         sleep(NODE_PAUSE.min(deadline.remaining() / 4)).await;
         let mut searches = FuturesUnordered::new();
         for seed in inner.cache.pool.seeds() {
-            let tries = if inner.is_of_one_node(seed) { 1 } else { tries.min(TRIES_MAX) };
+            let tries = if seed.is_of_one_node() { 1 } else { tries.min(TRIES_MAX) };
             searches.push(async move {
                 for _ in 0..tries {
                     let path = method::CLUSTER_STATUS.path;
@@ -315,7 +315,7 @@ impl Cluster {
                     if status.node_id == id.0 {
                         return Some(NodeStatus::from(status));
                     }
-                    seed.reconnect(Duration::ZERO);
+                    seed.reconnect();
                     sleep(inner.jitter(TRY_PAUSE)).await;
                 }
                 None

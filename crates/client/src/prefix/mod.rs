@@ -16,6 +16,7 @@ use crate::attempts::as_unknown;
 use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
 use crate::client::{Client, OPENS_AT_ONCE, check_deadline, too_many_in_flight};
 use crate::error::Error;
+use crate::guard::Guard;
 use crate::map::Range;
 use crate::method;
 use crate::mutate::SESSIONS_MAX;
@@ -47,6 +48,7 @@ impl Client {
             client: self.clone(),
             prefix: prefix.into(),
             is_atomic: false,
+            guard: None,
             progress: Callback(None),
             points: Callback(None),
         }
@@ -60,6 +62,7 @@ pub struct DeletePrefix {
     client: Client,
     prefix: Bytes,
     is_atomic: bool,
+    guard: Option<Guard>,
     /// Called with the number of keys deleted so far.
     progress: Callback<u64>,
     /// Called with each revision that deleted keys.
@@ -92,6 +95,13 @@ impl DeletePrefix {
     pub fn atomic(mut self) -> Self {
         self.is_atomic = true;
         self
+    }
+
+    /// Requires that a grant of a lock, a leadership or a permit still holds; see [`Guard`]. This
+    /// also makes the delete [atomic](DeletePrefix::atomic).
+    pub fn guard(mut self, guard: impl Into<Guard>) -> Self {
+        self.guard = Some(guard.into());
+        self.atomic()
     }
 
     /// Calls `progress` with the number of keys deleted so far, after every step except the last.
@@ -160,7 +170,10 @@ impl DeletePrefix {
 
     /// Deletes all keys in one step.
     async fn in_transaction(&self) -> Result<v1::DeleteResponse, Error> {
-        let txn = self.client.txn().then(Operation::delete_prefix(self.prefix.clone()));
+        let mut txn = self.client.txn().then(Operation::delete_prefix(self.prefix.clone()));
+        if let Some(guard) = &self.guard {
+            txn = txn.guard(guard);
+        }
         let v1::TxnResponse { results, mut points, unchanged_range_ids, .. } =
             txn.execute().await?;
         let deleted = results.first().map_or(0, |result| result.count);

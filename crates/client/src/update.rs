@@ -1,0 +1,112 @@
+//! Updates of one key, which run a function again after a conflict.
+
+use std::fmt;
+
+use bytes::Bytes;
+use holdfast_runtime::BoxFuture;
+
+use crate::client::{Client, check_deadline};
+use crate::error::Error;
+use crate::guard::Guard;
+use crate::options::{with_deadline, with_guard};
+use crate::transact::PAUSES;
+use crate::types::{Entry, ReadLevel};
+
+impl Client {
+    /// Atomically replaces the value of `key` with the result of `function`, and returns that.
+    ///
+    /// The function gets the current value, or `None` if the key does not exist. If the key changes
+    /// before the write, the function runs again, so it should have no other effects. The key keeps
+    /// its TTL or lease, which requires cluster version 6 if it has one.
+    ///
+    /// ```no_run
+    /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+    /// use holdfast_client::Error;
+    ///
+    /// let members = client.update("members", |old| {
+    ///     Ok::<_, Error>([&old.unwrap_or_default()[..], b"ann\n"].concat())
+    /// });
+    /// println!("{:?}", members.await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn update<'a, V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: impl Into<Bytes>,
+        mut function: impl FnMut(Option<Bytes>) -> Result<V, E> + Send + 'a,
+    ) -> Update<'a, E> {
+        let function = Box::new(move |old| function(old).map(Into::into));
+        Update { client: self.clone(), key: key.into(), guard: None, function }
+    }
+}
+
+type Function<'a, E> = Box<dyn FnMut(Option<Bytes>) -> Result<Bytes, E> + Send + 'a>;
+
+/// An update of one key, whose function can fail with `E`. Created by [`Client::update`].
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Update<'a, E> {
+    client: Client,
+    key: Bytes,
+    guard: Option<Guard>,
+    function: Function<'a, E>,
+}
+
+impl<E: From<Error>> Update<'_, E> {
+    with_deadline!();
+    with_guard!();
+
+    /// Runs the update, and returns the value that it wrote.
+    ///
+    /// # Errors
+    /// * [`Error::Unknown`] if the value may have been written; the function does not run again.
+    ///   After any other error, nothing was written.
+    /// * [`Error::Deadline`] if conflicts last until the deadline. A run that has begun by then is
+    ///   completed, and each of its requests has the full time limit.
+    /// * The error of the function.
+    pub async fn send(self) -> Result<Bytes, E> {
+        let Self { client, key, guard, mut function } = self;
+        check_deadline(client.deadline)?;
+        let limit = client.limit();
+        let mut pauses = PAUSES;
+        loop {
+            let old = client.get(key.clone()).level(ReadLevel::Linearizable).await?;
+            let new = function(old.as_ref().map(|entry| entry.value.clone()))?;
+            let mut put = client.put(key.clone(), new.clone());
+            put = match old {
+                None => put.if_absent(),
+                // Earlier servers cannot keep an expiry, and there is none to keep.
+                Some(Entry { revision, lease: None, expires_at_ms: None, .. }) => {
+                    put.if_revision(revision)
+                }
+                Some(Entry { revision, .. }) => put.if_revision(revision).keep_expiry(),
+            };
+            if let Some(guard) = &guard {
+                put = put.guard(guard);
+            }
+            if put.await?.applied {
+                return Ok(new);
+            }
+            tracing::debug!("repeating an update after a conflict");
+            if !pauses.wait_within(limit.deadline, &client.inner.environment).await {
+                let last = "the key was changed concurrently".to_owned();
+                return Err(Error::Deadline { deadline: limit.total, last }.into());
+            }
+        }
+    }
+}
+
+impl<'a, E: From<Error> + 'a> IntoFuture for Update<'a, E> {
+    type Output = Result<Bytes, E>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl<E> fmt::Debug for Update<'_, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Update");
+        fields.field("key", &self.key).field("guard", &self.guard).finish_non_exhaustive()
+    }
+}
