@@ -70,6 +70,9 @@ func (op *Op) item() (*pb.BatchWriteItem, error) {
 	if err := op.check(); err != nil {
 		return nil, err
 	}
+	if op.guard != nil {
+		return nil, invalid("a batch cannot be guarded; use Txn with CompareGuard")
+	}
 	item := &pb.BatchWriteItem{Condition: op.condition}
 	switch op.kind {
 	case opPut:

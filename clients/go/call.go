@@ -3,11 +3,11 @@ package holdfast
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	pb "holdfast.example/holdfast/holdfastpb"
@@ -25,6 +25,9 @@ const (
 	maxTravel  = 50 * time.Millisecond
 	firstPause = 4 * time.Millisecond
 	maxPause   = 200 * time.Millisecond
+	// maxRejection is how long a call tolerates that all nodes reject the TLS handshake, or belong to
+	// another cluster. It allows for new connections, with the current files and to other nodes.
+	maxRejection = 2 * time.Second
 	// never is the time limit of a call that only its context ends.
 	never = 100 * 365 * 24 * time.Hour
 )
@@ -33,18 +36,25 @@ type response interface{ GetHeader() *pb.Header }
 
 // A call is the state of one request across its attempts.
 type call struct {
-	client   *Client
-	ctx      context.Context
+	client *Client
+	ctx    context.Context
+	// life is that of the client, unless Close waits for this call.
+	life     context.Context
 	deadline time.Time
 	patience time.Duration
 	pause    time.Duration
 	// endpoint got the latest attempt, which was sent at sentAt.
 	endpoint *endpoint
 	sentAt   time.Time
-	// hasFailed says that an attempt has failed, so that the others go to the endpoints.
-	hasFailed bool
-	// handshakes counts the consecutive attempts that failed in the TLS handshake.
-	handshakes int
+	// isEndless says that the call is a wait, which only its context limits.
+	isEndless bool
+	// settles says that an attempt in flight gets settleTimeout after ctx has ended.
+	settles bool
+	// failures counts the attempts that have failed. After the first, the others go to the endpoints.
+	failures int
+	// rejections counts the consecutive rejections, of which the first was at rejectedAt.
+	rejections int
+	rejectedAt time.Time
 	// last is the most informative failure so far.
 	last *Error
 }
@@ -52,18 +62,22 @@ type call struct {
 // newCall starts a request of about size bytes.
 func (c *Client) newCall(ctx context.Context, size int) call {
 	now := time.Now()
-	limit := c.timeout
+	limit := c.config.timeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(deadline.Sub(now), maxTimeout)
 	}
 	patience := firstPatience + time.Duration(size>>20)*patiencePerMiB
-	return call{client: c, ctx: ctx, deadline: now.Add(limit), patience: patience, pause: firstPause}
+	life := c.life
+	if ctx.Value(withdrawing{}) != nil {
+		life = context.Background()
+	}
+	return call{client: c, ctx: ctx, life: life, deadline: now.Add(limit), patience: patience, pause: firstPause}
 }
 
 // newEndlessCall starts a request that is retried for as long as its context lasts.
 func (c *Client) newEndlessCall(ctx context.Context) call {
 	k := c.newCall(ctx, 0)
-	k.deadline = time.Now().Add(never)
+	k.deadline, k.isEndless = time.Now().Add(never), true
 	if deadline, ok := ctx.Deadline(); ok {
 		k.deadline = deadline
 	}
@@ -72,8 +86,8 @@ func (c *Client) newEndlessCall(ctx context.Context) call {
 
 // ended returns an error if no further attempt may be made.
 func (k *call) ended(now time.Time) *Error {
-	if k.client.life.Err() != nil {
-		return &Error{kind: ErrClosed, Message: "the client was closed"}
+	if k.life.Err() != nil {
+		return closedClient()
 	}
 	cause := k.ctx.Err()
 	// Only the wall clock shows that the machine was suspended, perhaps for longer than a session lasts.
@@ -86,7 +100,7 @@ func (k *call) ended(now time.Time) *Error {
 	e := &Error{kind: ErrUnavailable, cause: cause}
 	if k.last != nil {
 		e.Message, e.RetryAfter = k.last.Message, k.last.RetryAfter
-		if k.last.kind == ErrOverloaded || k.last.kind == ErrLockHeld {
+		if k.last.kind == ErrOverloaded || k.last.kind == ErrLockHeld || k.last.kind == ErrWrongCluster {
 			e.kind = k.last.kind
 		}
 	}
@@ -116,7 +130,8 @@ type earlier struct {
 	context.Context
 	deadline time.Time
 	// peer is filled in by gRPC once the request has a stream, which precedes sending it.
-	peer peer.Peer
+	peer    peer.Peer
+	trailer metadata.MD
 }
 
 func (e *earlier) Deadline() (time.Time, bool) { return e.deadline, !e.deadline.IsZero() }
@@ -128,18 +143,10 @@ func (k *call) attempt(method string, request any, reply response) *Error {
 		return e
 	}
 	usual := k.endpoint
-	if !k.hasFailed {
+	if k.failures == 0 {
 		k.endpoint = cmp.Or(k.client.router.route(k.client.keyspace, request), usual)
 	}
-	ctx, cancel := context.WithDeadline(k.ctx, k.sentAt.Add(limit))
-	announced := &earlier{Context: ctx}
-	if limit < never/2 {
-		announced.deadline = k.sentAt.Add(limit - min(limit/10, maxTravel))
-	}
-	err := k.endpoint.conn.Invoke(announced, method, request, reply, grpc.Peer(&announced.peer))
-	cancel()
-	if err != nil {
-		failure := fromStatus(err, k.endpoint.address, announced.peer.Addr != nil)
+	if failure := k.exchange(limit, method, request, reply); failure != nil {
 		if k.endpoint != usual && failure.dependsOnRoute() {
 			failure.transient = true
 		}
@@ -152,22 +159,68 @@ func (k *call) attempt(method string, request any, reply response) *Error {
 	return nil
 }
 
+// exchange sends the request to the chosen endpoint, and waits for the response.
+func (k *call) exchange(limit time.Duration, method string, request any, reply response) *Error {
+	ctx, deadline := k.ctx, k.sentAt.Add(limit)
+	if k.settles {
+		if !deadline.Before(k.deadline) {
+			deadline = deadline.Add(settleTimeout)
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = linger(ctx, settleTimeout)
+		defer cancel()
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	announced := &earlier{Context: ctx}
+	if limit < never/2 {
+		announced.deadline = k.sentAt.Add(limit - min(limit/10, maxTravel))
+	}
+	conn := k.endpoint.acquire(k.isEndless)
+	defer k.endpoint.release(conn, k.isEndless)
+	err := conn.Invoke(announced, method, request, reply, grpc.Peer(&announced.peer), grpc.Trailer(&announced.trailer))
+	if err != nil {
+		return fromStatus(err, announced.trailer, k.endpoint.address, announced.peer.Addr != nil)
+	}
+	return k.client.config.identity.admit(reply.GetHeader().GetClusterId(), k.endpoint.address)
+}
+
+// blame moves on from the endpoint of a failed attempt, and connects again once all have failed.
+func (k *call) blame(failure *Error) {
+	// A request that runs out of time says something about the node, unlike a wait.
+	isCaller := k.ctx.Err() == context.Canceled || k.isEndless && k.ctx.Err() != nil
+	if isCaller || !failure.transient || failure.kind == ErrOverloaded || k.life.Err() != nil {
+		return
+	}
+	k.client.avoid(k.endpoint)
+	if k.failures++; k.failures >= len(k.client.endpoints) {
+		k.client.redial(k.sentAt, failure)
+	}
+}
+
+// isHopeless reports whether all nodes keep rejecting the client. A wait outlasts rejected handshakes,
+// because it has worked before, and a certificate may be about to be renewed.
+func (k *call) isHopeless(failure *Error) bool {
+	if failure.kind != ErrWrongCluster && (!failure.isHandshake() || k.isEndless) {
+		k.rejections = 0
+		return false
+	}
+	if k.rejections++; k.rejections == 1 {
+		k.rejectedAt = time.Now()
+	}
+	return k.rejections >= 2*len(k.client.endpoints) && time.Since(k.rejectedAt) >= maxRejection
+}
+
 // backOff prepares the next attempt after a failure. It returns the error to report if there is none.
 func (k *call) backOff(failure *Error) *Error {
 	if !failure.transient {
 		return failure
 	}
-	if !errors.Is(k.ctx.Err(), context.Canceled) && failure.kind != ErrOverloaded {
-		k.hasFailed = true
-		k.client.avoid(k.endpoint)
-	}
+	k.blame(failure)
 	if k.last == nil || failure.isFromNode() || !k.last.isFromNode() && !k.last.isHandshake() {
 		k.last = failure
 	}
-	if !failure.isHandshake() {
-		k.handshakes = 0
-	} else if k.handshakes++; k.handshakes >= 2*len(k.client.endpoints) {
-		// Waiting does not help if every node has the wrong certificate, or rejects the client's.
+	if k.isHopeless(failure) {
 		return failure
 	}
 	if k.patience < maxTimeout && time.Since(k.sentAt) > k.patience*3/4 {
@@ -183,9 +236,13 @@ func (k *call) backOff(failure *Error) *Error {
 	select {
 	case <-timer.C:
 	case <-k.ctx.Done():
-	case <-k.client.life.Done():
+	case <-k.life.Done():
 	}
-	return k.ended(time.Now())
+	e := k.ended(time.Now())
+	if e == nil {
+		k.client.config.logger.DebugContext(k.ctx, "holdfast: retrying", "endpoint", k.endpoint.address, "error", failure)
+	}
+	return e
 }
 
 // repeat sends a request that is safe to repeat until it succeeds or fails permanently. It also reports

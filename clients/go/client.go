@@ -2,12 +2,10 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 // A Client accesses one keyspace of a cluster. It is safe for concurrent use; share one per program.
@@ -23,17 +21,20 @@ type Client struct {
 type shared struct {
 	endpoints []*endpoint
 	router    *router
-	timeout   time.Duration
+	config    *config
 	// life is canceled by Close.
-	life     context.Context
-	end      context.CancelFunc
-	closing  sync.Once
-	mutex    sync.Mutex
-	children map[string]*Client
+	life    context.Context
+	end     context.CancelFunc
+	closing sync.Once
+	// contenders are the acquisitions in progress.
+	contenders sync.WaitGroup
+	mutex      sync.Mutex
+	children   map[string]*Client
 }
 
 // Connect returns a client for the cluster at the comma-separated "host:port" endpoints. List
-// several nodes, so that the client can fail over. It finds the other nodes by itself.
+// several nodes, so that the client can fail over. It finds the other nodes by itself. One address of a
+// load balancer works too. The client stays with the first cluster that responds; see [ErrWrongCluster].
 //
 // Connect does not wait for a connection. If no node can be reached, requests fail with
 // [ErrUnavailable] and say why.
@@ -42,13 +43,13 @@ func Connect(endpoints string, options ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &shared{timeout: config.timeout, children: map[string]*Client{}}
+	s := &shared{config: config, children: map[string]*Client{}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.router = &router{life: s.life, config: config, links: map[string]*link{}}
 	for address := range strings.SplitSeq(endpoints, ",") {
 		endpoint, err := dial(strings.TrimSpace(address), config)
 		if err != nil {
-			_ = s.close()
+			s.close()
 			return nil, err
 		}
 		endpoint.index = int32(len(s.endpoints))
@@ -79,13 +80,19 @@ func (s *shared) client(keyspace string) *Client {
 	return c
 }
 
-// Close ends all requests, watches and renewals, and closes the connections. Locks and leases that
-// were not released expire after their TTL.
-func (c *Client) Close() error { return c.close() }
+// Close ends all requests, watches and renewals, and closes the sessions and connections. Clients that
+// wait for a lock, leadership or permit leave their queues. What is held expires after its TTL.
+func (c *Client) Close() error {
+	c.close()
+	return nil
+}
 
-func (s *shared) close() (err error) {
+func (s *shared) close() {
 	s.closing.Do(func() {
+		s.mutex.Lock()
 		s.end()
+		s.mutex.Unlock()
+		s.contenders.Wait()
 		var sessions sync.WaitGroup
 		s.mutex.Lock()
 		for _, c := range s.children {
@@ -95,8 +102,7 @@ func (s *shared) close() (err error) {
 		sessions.Wait()
 		s.router.close()
 		for _, endpoint := range s.endpoints {
-			err = errors.Join(err, endpoint.conn.Close())
+			endpoint.close()
 		}
 	})
-	return err
 }

@@ -23,6 +23,7 @@ func TestCluster(t *testing.T) {
 	}{
 		{"keys", testKeys}, {"transactions", testTransactions}, {"batches", testBatches},
 		{"large values", testLargeValues}, {"leases", testLeases}, {"locks", testLocks},
+		{"guards", testGuards}, {"queues", testQueues}, {"stubs", testStubs},
 		{"across ranges", testAcrossRanges}, {"routing", testRouting},
 		{"re-created keyspace", testRecreatedKeyspace}, {"README", testReadme}, {"faults", testFaults},
 	} {
@@ -220,11 +221,12 @@ func TestTLSAndTokens(t *testing.T) {
 		must(c.Put(ctx, "orders/1", nil))
 		is(t, failure(c.Put(ctx, "other", nil)), ErrPermissionDenied)
 	}
+	testRenewedFiles(t, nodes)
 	is(t, failure(connect(t, nodes.endpoints, ca, WithToken("wrong")).Put(ctx, "orders/1", nil)), ErrUnauthenticated)
 
 	err := failure(connect(t, nodes.endpoints, WithTLS(&tls.Config{RootCAs: x509.NewCertPool()})).Put(ctx, "orders/1", nil))
 	is(t, err, ErrUnavailable)
 	if errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "unknown authority") {
-		t.Fatalf("a wrong CA should be reported at once: %v", err)
+		t.Fatalf("a wrong CA should be reported before the timeout: %v", err)
 	}
 }

@@ -4,14 +4,15 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 )
@@ -26,17 +27,32 @@ const (
 	connectTimeout = 5 * time.Second
 	// suspectPeriod is how long a node that failed is passed over in the search for an endpoint.
 	suspectPeriod = 5 * time.Second
+	// maxStreams is the number of streams on one connection. A node allows twice as many, which leaves
+	// the rest to other requests, such as the renewals of locks.
+	maxStreams = 2048
+	// A connection is not replaced before it has a minimum age, which grows while connections keep
+	// failing, and starts over after one has lasted for stableAge.
+	firstRedialAge = 500 * time.Millisecond
+	maxRedialAge   = 2 * time.Second
+	stableAge      = 10 * time.Second
 )
 
-// An endpoint is the connection to one node.
+// An endpoint has the connections to one address. Behind a load balancer, each may lead to another node.
 type endpoint struct {
 	// index is its place in the list that Connect was given, or -1.
 	index   int32
 	address string
-	conn    *grpc.ClientConn
-	pool    pool
+	config  *config
+	options []grpc.DialOption
 	// suspectUntil is a time on the clock of sinceStart.
 	suspectUntil atomic.Int64
+	// main gets all new requests, except streams that exceed maxStreams.
+	main atomic.Pointer[connection]
+	// mutex guards changes of main, the fields below, and the connections.
+	mutex       sync.Mutex
+	connections []*connection
+	redialAge   time.Duration
+	isClosed    bool
 }
 
 func dial(address string, config *config, extra ...grpc.DialOption) (*endpoint, error) {
@@ -44,13 +60,10 @@ func dial(address string, config *config, extra ...grpc.DialOption) (*endpoint, 
 	if number, _ := strconv.ParseUint(port, 10, 32); err != nil || host == "" || number == 0 || number > 65535 {
 		return nil, invalid("the endpoint %q must have the form host:port", address)
 	}
-	transport := insecure.NewCredentials()
-	if config.tls != nil {
-		transport = credentials.NewTLS(config.tls)
-	}
 	reconnect := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
-	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(transport),
+	e := &endpoint{index: -1, address: address, config: config, redialAge: firstRedialAge}
+	e.options = append([]grpc.DialOption{
+		grpc.WithPerRPCCredentials(&config.identity),
 		grpc.WithStaticStreamWindowSize(streamWindowBytes),
 		grpc.WithStaticConnWindowSize(connectionWindowBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
@@ -59,24 +72,18 @@ func dial(address string, config *config, extra ...grpc.DialOption) (*endpoint, 
 		grpc.WithDisableRetry(),
 		grpc.WithIdleTimeout(0),
 		grpc.WithNoProxy(),
-	}
-	if config.token != "" {
-		options = append(options, grpc.WithPerRPCCredentials(bearer{"authorization": config.token}))
-	}
-	// With passthrough, the name is resolved again for every connection.
-	conn, err := grpc.NewClient("passthrough:///"+address, append(options, extra...)...)
+	}, extra...)
+	first, err := e.connect()
 	if err != nil {
 		return nil, invalid("the endpoint %q cannot be used: %v", address, err)
 	}
-	conn.Connect()
-	e := &endpoint{index: -1, address: address, conn: conn}
-	e.pool = pool{config: config, others: map[*grpc.ClientConn]int{}}
+	e.main.Store(first)
 	return e, nil
 }
 
-// dialOnce returns an endpoint that never reconnects, and whose requests only the given cluster accepts.
-// gRPC would reconnect unnoticed, and the address may belong to another cluster by then.
-func dialOnce(address string, config *config, cluster string) (*endpoint, error) {
+// dialOnce returns an endpoint that never reconnects. gRPC would do so unnoticed, and the address may
+// belong to another cluster by then, which must not get the token.
+func dialOnce(address string, config *config) (*endpoint, error) {
 	var used atomic.Bool
 	once := func(ctx context.Context, _ string) (net.Conn, error) {
 		if used.Swap(true) {
@@ -84,42 +91,120 @@ func dialOnce(address string, config *config, cluster string) (*endpoint, error)
 		}
 		return new(net.Dialer).DialContext(ctx, "tcp", address)
 	}
-	return dial(address, config, grpc.WithContextDialer(once), grpc.WithPerRPCCredentials(bearer{clusterKey: cluster}))
+	return dial(address, config, grpc.WithContextDialer(once))
+}
+
+// connect adds a connection. It does not wait, and fails only if the address is malformed.
+func (e *endpoint) connect() (_ *connection, err error) {
+	c := &connection{dialedAt: time.Now()}
+	transport := grpc.WithTransportCredentials(&handshaker{insecure.NewCredentials(), e.config, &c.hasHeard})
+	// With passthrough, the name is resolved again for every connection.
+	if c.ClientConn, err = grpc.NewClient("passthrough:///"+e.address, append(slices.Clip(e.options), transport)...); err != nil {
+		return nil, err
+	}
+	c.Connect()
+	e.connections = append(e.connections, c)
+	return c, nil
+}
+
+// acquire returns a connection, which stays open until it is released.
+func (e *endpoint) acquire(isStream bool) *connection {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+	c := e.main.Load()
+	if isStream && c.streams >= maxStreams && !e.isClosed {
+		hasSpace := func(c *connection) bool { return !c.isRetired && c.streams < maxStreams }
+		if i := slices.IndexFunc(e.connections, hasSpace); i >= 0 {
+			c = e.connections[i]
+		} else if another, err := e.connect(); err == nil {
+			c = another
+		}
+	}
+	if c.users++; isStream {
+		if c.streams++; c.ticker == nil {
+			c.ticker = time.AfterFunc(tickInterval, func() { e.monitor(c) })
+		}
+	}
+	return c
+}
+
+func (e *endpoint) release(c *connection, isStream bool) {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+	if c.users--; isStream {
+		c.streams--
+	}
+	e.closeIfUnused(c)
+}
+
+func (e *endpoint) closeIfUnused(c *connection) {
+	if c.users == 0 && c != e.main.Load() {
+		e.connections = slices.DeleteFunc(e.connections, func(other *connection) bool { return other == c })
+		// Closing can wait for the network, which the holder of the mutex must not.
+		go c.Close()
+	}
+}
+
+// redial replaces the connections after the failure of a request that was sent at sentAt, unless they
+// are too young. It reports whether it did.
+func (e *endpoint) redial(sentAt time.Time) bool {
+	e.mutex.Lock()
+	defer e.mutex.Unlock()
+	old := e.main.Load()
+	age, limit := time.Since(old.dialedAt), maxRedialAge
+	if e.isClosed || age < e.redialAge || old.dialedAt.After(sentAt) {
+		return false
+	}
+	if old.GetState() == connectivity.Connecting {
+		// A slow handshake must be able to finish eventually.
+		limit = connectTimeout
+	}
+	if e.redialAge = min(e.redialAge*3/2, limit); age >= stableAge {
+		e.redialAge = firstRedialAge
+	}
+	e.replace()
+	return true
+}
+
+// replace gives new requests a new connection. Those in flight keep theirs. The mutex must be held.
+func (e *endpoint) replace() {
+	fresh, err := e.connect()
+	if err != nil {
+		return
+	}
+	for _, c := range e.connections {
+		c.isRetired = c != fresh
+	}
+	e.closeIfUnused(e.main.Swap(fresh))
+}
+
+// close also ends the requests in flight.
+func (e *endpoint) close() {
+	e.mutex.Lock()
+	e.isClosed = true
+	connections := slices.Clone(e.connections)
+	e.mutex.Unlock()
+	for _, c := range connections {
+		// The only error is that it is closed already.
+		_ = c.Close()
+	}
+}
+
+// invoke sends one request.
+func (e *endpoint) invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+	c := e.acquire(false)
+	defer e.release(c, false)
+	return c.Invoke(ctx, method, request, reply, options...)
 }
 
 // isReady reports whether the endpoint is connected, and makes it connect if it is not.
 func (e *endpoint) isReady() bool {
-	state := e.conn.GetState()
+	c := e.main.Load()
+	state := c.GetState()
 	if state == connectivity.Idle {
-		e.conn.Connect()
+		c.Connect()
 	}
 	return state == connectivity.Ready
 }
 
 func (e *endpoint) isSuspect() bool { return int64(sinceStart()) < e.suspectUntil.Load() }
-
-// pick returns the preferred endpoint or, if it is not connected, the next one that is.
-func (c *Client) pick() *endpoint {
-	first := int(c.preferred.Load())
-	for i := range c.endpoints {
-		if e := c.endpoints[(first+i)%len(c.endpoints)]; e.isReady() && (i == 0 || !e.isSuspect()) {
-			// Otherwise all clients would stay with the endpoint that connects fastest.
-			if i > 0 && c.endpoints[first].conn.GetState() != connectivity.Connecting {
-				c.preferred.CompareAndSwap(int32(first), e.index)
-			}
-			return e
-		}
-	}
-	return c.endpoints[first]
-}
-
-// avoid moves on from an endpoint that failed, unless another request has done so already.
-func (c *Client) avoid(e *endpoint) {
-	c.router.distrust(e)
-	e.suspectUntil.Store(int64(sinceStart() + suspectPeriod))
-	c.preferNext(e)
-}
-
-func (c *Client) preferNext(e *endpoint) {
-	c.preferred.CompareAndSwap(e.index, (e.index+1)%int32(len(c.endpoints)))
-}

@@ -41,10 +41,14 @@ var (
 	ErrLeaseNotFound = errors.New("lease not found")
 	// ErrLeaseLost means that a [Lease] can no longer be assumed to exist.
 	ErrLeaseLost = errors.New("lease lost")
-	// ErrLockHeld means that another client held the lock for as long as this one tried.
+	// ErrLockHeld means that others held the lock, leadership or permits for as long as this client tried.
 	ErrLockHeld = errors.New("lock held")
-	// ErrLockLost means that a [Lock] can no longer be assumed to be held.
+	// ErrLockLost means that a [Lock], [Leadership] or [Permit] can no longer be assumed to be held, or
+	// that the [Guard] of a write did not hold.
 	ErrLockLost = errors.New("lock lost")
+	// ErrWrongCluster means that the endpoints lead to another cluster than the one that responded first.
+	// If it was replaced on purpose, discard what you derived from the old one, and connect again.
+	ErrWrongCluster = errors.New("wrong cluster")
 	// ErrUnauthenticated means that the cluster does not accept the client's credentials.
 	ErrUnauthenticated = errors.New("unauthenticated")
 	// ErrPermissionDenied means that the user lacks a permission.
@@ -123,7 +127,7 @@ func malformed(what string) *Error {
 // ofWrite returns the error to report for a write whose last attempt failed with e. If any attempt
 // may have run, only the write's own stored result proves that it changed nothing.
 func (e *Error) ofWrite(earlierMayHaveRun bool) *Error {
-	isResult := e.kind == ErrNotANumber || e.kind == ErrLeaseNotFound
+	isResult := e.kind == ErrNotANumber || e.kind == ErrLeaseNotFound || e.kind == ErrLockLost
 	if !e.mayHaveRun && (!earlierMayHaveRun || isResult) {
 		return e
 	}

@@ -44,8 +44,7 @@ func (c *Client) Follow(ctx context.Context, prefix string) iter.Seq2[[]Entry, e
 				}
 				err = c.awaitChange(ctx, watch)
 			}
-			isOutage := errors.Is(err, ErrUnavailable) || errors.Is(err, ErrOverloaded)
-			if err == nil || errors.Is(err, ErrCompacted) || isOutage && hasState {
+			if err == nil || errors.Is(err, ErrCompacted) || isOutage(err) && hasState {
 				err = sleep(ctx, time.Until(next))
 			}
 			if err != nil {

@@ -38,11 +38,20 @@ func OpDeletePrefix(prefix string) Op {
 // DeletePrefixAtomic deletes all keys that start with prefix in one transaction, and returns their
 // number. With more than 100,000 keys, it fails with [ErrInvalid] and deletes nothing.
 func (c *Client) DeletePrefixAtomic(ctx context.Context, prefix string) (uint64, error) {
-	details, err := c.TxnDetailed(ctx, Txn{Then: []Op{OpDeletePrefix(prefix)}})
+	return c.deletePrefixIf(ctx, prefix)
+}
+
+// DeletePrefixGuarded is like [Client.DeletePrefixAtomic], but deletes only while the grant holds.
+func (c *Client) DeletePrefixGuarded(ctx context.Context, prefix string, guard Guard) (uint64, error) {
+	return c.deletePrefixIf(ctx, prefix, CompareGuard(guard))
+}
+
+func (c *Client) deletePrefixIf(ctx context.Context, prefix string, guard ...Compare) (uint64, error) {
+	details, err := c.TxnDetailed(ctx, Txn{If: guard, Then: []Op{OpDeletePrefix(prefix)}})
 	if err != nil {
 		return 0, err
 	}
-	return details.Counts[0], nil
+	return head(details.Counts), nil
 }
 
 // prefixEnd returns the first key after all that start with prefix, or "" if there is none.

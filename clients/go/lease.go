@@ -2,6 +2,7 @@ package holdfast
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	pb "holdfast.example/holdfast/holdfastpb"
@@ -25,33 +26,53 @@ func (c *Client) GrantLease(ctx context.Context, key string, ttl time.Duration) 
 	if err := checkTTL(ttl); err != nil {
 		return nil, err
 	}
+	ctx, finish, e := c.contend(ctx)
+	if e != nil {
+		return nil, e
+	}
+	defer finish()
+	return c.grantLease(ctx, key, ttl, ErrLeaseLost)
+}
+
+// grantLease returns a lease that reports its loss as lost. The caller must be a contender.
+func (c *Client) grantLease(ctx context.Context, key string, ttl time.Duration, lost error) (*Lease, error) {
 	request := &pb.LeaseGrantRequest{Keyspace: c.keyspace, Key: []byte(key), TtlMs: toMillis(ttl), Session: &pb.SessionTag{}}
 	var reply pb.LeaseGrantResponse
 	k, sent := c.newCall(ctx, 0), uptime()
+	k.settles = true
 	if err := k.write(methodLeaseGrant, request, request.Session, place{key: request.Key}, &reply); err != nil {
 		return nil, err
 	}
 	id := LeaseID(reply.LeaseId)
 	renew := func(ctx context.Context) (term, *Error) { return c.renewLease(ctx, id) }
 	first := term{sent, fromMillis(reply.TtlMs)}
-	if first.untilDue(uptime()) <= 0 {
-		var e *Error
-		if first, e = renew(ctx); e != nil {
-			return nil, e.ofWrite(true)
-		}
+	e := c.interruption(ctx, ErrUnavailable, "")
+	if e == nil && first.untilDue(uptime()) <= 0 {
+		first, e = renew(ctx)
 	}
-	return &Lease{c.newTenure(ErrLeaseLost, first, uptime, renew), c, id}, nil
+	if e != nil {
+		return nil, e.withoutEffect().ofWrite(!c.withdrawLease(ctx, id))
+	}
+	return &Lease{c.newTenure(key, lost, first, uptime, renew), c, id}, nil
+}
+
+// withdrawLease revokes the lease of a contender, and reports whether it has certainly ended.
+func (c *Client) withdrawLease(ctx context.Context, id LeaseID) bool {
+	ctx, cancel := forWithdrawal(ctx)
+	defer cancel()
+	err := c.revokeLease(ctx, id)
+	return err == nil || errors.Is(err, ErrLeaseNotFound)
 }
 
 // ID returns the ID of the lease, for [WithLease].
 func (l *Lease) ID() LeaseID { return l.id }
 
-// Revoke ends the lease and deletes its keys.
+// Revoke ends the lease and deletes its keys. It gets at least 2 s, even if ctx has ended.
 func (l *Lease) Revoke(ctx context.Context) error {
 	ctx, cancel := l.outlive(ctx)
 	defer cancel()
 	l.Abandon()
-	return l.client.RevokeLease(ctx, l.id)
+	return l.client.revokeLease(ctx, l.id)
 }
 
 // Abandon stops the renewals. The lease expires after its TTL, unless [Client.RenewLease] is called.
@@ -81,7 +102,14 @@ func leaseNotFound() *Error {
 }
 
 // RevokeLease ends a lease and deletes its keys. It returns [ErrLeaseNotFound] if it has ended already.
+// It gets at least 2 s, even if ctx has ended.
 func (c *Client) RevokeLease(ctx context.Context, id LeaseID) error {
+	ctx, cancel := forCleanup(ctx)
+	defer cancel()
+	return c.revokeLease(ctx, id)
+}
+
+func (c *Client) revokeLease(ctx context.Context, id LeaseID) error {
 	if id == 0 {
 		return invalid("0 is not the ID of a lease")
 	}

@@ -19,7 +19,9 @@ const (
 	// maxTimeout bounds the retries of a request. A range remembers an expired session for longer,
 	// so a retry cannot be mistaken for a new write.
 	maxTimeout = 60 * time.Second
-	minTTL     = time.Second
+	// maxGrantValueBytes bounds the value of a lock, leadership or permit.
+	maxGrantValueBytes = 1024
+	minTTL             = time.Second
 )
 
 func checkSize(what string, size, limit int) error {

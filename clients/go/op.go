@@ -20,17 +20,19 @@ const (
 
 // An Op is one operation of a transaction or batch.
 type Op struct {
-	kind      opKind
-	key       string
-	end       string
-	limit     int
-	value     []byte
-	delta     int64
-	ttl       *uint64
-	lease     LeaseID
-	condition *pb.Condition
-	previous  bool
-	err       error
+	kind       opKind
+	key        string
+	end        string
+	limit      int
+	value      []byte
+	delta      int64
+	ttl        *uint64
+	lease      LeaseID
+	condition  *pb.Condition
+	previous   bool
+	keepExpiry bool
+	guard      *Guard
+	err        error
 }
 
 // A WriteOption modifies a write.
@@ -51,6 +53,16 @@ func WithLease(id LeaseID) WriteOption {
 		if op.lease = id; id == 0 {
 			op.err = invalid("0 is not the ID of a lease")
 		}
+		return op
+	}
+}
+
+// KeepExpiry makes a put keep the key's expiry time or lease, which it otherwise removes. If the key does
+// not exist, the put fails with a [*ConditionError], and a transaction with [ErrFailedPrecondition]. It
+// requires Holdfast 0.3.0.
+func KeepExpiry() WriteOption {
+	return func(op Op) Op {
+		op.keepExpiry = true
 		return op
 	}
 }
@@ -126,10 +138,14 @@ func (op *Op) check() error {
 	switch {
 	case op.err != nil:
 		return op.err
+	case op.keepExpiry && (op.kind != opPut || op.ttl != nil || op.lease != 0):
+		return invalid("KeepExpiry applies only to a put without WithTTL and WithLease")
 	case op.kind == opDelete && (op.ttl != nil || op.lease != 0):
 		return invalid("a delete cannot have a TTL or lease")
 	case op.kind == opIncrement && (op.lease != 0 || op.condition != nil || op.previous):
-		return invalid("an increment accepts only the option WithTTL")
+		return invalid("an increment accepts only the options WithTTL and WithGuard")
+	case op.kind == opIncrement && op.ttl != nil && op.guard != nil:
+		return invalid("a guarded increment cannot have a TTL; use Update or Txn")
 	}
 	return cmp.Or(
 		checkKey(op.key),
@@ -150,8 +166,28 @@ func (op *Op) size() int {
 	return len(op.key) + len(op.end) + len(op.value) + len(op.condition.GetIfValue()) + overhead
 }
 
+// ttlMillis is 0 for KeepExpiry, so that servers that lack the option reject the put.
+func (op *Op) ttlMillis() *uint64 {
+	if op.keepExpiry {
+		return new(uint64)
+	}
+	return op.ttl
+}
+
+// guarded returns the condition of a single write, and the place of its session.
+func (op *Op) guarded(key []byte) (*pb.Condition, place) {
+	if op.guard == nil {
+		return op.condition, place{key: key}
+	}
+	guarded := &pb.GuardedCondition{Guard: op.guard.encode(), Condition: op.condition}
+	return &pb.Condition{Kind: &pb.Condition_Guarded{Guarded: guarded}}, place{key: guarded.Guard.Name, isGuard: true}
+}
+
 func (op *Op) put() *pb.TxnPut {
-	return &pb.TxnPut{Key: []byte(op.key), Value: op.value, TtlMs: op.ttl, LeaseId: uint64(op.lease), ReturnPrevious: op.previous}
+	return &pb.TxnPut{
+		Key: []byte(op.key), Value: op.value, TtlMs: op.ttlMillis(), LeaseId: uint64(op.lease),
+		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry,
+	}
 }
 
 func (op *Op) delete() *pb.TxnDelete {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"os"
-	"strings"
+	"log/slog"
+	"path/filepath"
 	"time"
 	"unicode/utf8"
 )
@@ -19,9 +19,10 @@ type config struct {
 	keyspace       string
 	timeout        time.Duration
 	tls            *tls.Config
-	roots          *x509.CertPool
-	certificates   []tls.Certificate
-	token          string
+	roots          *reloader[x509.CertPool]
+	certificate    *reloader[tls.Certificate]
+	identity       identity
+	logger         *slog.Logger
 	plaintextToken bool
 	endpointsOnly  bool
 }
@@ -57,41 +58,70 @@ func WithTLS(settings *tls.Config) Option {
 	}
 }
 
-// WithCA enables TLS, and verifies the nodes against the CA certificates in a PEM file.
+// WithCA enables TLS, and verifies the nodes against the CA certificates in a PEM file. The file is read
+// again for each connection.
 func WithCA(file string) Option {
 	return func(c *config) error {
-		pem, err := os.ReadFile(file)
-		if err != nil {
+		file := absolute(file)
+		c.roots = &reloader[x509.CertPool]{read: func() (*x509.CertPool, error) { return readRoots(file) }}
+		if _, err := c.roots.load(); err != nil {
 			return &Error{kind: ErrInvalid, cause: err, Message: "cannot read the CA certificate"}
-		}
-		c.roots = x509.NewCertPool()
-		if !c.roots.AppendCertsFromPEM(pem) {
-			return invalid("%q contains no certificate in PEM format", file)
 		}
 		return nil
 	}
 }
 
 // WithCertificate enables TLS, and authenticates with the client certificate and private key in two
-// PEM files.
+// PEM files. They are read again for each connection, so a renewal needs no restart.
 func WithCertificate(certificateFile, keyFile string) Option {
 	return func(c *config) error {
-		certificate, err := tls.LoadX509KeyPair(certificateFile, keyFile)
-		if err != nil {
+		certificateFile, keyFile := absolute(certificateFile), absolute(keyFile)
+		c.certificate = &reloader[tls.Certificate]{read: func() (*tls.Certificate, error) {
+			certificate, err := tls.LoadX509KeyPair(certificateFile, keyFile)
+			return &certificate, err
+		}}
+		if _, err := c.certificate.load(); err != nil {
 			return &Error{kind: ErrInvalid, cause: err, Message: "cannot load the client certificate"}
 		}
-		c.certificates = []tls.Certificate{certificate}
 		return nil
 	}
+}
+
+// absolute makes a path independent of later changes of the working directory.
+func absolute(path string) string {
+	if whole, err := filepath.Abs(path); err == nil && path != "" {
+		return whole
+	}
+	return path
 }
 
 // WithToken authenticates with a token or API key. It requires TLS or [AllowTokenWithoutTLS].
 func WithToken(token string) Option {
 	return func(c *config) error {
-		if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-			return invalid("the token must be printable ASCII, without spaces or line breaks, and not empty")
+		c.identity.token = func(context.Context) (string, error) { return token, nil }
+		return checkToken(token)
+	}
+}
+
+// WithTokenFunc is like [WithToken] for a token that changes. token is called for every attempt of a
+// request, also concurrently, so it should cache the token. If it fails, the request is retried until its
+// deadline. Requests with the context that it gets have no token, so it can log in through [Client.Conn].
+func WithTokenFunc(token func(context.Context) (string, error)) Option {
+	return func(c *config) error {
+		if c.identity.token = token; token == nil {
+			return invalid("the token function must not be nil")
 		}
-		c.token = token
+		return nil
+	}
+}
+
+// WithLogger logs lost locks and leases as warnings, new connections and resumed watches as information,
+// and retries at the debug level. It never gets values or tokens. By default, these are not logged.
+func WithLogger(logger *slog.Logger) Option {
+	return func(c *config) error {
+		if c.logger = logger; logger == nil {
+			return invalid("the logger must not be nil")
+		}
 		return nil
 	}
 }
@@ -114,22 +144,16 @@ func WithEndpointsOnly() Option {
 }
 
 func configure(options []Option) (*config, error) {
-	c := &config{timeout: defaultTimeout}
+	c := &config{timeout: defaultTimeout, logger: slog.New(slog.DiscardHandler)}
 	for _, option := range options {
 		if err := option(c); err != nil {
 			return nil, err
 		}
 	}
-	if c.tls == nil && (c.roots != nil || c.certificates != nil) {
+	if c.tls == nil && (c.roots != nil || c.certificate != nil) {
 		c.tls = &tls.Config{}
 	}
-	if c.roots != nil {
-		c.tls.RootCAs = c.roots
-	}
-	if c.certificates != nil {
-		c.tls.Certificates = c.certificates
-	}
-	if c.token != "" && c.tls == nil && !c.plaintextToken {
+	if c.identity.token != nil && c.tls == nil && !c.plaintextToken {
 		return nil, invalid("the token would be sent unencrypted; use WithCA, WithTLS or AllowTokenWithoutTLS")
 	}
 	return c, nil
@@ -141,19 +165,3 @@ func checkKeyspace(name string) error {
 	}
 	return nil
 }
-
-// bearer adds its metadata, such as the token, to every request that is not anonymous.
-type bearer map[string]string
-
-// anonymous is the context key that marks such a request.
-type anonymous struct{}
-
-func (b bearer) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
-	if ctx.Value(anonymous{}) != nil {
-		return nil, nil
-	}
-	return b, nil
-}
-
-// RequireTransportSecurity is false because configure has made that decision.
-func (bearer) RequireTransportSecurity() bool { return false }

@@ -9,7 +9,7 @@ import (
 )
 
 // positionOf returns the point on the hash ring whose leader should get a request. For several keys, it
-// is that of the first. ok is false for a request that belongs at the endpoint.
+// is that of the guard or else the first. ok is false for a request that belongs at the endpoint.
 func positionOf(request any) (position uint64, ok bool) {
 	// Follower reads exist to spare the leader, and to be served nearby.
 	read, ok := request.(interface{ GetRead() *pb.ReadOptions })
@@ -25,16 +25,34 @@ func positionOf(request any) (position uint64, ok bool) {
 	return 0, false
 }
 
-// keyPosition hashes the first {tag} of a key, or all of it if that is missing or empty.
-func keyPosition(key []byte) uint64 {
+func keyPosition(key []byte) uint64 { return xxh3.Hash(hashedPart(key)) }
+
+// hashedPart returns the first {tag} of a key, or all of it if that is missing or empty.
+func hashedPart(key []byte) []byte {
 	_, rest, _ := bytes.Cut(key, []byte("{"))
 	if end := bytes.IndexByte(rest, '}'); end > 0 {
-		key = rest[:end]
+		return rest[:end]
 	}
-	return xxh3.Hash(key)
+	return key
+}
+
+func hasTag(key string) bool { return len(hashedPart([]byte(key))) < len(key) }
+
+// guardName returns the name in the guard of a request, or nil.
+func guardName(message any) []byte {
+	switch m := message.(type) {
+	case *pb.TxnRequest:
+		return head(m.Compares).GetGuard().GetName()
+	case interface{ GetCondition() *pb.Condition }:
+		return m.GetCondition().GetGuarded().GetGuard().GetName()
+	}
+	return nil
 }
 
 func firstKey(message any) []byte {
+	if name := guardName(message); name != nil {
+		return name
+	}
 	switch m := message.(type) {
 	case *pb.DeleteRequest:
 		// The deletion of a prefix may not get a second attempt.

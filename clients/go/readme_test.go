@@ -22,6 +22,9 @@ func runExamples(t *testing.T, nodes *cluster, path string) {
 	// The first example is a program, and the others continue its main function.
 	program := strings.TrimSuffix(blocks[0], "}\n") + "{\n" + strings.Join(blocks[1:], "}\n{\n") + "}\n}\n"
 	program = strings.Replace(program, "import (", "import (\n\"errors\"\n\"time\"", 1)
+	if strings.Contains(program, "holdfastpb.") {
+		program = strings.Replace(program, "import (", "import (\n\"holdfast.example/holdfast/holdfastpb\"", 1)
+	}
 	program = strings.Replace(program, "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403", nodes.endpoints, 1)
 	equal(t, strings.Contains(program, nodes.endpoints), true)
 	var want strings.Builder

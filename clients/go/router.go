@@ -21,10 +21,6 @@ const (
 	// The rest between two fetches, or two probes of one address, doubles while they achieve nothing.
 	firstRest = 2 * time.Second
 	maxRest   = time.Minute
-	// clusterKey is the metadata that says which cluster a request is for. A node of another cluster
-	// refuses the request, and returns its own ID under this key.
-	clusterKey = "holdfast-cluster-id"
-	noCluster  = "00000000000000000000000000000000"
 )
 
 // A router finds the connection to the leader that will serve a request. Any node forwards requests, so
@@ -107,11 +103,10 @@ func (r *router) nodeAt(l *link, advertiser uint64) uint64 {
 		l.node = 0
 	}
 	if l.node == 0 && r.begin(&l.probes) {
-		cluster := hex.EncodeToString(r.routes.cluster)
 		if !l.isListed && (l.endpoint == nil || !l.endpoint.isReady()) {
 			l.disconnect()
 			// A malformed address is never due again.
-			l.endpoint, _ = dialOnce(l.address, r.config, cluster)
+			l.endpoint, _ = dialOnce(l.address, r.config)
 		}
 		if e := l.endpoint; e != nil {
 			r.tasks.Go(func() { r.probe(l, e, advertiser) })
@@ -125,10 +120,10 @@ func (r *router) probe(l *link, e *endpoint, advertiser uint64) {
 	ctx := r.life
 	if advertiser != 0 {
 		// The refusal is cheaper than a map, and needs no token.
-		ctx = metadata.AppendToOutgoingContext(ctx, clusterKey, noCluster)
+		ctx = context.WithValue(ctx, inquiring{}, true)
 	}
 	if !l.isListed {
-		ctx = context.WithValue(ctx, anonymous{}, true)
+		ctx = anonymously(ctx)
 	}
 	m, cluster := askForMap(ctx, e)
 	r.mutex.Lock()
@@ -157,11 +152,7 @@ func (r *router) distrust(e *endpoint) {
 func (r *router) learn(keyspace string, header *pb.Header, from *endpoint) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	if id := header.GetClusterId(); len(id) > 0 && from.index >= 0 && !bytes.Equal(id, r.routes.cluster) {
-		// The endpoints determine the cluster.
-		for _, l := range r.links {
-			l.disconnect()
-		}
+	if id := header.GetClusterId(); r.routes.cluster == nil && isClusterID(id) {
 		r.install(routes{cluster: id})
 	}
 	if !r.routes.learn(keyspace, header) {
@@ -221,7 +212,7 @@ func (l *link) disconnect() {
 	l.node = 0
 	if !l.isListed && l.endpoint != nil {
 		// Closing can wait for the network, which the holder of the mutex must not.
-		go l.endpoint.conn.Close()
+		go l.endpoint.close()
 		l.endpoint = nil
 	}
 }
@@ -232,7 +223,7 @@ func askForMap(ctx context.Context, e *endpoint) (*pb.MapResponse, string) {
 	defer cancel()
 	var m pb.MapResponse
 	var trailer metadata.MD
-	if e.conn.Invoke(ctx, methodMap, &pb.MapRequest{}, &m, grpc.Trailer(&trailer)) != nil {
+	if e.invoke(ctx, methodMap, &pb.MapRequest{}, &m, grpc.Trailer(&trailer)) != nil {
 		return nil, head(trailer.Get(clusterKey))
 	}
 	return &m, hex.EncodeToString(m.ClusterId)

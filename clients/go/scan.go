@@ -3,6 +3,7 @@ package holdfast
 import (
 	"context"
 	"iter"
+	"time"
 
 	pb "holdfast.example/holdfast/holdfastpb"
 )
@@ -116,8 +117,8 @@ func (s *scanner) next(ctx context.Context) (*pb.ScanResponse, *Error) {
 		if s.stream == nil {
 			s.stream, failure = k.openStream(methodScan, s.request, page)
 		} else {
-			k.endpoint = s.stream.endpoint
-			failure = s.stream.receive(min(pagePatience, s.client.timeout/2), page)
+			k.endpoint, k.sentAt = s.stream.endpoint, time.Now()
+			failure = s.stream.receive(min(pagePatience, s.client.config.timeout/2), page)
 		}
 		if failure == nil {
 			return page, nil

@@ -35,7 +35,7 @@ type session struct {
 	window *window
 	// anchor is the range in which the session was opened or used last, or 0.
 	anchor atomic.Uint64
-	// ranges has the IDs of all ranges in which it was opened, as keys.
+	// ranges has the IDs of all ranges in which it was opened or used, as keys.
 	ranges sync.Map
 }
 
@@ -43,6 +43,8 @@ type session struct {
 type place struct {
 	key   []byte
 	lease LeaseID
+	// isGuard says that key is the name of a guard, while the response describes another range.
+	isGuard bool
 }
 
 // An opening is the state of a session in the range of one write.
@@ -84,6 +86,7 @@ func (c *Client) end(s *session, message string) *Error {
 func (s *session) servedIn(header *pb.Header) {
 	if id := header.GetRangeId(); id != 0 && id != s.anchor.Load() {
 		s.anchor.Store(id)
+		s.ranges.LoadOrStore(id, nil)
 	}
 }
 
@@ -194,7 +197,9 @@ func (k *call) writeIn(s *session, method string, request any, tag *pb.SessionTa
 		unanswered, e := k.repeatUnless((*Error).isNotHere, method, request, reply)
 		mayHaveRun = mayHaveRun || unanswered
 		if e == nil {
-			s.servedIn(reply.GetHeader())
+			if !p.isGuard {
+				s.servedIn(reply.GetHeader())
+			}
 			return mayHaveRun, nil
 		}
 		if o == nil {
@@ -222,7 +227,7 @@ func (c *Client) closeSession() {
 	var requests sync.WaitGroup
 	for id := range s.ranges.Range {
 		request := &pb.SessionCloseRequest{Keyspace: c.keyspace, RangeId: id.(uint64), ClientId: s.id}
-		requests.Go(func() { _ = c.pick().conn.Invoke(ctx, methodSessionClose, request, &pb.SessionCloseResponse{}) })
+		requests.Go(func() { _ = c.pick().invoke(ctx, methodSessionClose, request, &pb.SessionCloseResponse{}) })
 	}
 	requests.Wait()
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	pb "holdfast.example/holdfast/holdfastpb"
@@ -77,7 +78,10 @@ func fromItem(item *pb.ItemStatus) *Error {
 
 // fromStatus converts the error of a gRPC call. Without details from a node, all that is known is
 // whether the request was sent.
-func fromStatus(err error, address string, sent bool) *Error {
+func fromStatus(err error, trailer metadata.MD, address string, sent bool) *Error {
+	if cluster := head(trailer[clusterKey]); cluster != "" {
+		return wrongCluster(address, cluster)
+	}
 	s := status.Convert(err)
 	for _, detail := range s.Details() {
 		if info, ok := detail.(*pb.ErrorInfo); ok {
@@ -113,5 +117,5 @@ func (e *Error) dependsOnRoute() bool {
 
 // isHandshake reports whether either side rejected the TLS handshake. gRPC keeps only the text.
 func (e *Error) isHandshake() bool {
-	return !e.isFromNode() && !e.mayHaveRun && strings.Contains(e.Message, "tls: ")
+	return !e.isFromNode() && !e.mayHaveRun && strings.Contains(e.Message, "tls: ") && !strings.Contains(e.Message, unusableFiles)
 }

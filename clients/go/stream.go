@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 )
 
 // A stream is one attempt of a scan or watch.
@@ -19,23 +20,21 @@ type stream struct {
 func withoutDeadline(ctx context.Context) context.Context { return &earlier{Context: ctx} }
 
 // openStream sends the request and receives the first response within the time of one attempt.
-func (k *call) openStream(method string, request, first any) (*stream, *Error) {
+func (k *call) openStream(method string, request any, first response) (*stream, *Error) {
 	limit, e := k.begin()
 	if e != nil {
 		return nil, e
 	}
 	ctx, cancel := context.WithCancel(k.ctx)
-	// Closing the client cancels its streams, and with them their additional connections.
-	detach := context.AfterFunc(k.client.life, cancel)
-	context.AfterFunc(ctx, func() { detach() })
 	s := &stream{endpoint: k.endpoint, close: cancel}
+	conn, detach := s.endpoint.acquire(true), context.AfterFunc(k.life, cancel)
+	context.AfterFunc(ctx, func() {
+		detach()
+		s.endpoint.release(conn, true)
+	})
 	// The requests of a watch stay open, because their end would cancel it.
 	description := &grpc.StreamDesc{ServerStreams: true, ClientStreams: method == methodWatch}
-	e = s.within(limit, func() error {
-		conn, err := s.endpoint.reserve(ctx)
-		if err != nil {
-			return err
-		}
+	e = s.within(limit, first, func() (err error) {
 		if s.grpc, err = conn.NewStream(withoutDeadline(ctx), description, method); err != nil {
 			return err
 		}
@@ -52,20 +51,28 @@ func (k *call) openStream(method string, request, first any) (*stream, *Error) {
 }
 
 // receive waits for the next response.
-func (s *stream) receive(limit time.Duration, reply any) *Error {
-	return s.within(limit, func() error { return s.grpc.RecvMsg(reply) })
+func (s *stream) receive(limit time.Duration, reply response) *Error {
+	return s.within(limit, reply, func() error { return s.grpc.RecvMsg(reply) })
 }
 
-// within runs step, and closes the stream if step fails or exceeds the limit.
-func (s *stream) within(limit time.Duration, step func() error) *Error {
+// within runs step, which receives reply, and closes the stream if step fails or exceeds the limit.
+func (s *stream) within(limit time.Duration, reply response, step func() error) *Error {
 	timer := time.AfterFunc(limit, s.close)
 	err := step()
 	inTime := timer.Stop()
 	if err == nil {
-		return nil
+		e := s.endpoint.config.identity.admit(reply.GetHeader().GetClusterId(), s.endpoint.address)
+		if e != nil {
+			s.close()
+		}
+		return e
 	}
 	s.close()
-	e := fromStatus(err, s.endpoint.address, false)
+	var trailer metadata.MD
+	if s.grpc != nil {
+		trailer = s.grpc.Trailer()
+	}
+	e := fromStatus(err, trailer, s.endpoint.address, false)
 	if !inTime {
 		e.Message = s.endpoint.address + ": no response within " + limit.Round(time.Millisecond).String()
 	}

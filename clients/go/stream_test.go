@@ -99,3 +99,23 @@ func TestWatchesLeaveStreamsForOtherRequests(t *testing.T) {
 	equal(t, c.Close(), nil)
 	is(t, failure(last.Next(within(t, defaultTimeout))), ErrClosed)
 }
+
+func TestGroupsAreWholeRevisionsAndTheTokenNeverSkips(t *testing.T) {
+	at := func(revisions ...uint64) (events []*pb.WatchEvent) {
+		for _, revision := range revisions {
+			events = append(events, &pb.WatchEvent{Entry: &pb.Entry{Revision: revision}})
+		}
+		return events
+	}
+	c := connect(t, fake(t, map[string]handler{methodWatch: func(n int, s grpc.ServerStream) error {
+		_ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")})
+		_ = s.SendMsg(&pb.WatchResponse{Events: at(4, 5), More: true})
+		_ = s.SendMsg(&pb.WatchResponse{Events: at(5, 5), ResumeToken: []byte("first")})
+		_ = s.SendMsg(&pb.WatchResponse{Header: &pb.Header{RangeId: 2}, Events: at(5), ResumeToken: []byte("second")})
+		return hang(n, s)
+	}}))
+	w := must(c.Watch(t.Context(), Watch{}))
+	for _, want := range []string{"1 start", "3 first", "1 second"} {
+		equal(t, fmt.Sprintf("%d %s", len(must(w.NextGroup(t.Context()))), w.ResumeToken()), want)
+	}
+}

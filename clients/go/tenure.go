@@ -45,10 +45,15 @@ type tenure struct {
 }
 
 // newTenure starts renewing in the background.
-func (c *Client) newTenure(lost error, first term, clock func() time.Duration, renew renewal) *tenure {
+func (c *Client) newTenure(name string, lost error, first term, clock func() time.Duration, renew renewal) *tenure {
 	t := &tenure{lost: lost, clock: clock, term: first}
 	t.ctx, t.cancel = context.WithCancelCause(context.WithValue(context.Background(), t, true))
-	go t.keep(c.life, renew)
+	go func() {
+		t.keep(c.life, renew)
+		if e := context.Cause(t.ctx).(*Error); e.kind == lost && c.life.Err() == nil {
+			c.config.logger.Warn("holdfast: "+lost.Error(), "name", name, "reason", e.Message)
+		}
+	}()
 	return t
 }
 
@@ -116,16 +121,14 @@ func (t *tenure) giveUp() error {
 	return nil
 }
 
-// outlive returns the context for the request that ends the tenure. If ctx is derived from the tenure's
+// outlive is like forCleanup, for the request that ends the tenure. If ctx is derived from the tenure's
 // own context, giving up cancels it, so only its deadline is kept.
 func (t *tenure) outlive(ctx context.Context) (context.Context, context.CancelFunc) {
-	if ctx.Value(t) == nil {
-		return ctx, func() {}
+	if ctx.Value(t) != nil {
+		deadline, _ := ctx.Deadline()
+		ctx = &earlier{Context: context.WithoutCancel(ctx), deadline: deadline}
 	}
-	if deadline, ok := ctx.Deadline(); ok {
-		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
-	}
-	return context.WithoutCancel(ctx), func() {}
+	return forCleanup(ctx)
 }
 
 // Remaining returns how long it is certain to last without another renewal, or 0 if it is over.

@@ -19,7 +19,7 @@ func TestLossIsVisibleBeforeTheRenewalWakes(t *testing.T) {
 	} {
 		var now atomic.Int64
 		clock := func() time.Duration { return time.Duration(now.Load()) }
-		held := c.newTenure(ErrLockLost, term{0, time.Hour}, clock, func(context.Context) (term, *Error) {
+		held := c.newTenure("l", ErrLockLost, term{0, time.Hour}, clock, func(context.Context) (term, *Error) {
 			return term{clock(), time.Hour}, nil
 		})
 		ctx := held.Context()

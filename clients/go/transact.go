@@ -5,17 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
-	"time"
 )
 
-const (
-	// maxTxnOps is the most reads and writes of a [Transaction] together.
-	maxTxnOps        = 128
-	maxConflictPause = 500 * time.Millisecond
-)
+// maxTxnOps is the most reads and writes of a [Transaction] together.
+const maxTxnOps = 128
 
 // A Transaction has the reads and writes of one run of the function of [Client.Transact]. All reads
 // show the same moment, and the writes of this run. It is not safe for concurrent use, and must not be
@@ -41,23 +36,29 @@ var errConflict = errors.New("holdfast: a key has changed since it was read; the
 // The deadline of ctx, or else the client's timeout, covers all runs. After [ErrOutcomeUnknown], the
 // writes were applied once or not at all, and f does not run again.
 func (c *Client) Transact(ctx context.Context, f func(*Transaction) error) error {
-	ctx, cancel := context.WithDeadline(ctx, c.newCall(ctx, 0).deadline)
-	defer cancel()
-	for pause := firstPause; ; pause = min(2*pause, maxConflictPause) {
+	return c.transact(ctx, f)
+}
+
+// TransactGuarded is like [Client.Transact], but commits only while the grant holds. Otherwise it fails
+// with [ErrLockLost], even if f has written nothing.
+func (c *Client) TransactGuarded(ctx context.Context, guard Guard, f func(*Transaction) error) error {
+	if err := guard.check(); err != nil {
+		return err
+	}
+	return c.transact(ctx, f, CompareGuard(guard))
+}
+
+func (c *Client) transact(ctx context.Context, f func(*Transaction) error, guard ...Compare) error {
+	return c.untilNoConflict(ctx, func(ctx context.Context) (bool, error) {
 		tx := &Transaction{client: c, ctx: ctx, values: map[string][]byte{}}
 		err := f(tx)
 		if err == nil {
-			_, err = tx.send(tx.writes)
+			_, err = tx.send(tx.writes, guard...)
 		}
 		hasConflict := tx.err == errConflict
 		tx.err = &Error{kind: ErrClosed, Message: "the transaction was used after its function had returned"}
-		if !hasConflict {
-			return err
-		}
-		if err := sleep(ctx, rand.N(pause)); err != nil {
-			return &Error{kind: ErrUnavailable, cause: err, Message: "other clients kept changing the keys; nothing was written"}
-		}
-	}
+		return hasConflict, err
+	})
 }
 
 // Get returns the value of a key, or [ErrNotFound] if it does not exist.
@@ -102,10 +103,20 @@ func (tx *Transaction) GetMany(keys ...string) ([][]byte, error) {
 	return values, nil
 }
 
-// Put sets a key to a copy of value. The options are [WithTTL] and [WithLease]. An invalid argument
-// fails the transaction.
+// Put sets a key to a copy of value. The options are [WithTTL], [WithLease] and [KeepExpiry]. An invalid
+// argument fails the transaction.
 func (tx *Transaction) Put(key string, value []byte, options ...WriteOption) {
-	tx.write(OpPut(key, append([]byte{}, value...), options...))
+	op := OpPut(key, append([]byte{}, value...), options...)
+	// The expiry to keep is that of this run's earlier write, which op replaces.
+	if i := tx.indexOf(key); i >= 0 && op.keepExpiry && op.check() == nil {
+		switch earlier := tx.writes[i]; earlier.kind {
+		case opPut:
+			op.ttl, op.lease, op.keepExpiry = earlier.ttl, earlier.lease, earlier.keepExpiry
+		case opDelete:
+			op.err = &Error{kind: ErrFailedPrecondition, Message: fmt.Sprintf("%q was deleted, so it has no expiry to keep", key)}
+		}
+	}
+	tx.write(op)
 }
 
 // Delete deletes a key if it exists. An invalid key fails the transaction.
@@ -114,13 +125,13 @@ func (tx *Transaction) Delete(key string) { tx.write(OpDelete(key)) }
 // Increment reads the decimal number at a key, or 0, adds delta, and returns the sum.
 func (tx *Transaction) Increment(key string, delta int64) (int64, error) {
 	value, err := tx.Get(key)
+	// Unlike a put, an increment keeps the key's TTL and lease.
+	op := OpIncrement(key, 0)
 	if errors.Is(err, ErrNotFound) {
-		value = []byte("0")
+		value, op.kind = []byte("0"), opPut
 	} else if err != nil {
 		return 0, err
 	}
-	// Unlike a put, an increment keeps the key's TTL and lease.
-	op := OpIncrement(key, 0)
 	if i := tx.indexOf(key); i >= 0 {
 		op = tx.writes[i]
 	}
@@ -156,13 +167,13 @@ func (tx *Transaction) indexOf(key string) int {
 	return slices.IndexFunc(tx.writes, func(op Op) bool { return op.key == key })
 }
 
-// send runs ops if no key that was read has changed. Without ops it needs no request, because the last
-// read has confirmed all others.
-func (tx *Transaction) send(ops []Op) ([]OpResult, error) {
-	if tx.err != nil || len(ops) == 0 {
+// send runs ops if no key that was read has changed. Without ops or a guard it needs no request, because
+// the last read has confirmed all others.
+func (tx *Transaction) send(ops []Op, guard ...Compare) ([]OpResult, error) {
+	if tx.err != nil || len(ops)+len(guard) == 0 {
 		return nil, tx.err
 	}
-	result, err := tx.client.Txn(tx.ctx, Txn{If: tx.compares, Then: ops})
+	result, err := tx.client.Txn(tx.ctx, Txn{If: slices.Concat(guard, tx.compares), Then: ops})
 	if err == nil && !result.Succeeded {
 		tx.err, err = errConflict, errConflict
 	}

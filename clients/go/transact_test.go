@@ -20,6 +20,7 @@ import (
 // Programs may build these without field names, so they cannot gain a field.
 var _ = []any{
 	Txn{nil, nil, nil}, TxnResult{true, 0, nil}, OpResult{nil, false, false, 0},
+	LockState{false, 0, 0, 0}, Result{0, false, 0, nil}, Event{Entry{}, false, nil, 0},
 	Scan{"", "", "", 0, false, false} == Scan{}, Watch{"", "", 0, nil, false, false, false},
 }
 

@@ -154,7 +154,7 @@ func (c *Client) TxnDetailed(ctx context.Context, txn Txn) (TxnDetails, error) {
 	} else {
 		request.Session = &pb.SessionTag{}
 		k := c.newCall(ctx, size)
-		err = k.write(methodTxn, request, request.Session, place{key: txn.firstKey()}, &reply)
+		err = k.write(methodTxn, request, request.Session, txn.home(request), &reply)
 	}
 	if err != nil {
 		return TxnDetails{}, err
@@ -194,23 +194,29 @@ func (txn Txn) decode(reply *pb.TxnResponse) (TxnDetails, error) {
 	return result, nil
 }
 
-// firstKey returns the key whose range has the session. An interval counts only without a single key.
-func (txn Txn) firstKey() []byte {
-	if len(txn.If) > 0 {
-		return txn.If[0].message.Key
+// home returns the place of the session. An interval counts only without a single key.
+func (txn Txn) home(request *pb.TxnRequest) place {
+	if len(request.Compares) > 0 {
+		return place{key: firstKey(request), isGuard: guardName(request) != nil}
 	}
 	ops := slices.Concat(txn.Then, txn.Else)
 	single := slices.IndexFunc(ops, Op.hasSingleKey)
-	return []byte(ops[max(single, 0)].key)
+	return place{key: []byte(ops[max(single, 0)].key)}
 }
 
 // encode fills in the request, and reports whether the transaction may write.
 func (txn Txn) encode(request *pb.TxnRequest) (writes bool, _ error) {
 	for _, compare := range txn.If {
-		if err := checkKey(string(compare.message.GetKey())); err != nil {
+		at, err := len(request.Compares), error(nil)
+		if guard := compare.message.GetGuard(); guard == nil {
+			err = checkKey(string(compare.message.GetKey()))
+		} else if at, err = 0, (Guard{name: string(guard.Name)}).check(); guardName(request) != nil {
+			err = invalid("a transaction can have only one guard")
+		}
+		if err != nil {
 			return false, err
 		}
-		request.Compares = append(request.Compares, compare.message)
+		request.Compares = slices.Insert(request.Compares, at, compare.message)
 	}
 	var steps []*pb.TxnOperation
 	for _, branch := range [][]Op{txn.Then, txn.Else} {
@@ -232,8 +238,8 @@ func (op *Op) step() (*pb.TxnOperation, error) {
 	if err := op.check(); err != nil {
 		return nil, err
 	}
-	if op.condition != nil {
-		return nil, invalid("an operation of a transaction cannot have a condition; put it into Txn.If")
+	if op.condition != nil || op.guard != nil {
+		return nil, invalid("an operation of a transaction cannot have a condition or guard; put it into Txn.If")
 	}
 	step := &pb.TxnOperation{}
 	switch op.kind {

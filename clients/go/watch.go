@@ -5,7 +5,7 @@ import (
 	"context"
 	"iter"
 	"log/slog"
-	"strings"
+	"slices"
 	"sync"
 
 	pb "holdfast.example/holdfast/holdfastpb"
@@ -74,7 +74,7 @@ func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
 	if err := checkSize("key", len(key), MaxKeyBytes); err != nil {
 		return nil, err
 	}
-	if _, tag, _ := strings.Cut(key, "{"); watch.FromRevision != 0 && watch.Key == "" && strings.Index(tag, "}") < 1 {
+	if watch.FromRevision != 0 && watch.Key == "" && !hasTag(key) {
 		warnOfBareRevision()
 	}
 	ctx, stop := context.WithCancelCause(ctx)
@@ -102,14 +102,22 @@ func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
 // Next waits for the events of one or more complete revisions of one range. If ctx ends first, Next
 // returns its error and the watch continues. Any other error ends the watch. After [ErrCompacted], start
 // again with [Client.ScanAndWatch].
-func (w *Watcher) Next(ctx context.Context) ([]Event, error) { return w.take(ctx, false) }
+func (w *Watcher) Next(ctx context.Context) ([]Event, error) {
+	return w.take(ctx, func(_, _ *Event) bool { return true })
+}
+
+// NextGroup is like [Watcher.Next], but returns the events of exactly one revision: the selected changes
+// of one transaction in one range.
+func (w *Watcher) NextGroup(ctx context.Context) ([]Event, error) {
+	return w.take(ctx, func(first, other *Event) bool { return first.Range == other.Range && first.Revision == other.Revision })
+}
 
 // Events returns the events one by one. An error, as from [Watcher.Next], is the last element. Leaving
 // the loop loses no event and does not close the watch.
 func (w *Watcher) Events(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		for {
-			events, err := w.take(ctx, true)
+			events, err := w.take(ctx, func(_, _ *Event) bool { return false })
 			if err != nil {
 				yield(Event{}, err)
 				return
@@ -121,7 +129,8 @@ func (w *Watcher) Events(ctx context.Context) iter.Seq2[Event, error] {
 	}
 }
 
-func (w *Watcher) take(ctx context.Context, one bool) ([]Event, error) {
+// take returns the next event, and those after it that belong with it.
+func (w *Watcher) take(ctx context.Context, belongs func(first, other *Event) bool) ([]Event, error) {
 	select {
 	case w.reading <- struct{}{}:
 		defer func() { <-w.reading }()
@@ -140,11 +149,12 @@ func (w *Watcher) take(ctx context.Context, one bool) ([]Event, error) {
 			return nil, ctx.Err()
 		}
 	}
-	events := w.rest.events
-	if one {
-		events = events[:1]
+	count := 1
+	for count < len(w.rest.events) && belongs(&w.rest.events[0], &w.rest.events[count]) {
+		count++
 	}
-	w.rest.events = w.rest.events[len(events):]
+	events := slices.Clip(w.rest.events[:count])
+	w.rest.events = w.rest.events[count:]
 	w.advance()
 	return events, nil
 }
@@ -159,8 +169,8 @@ func (w *Watcher) advance() {
 }
 
 // ResumeToken returns a token for [Watch.ResumeToken]. After [Watcher.Next], it covers exactly the
-// events returned so far. [Watcher.Events] advances it with the last event of each such group, so
-// resuming from the middle of a group repeats some events, but never skips one.
+// events returned so far. [Watcher.Events] and [Watcher.NextGroup] advance it with the last event that
+// Next would have returned, so resuming may repeat some events or whole groups, but never skips one.
 func (w *Watcher) ResumeToken() []byte {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()

@@ -90,11 +90,13 @@ func (f *feed) run(ctx context.Context, updates chan<- update) *Error {
 			if e := f.open(&k); e != nil {
 				return e
 			}
+			f.client.config.logger.InfoContext(ctx, "holdfast: resumed a watch",
+				"key", string(f.create.Key), "endpoint", k.endpoint.address, "error", failure)
 			continue
 		}
 		select {
 		case updates <- next:
-			k.pause, k.patience, k.last = firstPause, firstPatience, nil
+			k.pause, k.patience, k.last, k.failures, k.rejections = firstPause, firstPatience, nil, 0, 0
 		case <-ctx.Done():
 			return k.ended(time.Now())
 		case <-f.client.life.Done():
@@ -108,7 +110,7 @@ func (f *feed) receive() (update, *Error) {
 	var events []Event
 	for size := 0; size <= maxJoinedBytes; {
 		var reply pb.WatchResponse
-		// Keep-alive pings end the wait if the node falls silent.
+		// The monitor of the connection ends the wait if the node stops responding.
 		if e := f.stream.receive(never, &reply); e != nil {
 			return update{}, e
 		}

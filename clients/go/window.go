@@ -60,7 +60,7 @@ func (w *window) wait(k *call, count int) *Error {
 		case <-moved:
 		case <-timer.C:
 		case <-k.ctx.Done():
-		case <-k.client.life.Done():
+		case <-k.life.Done():
 		}
 		w.mutex.Lock()
 		if e := k.ended(time.Now()); e != nil {

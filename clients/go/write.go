@@ -20,11 +20,13 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...W
 		reply   pb.PutResponse
 	}{}
 	m.request = pb.PutRequest{
-		Keyspace: c.keyspace, Key: []byte(key), Value: value, TtlMs: op.ttl, LeaseId: uint64(op.lease),
-		Condition: op.condition, ReturnPrevious: op.previous, Session: &m.tag,
+		Keyspace: c.keyspace, Key: []byte(key), Value: value, TtlMs: op.ttlMillis(), LeaseId: uint64(op.lease),
+		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry, Session: &m.tag,
 	}
+	var home place
+	m.request.Condition, home = op.guarded(m.request.Key)
 	k := c.newCall(ctx, op.size())
-	if err := k.write(methodPut, &m.request, &m.tag, place{key: m.request.Key}, &m.reply); err != nil {
+	if err := k.write(methodPut, &m.request, &m.tag, home, &m.reply); err != nil {
 		return Result{}, err
 	}
 	if !m.reply.Applied {
@@ -34,6 +36,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...W
 }
 
 // CompareAndSwap sets the key to value if it has the value expected. It is [Client.Put] with [IfValue].
+// Use that form to add options, such as [KeepExpiry] or [WithGuard].
 func (c *Client) CompareAndSwap(ctx context.Context, key string, expected, value []byte) (Result, error) {
 	return c.Put(ctx, key, value, IfValue(expected))
 }
@@ -45,13 +48,12 @@ func (c *Client) Delete(ctx context.Context, key string, options ...WriteOption)
 	if err := op.check(); err != nil {
 		return Result{}, err
 	}
-	request := &pb.DeleteRequest{
-		Keyspace: c.keyspace, Key: []byte(key), Condition: op.condition, ReturnPrevious: op.previous,
-		Session: &pb.SessionTag{},
-	}
+	request := &pb.DeleteRequest{Keyspace: c.keyspace, Key: []byte(key), ReturnPrevious: op.previous, Session: &pb.SessionTag{}}
+	var home place
+	request.Condition, home = op.guarded(request.Key)
 	var reply pb.DeleteResponse
 	k := c.newCall(ctx, op.size())
-	if err := k.write(methodDelete, request, request.Session, place{key: request.Key}, &reply); err != nil {
+	if err := k.write(methodDelete, request, request.Session, home, &reply); err != nil {
 		return Result{}, err
 	}
 	if !reply.Applied {
@@ -61,11 +63,15 @@ func (c *Client) Delete(ctx context.Context, key string, options ...WriteOption)
 }
 
 // Increment adds delta to a number that is stored as decimal text, and returns the sum in
-// [Result.Value]. A missing key counts as 0. The only option is [WithTTL].
+// [Result.Value]. A missing key counts as 0. It takes either [WithTTL] or [WithGuard].
 func (c *Client) Increment(ctx context.Context, key string, delta int64, options ...WriteOption) (Result, error) {
 	op := OpIncrement(key, delta).with(options)
 	if err := op.check(); err != nil {
 		return Result{}, err
+	}
+	if op.guard != nil {
+		result, err := c.Txn(ctx, Txn{If: []Compare{CompareGuard(*op.guard)}, Then: []Op{OpIncrement(key, delta)}})
+		return Result{Revision: result.Revision, Value: head(result.Results).Value}, err
 	}
 	request := &pb.IncrementRequest{Keyspace: c.keyspace, Key: []byte(key), Delta: delta, TtlMs: op.ttl, Session: &pb.SessionTag{}}
 	var reply pb.IncrementResponse

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -11,17 +12,24 @@ type object = map[string]any
 
 // A request is also used for its steps and compares, which have a subset of its fields.
 type request struct {
-	ID, Handle                  int64
-	Op, Key, Value, Name        string
-	If                          *condition
-	TTLMs                       int64 `json:"ttl_ms"`
-	Lease                       holdfast.LeaseID
-	Delta                       int64
-	Snapshot                    bool
-	Keys                        []string
-	Compares, Then, Else, Items []request
+	ID, Handle, Request          int64
+	Op, Key, Value, Name, Append string
+	If                           *condition
+	TTLMs                        int64  `json:"ttl_ms"`
+	TimeoutMs                    int64  `json:"timeout_ms"`
+	KeepExpiry                   bool   `json:"keep_expiry"`
+	ResumeToken                  string `json:"resume_token"`
+	Guard                        string
+	Permits                      int
+	Lease                        holdfast.LeaseID
+	Delta                        int64
+	Snapshot, Grouped            bool
+	Keys                         []string
+	Compares, Then, Else, Items  []request
 	// Prefix is a string for a scan, and a boolean for a watch.
 	Prefix any
+	// guard is Guard after parsing.
+	guard holdfast.Guard
 }
 
 type condition struct {
@@ -37,6 +45,12 @@ func (r request) options() (options []holdfast.WriteOption) {
 	}
 	if r.Lease != 0 {
 		options = append(options, holdfast.WithLease(r.Lease))
+	}
+	if r.KeepExpiry {
+		options = append(options, holdfast.KeepExpiry())
+	}
+	if r.Guard != "" {
+		options = append(options, holdfast.WithGuard(r.guard))
 	}
 	switch {
 	case r.If == nil:
@@ -80,7 +94,29 @@ func each[From, To any](from []From, convert func(From) To) []To {
 }
 
 func entry(e holdfast.Entry) object {
-	return object{"key": e.Key, "value": string(e.Value), "revision": e.Revision, "create_revision": e.CreateRevision, "version": e.Version}
+	o := object{"key": e.Key, "value": string(e.Value), "revision": e.Revision, "create_revision": e.CreateRevision, "version": e.Version}
+	if e.Lease != 0 {
+		o["lease"] = e.Lease
+	}
+	if !e.ExpiresAt.IsZero() {
+		o["expires_at_ms"] = e.ExpiresAt.UnixMilli()
+	}
+	return o
+}
+
+func event(e holdfast.Event) object {
+	o := entry(e.Entry)
+	if o["type"] = "put"; e.Deleted {
+		o["type"] = "delete"
+	}
+	return o
+}
+
+func leader(l *holdfast.Leader) object {
+	if l == nil {
+		return nil
+	}
+	return object{"value": string(l.Value), "token": l.Token}
 }
 
 func read(e holdfast.Entry, err error) (object, error) {
@@ -114,8 +150,13 @@ func outcome(ok object, err error) object {
 		return object{"ok": ok}
 	}
 	code := "FAILED"
-	if errors.Is(err, holdfast.ErrCompacted) {
+	switch {
+	case errors.Is(err, holdfast.ErrCompacted):
 		code = "COMPACTED"
+	case errors.Is(err, holdfast.ErrLockLost):
+		code = "LOCK_NOT_HELD"
+	case errors.Is(err, context.Canceled):
+		code = "CANCELED"
 	}
 	unknown := errors.Is(err, holdfast.ErrOutcomeUnknown)
 	return object{"error": object{"code": code, "message": err.Error(), "outcome_unknown": unknown}}

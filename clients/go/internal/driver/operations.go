@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 
 	"holdfast.example/holdfast"
 )
@@ -17,7 +18,10 @@ func (d *driver) run(ctx context.Context, r request) (object, error) {
 	case "delete":
 		return written(d.db.Delete(ctx, r.Key, r.options()...))
 	case "increment":
-		return written(d.db.Increment(ctx, r.Key, r.Delta))
+		return written(d.db.Increment(ctx, r.Key, r.Delta, r.options()...))
+	case "update":
+		value, err := d.db.Update(ctx, r.Key, func(old []byte) ([]byte, error) { return append(old, r.Append...), nil }, r.options()...)
+		return object{"value": string(value)}, err
 	case "txn":
 		return d.txn(ctx, r)
 	case "batch_get":
@@ -35,13 +39,27 @@ func (d *driver) run(ctx context.Context, r request) (object, error) {
 		}
 		d.handles.Store(r.ID, lease)
 		return object{"lease": lease.ID()}, nil
-	case "lock":
-		lock, err := d.db.Lock(ctx, r.Name, r.ttl())
-		if err != nil {
-			return nil, err
+	case "lock", "campaign", "acquire":
+		return d.acquire(ctx, r)
+	case "inspect":
+		lock, err := d.db.InspectLockDetailed(ctx, r.Name)
+		return object{"held": lock.Held, "token": lock.Token, "value": string(lock.Value), "waiters": lock.Waiters}, err
+	case "leader":
+		current, err := d.db.Election(r.Name, 0).Leader(ctx)
+		return object{"leader": leader(current)}, err
+	case "holders":
+		state, err := d.db.Semaphore(r.Name, r.Permits, 0).Inspect(ctx)
+		holder := func(h holdfast.Holder) object {
+			return object{"slot": h.Slot, "token": h.Token, "value": string(h.Value)}
 		}
-		d.handles.Store(r.ID, lock)
-		return object{"token": lock.Token()}, nil
+		return object{"holders": each(state.Holders, holder), "waiters": state.Waiters}, err
+	case "abort":
+		if cancel, exists := d.requests.Load(r.Request); exists {
+			cancel.(context.CancelFunc)()
+		}
+		return object{}, nil
+	case "tasks":
+		return object{"tasks": runtime.NumGoroutine()}, nil
 	case "held":
 		handle, _ := d.handles.Load(r.Handle)
 		held, exists := handle.(interface{ Err() error })
@@ -52,8 +70,39 @@ func (d *driver) run(ctx context.Context, r request) (object, error) {
 	return nil, fmt.Errorf("unknown operation %q", r.Op)
 }
 
+// A grant is a lock, leadership or permit.
+type grant interface {
+	Token() uint64
+	Guard() holdfast.Guard
+	Release(context.Context) error
+}
+
+func (d *driver) acquire(ctx context.Context, r request) (_ object, err error) {
+	var held grant
+	switch value := []byte(r.Value); r.Op {
+	case "lock":
+		held, err = d.db.LockWithValue(ctx, r.Name, r.ttl(), value)
+	case "campaign":
+		held, err = d.db.Election(r.Name, r.ttl()).Campaign(ctx, value)
+	default:
+		held, err = d.db.Semaphore(r.Name, r.Permits, r.ttl()).WithValue(value).Acquire(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	d.handles.Store(r.ID, held)
+	ok := object{"token": held.Token(), "guard": held.Guard()}
+	if permit, isPermit := held.(*holdfast.Permit); isPermit {
+		ok["slot"] = permit.Slot()
+	}
+	return ok, nil
+}
+
 func (d *driver) txn(ctx context.Context, r request) (object, error) {
 	txn := holdfast.Txn{If: each(r.Compares, request.compare), Then: each(r.Then, request.op), Else: each(r.Else, request.op)}
+	if r.Guard != "" {
+		txn.If = append(txn.If, holdfast.CompareGuard(r.guard))
+	}
 	result, err := d.db.TxnDetailed(ctx, txn)
 	results := each(result.Results, func(r holdfast.OpResult) object {
 		if len(r.Entries) > 0 {
@@ -87,44 +136,17 @@ func (d *driver) release(ctx context.Context, r request) (object, error) {
 	var err error
 	handle, exists := d.handles.LoadAndDelete(r.Handle)
 	switch handle := handle.(type) {
-	case *holdfast.Lock:
+	case grant:
 		err = handle.Release(ctx)
 	case *holdfast.Lease:
 		lost := handle.Err()
 		err = errors.Join(lost, handle.Revoke(ctx))
-	case *holdfast.Watcher:
-		handle.Close()
+	case context.CancelFunc:
+		handle()
 		return object{}, nil
 	}
 	if errors.Is(err, holdfast.ErrLockLost) || errors.Is(err, holdfast.ErrLeaseLost) || errors.Is(err, holdfast.ErrLeaseNotFound) {
 		return object{"held": false}, nil
 	}
 	return object{"held": exists}, err
-}
-
-func (d *driver) watch(r request) {
-	watch := holdfast.Watch{Key: r.Key}
-	if r.Prefix == true {
-		watch = holdfast.Watch{Prefix: r.Key}
-	}
-	watcher, err := d.db.Watch(context.Background(), watch)
-	if err != nil {
-		d.respond(r, nil, err)
-		return
-	}
-	d.handles.Store(r.ID, watcher)
-	d.respond(r, object{}, nil)
-	for event, err := range watcher.Events(context.Background()) {
-		if errors.Is(err, holdfast.ErrClosed) {
-			return
-		} else if err != nil {
-			d.write(object{"watch": r.ID, "error": outcome(nil, err)["error"]})
-			return
-		}
-		line := entry(event.Entry)
-		if line["type"] = "put"; event.Deleted {
-			line["type"] = "delete"
-		}
-		d.write(object{"watch": r.ID, "event": line})
-	}
 }
