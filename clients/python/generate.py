@@ -1,6 +1,5 @@
-"""Regenerates src/holdfast/_proto from the repository's proto/. Run it with `./check generate`."""
+"""Regenerates src/holdfast/v1 from the repository's proto/. Run it with `./check generate`."""
 
-import re
 import subprocess
 import sys
 import tempfile
@@ -8,24 +7,18 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 PROTO = HERE.parents[1] / "proto"
-PACKAGE = HERE / "src" / "holdfast" / "_proto"
-FILES = ("common", "kv", "session", "backup", "cluster")
+PACKAGE = HERE / "src" / "holdfast" / "v1"
 
 
 def generate() -> dict[str, str]:
     """Returns the text of each generated file by its name."""
+    sources = sorted(PROTO.glob("holdfast/v1/*.proto"))
+    with_services = [source for source in sources if "\nservice " in source.read_text()]
     with tempfile.TemporaryDirectory() as out:
         protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{PROTO}"]
-        sources = [f"holdfast/v1/{name}.proto" for name in FILES]
         subprocess.run([*protoc, f"--python_out={out}", f"--pyi_out={out}", *sources], check=True)
-        paths = Path(out, "holdfast", "v1").iterdir()
-        return {path.name: _relocate(path.read_text()) for path in paths}
-
-
-def _relocate(text: str) -> str:
-    """Moves a module from `holdfast.v1`, where protoc expects it, to the private package."""
-    text = text.replace("from holdfast.v1 import", "from holdfast._proto import")
-    return re.sub(r"'holdfast\.v1\.(\w+_pb2)'", r"'holdfast._proto.\1'", text)
+        subprocess.run([*protoc, f"--grpc_python_out={out}", *with_services], check=True)
+        return {path.name: path.read_text() for path in Path(out, "holdfast", "v1").iterdir()}
 
 
 if __name__ == "__main__":

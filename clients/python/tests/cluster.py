@@ -6,6 +6,7 @@ import random
 import socket
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 # Below the ports that the kernel assigns to outgoing connections.
@@ -40,6 +41,13 @@ def running(*options, nodes=3):
             yield cluster
         finally:
             cluster.cli("local", "stop")
+
+
+def until(holds):
+    deadline = time.monotonic() + 30
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.002)
 
 
 def _free_port_base(nodes):

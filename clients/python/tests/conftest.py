@@ -1,5 +1,7 @@
 import os
+import uuid
 
+import bridge
 import pytest
 from cluster import running
 from fake import Fake
@@ -14,10 +16,15 @@ def fake():
     fake.server.stop(None).wait()
 
 
+@pytest.fixture(params=bridge.FLAVORS)
+def flavor(request):
+    return request.param
+
+
 @pytest.fixture
-def client(fake):
-    """A client of the fake server."""
-    with holdfast.connect(fake.addresses, timeout=5) as client:
+def client(fake, flavor):
+    """A client of the fake server, of each flavor."""
+    with bridge.connect(flavor, fake.addresses, timeout=5) as client:
         yield client
 
 
@@ -38,6 +45,19 @@ def db(cluster):
     """A client of the real cluster."""
     with holdfast.connect(cluster.addresses, timeout=30) as db:
         yield db
+
+
+@pytest.fixture
+def either(cluster, flavor):
+    """A client of the real cluster, of each flavor."""
+    with bridge.connect(flavor, cluster.addresses, timeout=30) as db:
+        yield db
+
+
+@pytest.fixture
+def name():
+    """A name that no other test uses."""
+    return uuid.uuid4().hex
 
 
 def pytest_unconfigure(config):

@@ -7,13 +7,14 @@ from concurrent import futures
 import grpc
 from google.protobuf import any_pb2
 
-from holdfast._proto import common_pb2 as common
-from holdfast._proto import kv_pb2 as kv
-from holdfast._proto import session_pb2 as pb
+from holdfast.v1 import common_pb2 as common
+from holdfast.v1 import kv_pb2 as kv
+from holdfast.v1 import session_pb2 as pb
 
 
 class Refusal(Exception):
-    def __init__(self, code, **fields):
+    def __init__(self, code, trailers=(), **fields):
+        self.trailers = trailers
         self.info = common.ErrorInfo(code=f"ERROR_CODE_{code}", message=code, **fields)
 
 
@@ -43,6 +44,8 @@ class Fake(grpc.GenericRpcHandler):
     def __init__(self):
         self.faults = collections.defaultdict(collections.deque)
         self.requests = collections.defaultdict(list)
+        self.callers = []
+        """The address and metadata of each unary request."""
         self.streams = collections.deque()
         self.executed = collections.Counter()
         self.sessions = {}
@@ -90,6 +93,8 @@ class Fake(grpc.GenericRpcHandler):
             "Kv/Txn": (kv.TxnRequest, lambda _: kv.TxnResponse(succeeded=True)),
             "Session/Open": (pb.SessionOpenRequest, self._open),
             "Session/KeepAlive": (pb.SessionKeepAliveRequest, self._keep_alive),
+            "Session/Close": (pb.SessionCloseRequest, lambda _: pb.SessionCloseResponse()),
+            "Kv/Put": (kv.PutRequest, self._put),
             "Lock/Acquire": (pb.LockAcquireRequest, self._acquire),
             "Lock/KeepAlive": (pb.LockKeepAliveRequest, self._renew),
             "Lock/Release": (pb.LockReleaseRequest, self._release),
@@ -105,6 +110,7 @@ class Fake(grpc.GenericRpcHandler):
 
     def _unary(self, method, handler, request, context):
         self.requests[method].append(request)
+        self.callers.append((context.peer(), dict(context.invocation_metadata())))
         try:
             if self.faults[method]:
                 return self.faults[method].popleft()(lambda: handler(request), context)
@@ -114,7 +120,7 @@ class Fake(grpc.GenericRpcHandler):
             detail.Pack(refusal.info)
             # Field 3 of `google.rpc.Status`, whose length fits into one byte.
             status = bytes([3 << 3 | 2, detail.ByteSize()]) + detail.SerializeToString()
-            context.set_trailing_metadata([("grpc-status-details-bin", status)])
+            context.set_trailing_metadata([("grpc-status-details-bin", status), *refusal.trailers])
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, refusal.info.message)
 
     def _stream(self, method, request, context):
@@ -151,6 +157,11 @@ class Fake(grpc.GenericRpcHandler):
     def _increment(self, request):
         value = self._execute(request.session.client_id, request.session.seq, request.key)
         return kv.IncrementResponse(header=self._header(request.key), value=value)
+
+    def _put(self, request):
+        home = request.condition.guarded.guard.name or request.key
+        self._execute(request.session.client_id, request.session.seq, home)
+        return kv.PutResponse(header=self._header(request.key), applied=True)
 
     def _batch(self, request):
         response = kv.BatchWriteResponse()

@@ -13,10 +13,12 @@ from readme import run_examples
 
 import holdfast
 from holdfast import Compare, Delete, Get, Increment, Put
+from holdfast.v1.session_pb2 import LeaseRevokeRequest
+from holdfast.v1.session_pb2_grpc import LeaseStub
 
 
 def current_node(cluster, db):
-    return cluster.addresses.index(db._context.transport.current.address) + 1
+    return cluster.addresses.index(db._scope.context().transport.current.address) + 1
 
 
 def test_readme_examples_run(cluster):
@@ -107,9 +109,10 @@ def test_lock_and_lease_outlive_their_ttl_and_the_waiter_follows(db):
         assert db.get("{l}key").lease_id == lease.id
 
 
-def test_lease_that_ends_elsewhere_is_reported_as_lost(db):
+def test_lease_that_ends_elsewhere_is_reported_as_lost(cluster, db):
     lease = db.lease("{gone}", ttl=30)
-    holdfast.Lease(db._context, lease.id, expires=float("inf")).revoke()
+    with holdfast.connect(cluster.addresses, timeout=30) as other, other.channel() as channel:
+        LeaseStub(channel).Revoke(LeaseRevokeRequest(lease_id=lease.id), timeout=30)
     with pytest.raises(holdfast.LeaseNotFound):
         db.put("{gone}key", "v", lease=lease)
     with pytest.raises(holdfast.LeaseLost):
@@ -126,8 +129,9 @@ def test_client_continues_in_a_recreated_keyspace(cluster, db):
         cluster.cli("keyspace", "drop", "other", "--yes", "--timeout", "30s")
 
 
-def test_driver_translates_requests(cluster):
-    command = [sys.executable, Path(__file__).with_name("driver.py"), cluster.addresses[0]]
+@pytest.mark.parametrize("file", ["driver.py", "driver_aio.py"])
+def test_driver_translates_requests(cluster, file):
+    command = [sys.executable, Path(__file__).with_name(file), cluster.addresses[0]]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([*command, "default", "9000"], env=environment, **pipes) as driver:
@@ -136,7 +140,7 @@ def test_driver_translates_requests(cluster):
             print(json.dumps({"id": number, "op": op, **fields}), file=driver.stdin, flush=True)
             return json.loads(driver.stdout.readline())["ok"]
 
-        put = {"key": "d", "value": "v", "if": {"absent": True}}
+        put = {"key": file, "value": "v", "if": {"absent": True}}
         assert ask(1, "put", **put)["revision"]
         assert ask(2, "batch_write", items=[{"op": "put", **put}])["items"][0]["ok"]["entry"]
         assert not ask(3, "txn", compares=[put])["succeeded"]

@@ -1,33 +1,15 @@
 """A lock is valid only for its TTL after a renewal was sent. The tests move the clock."""
 
-import os
-import subprocess
-import sys
+import asyncio
 import threading
 
 import pytest
+from cluster import until
 from fake import lose_response, refuse
 
 import holdfast
 from holdfast import _clock
-from holdfast._proto import session_pb2 as pb
-
-FORK = """
-import os, sys, holdfast
-db = holdfast.connect(sys.argv[1])
-with db.lock("a") as lock:
-    if os.fork() == 0:
-        for call in (lambda: db.increment("a"), lock.release):
-            try:
-                call()
-            except holdfast.Closed:
-                continue
-            os._exit(1)
-        db.close()
-        os._exit(0 if lock.lost.is_set() else 1)
-    assert os.wait()[1] == 0
-    lock.check()
-"""
+from holdfast.v1 import session_pb2 as pb
 
 
 @pytest.fixture
@@ -83,12 +65,32 @@ def test_repeated_release_is_not_mistaken_for_a_loss(fake, client):
     assert len(fake.requests["Lock/Release"]) == 2
 
 
-def test_forked_child_neither_writes_nor_releases_the_lock(fake):
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    command = [sys.executable, "-c", FORK, fake.addresses[0]]
-    subprocess.run(command, env=environment, check=True, timeout=30)
-    assert len(fake.requests["Lock/Release"]) == 1
-    assert not fake.requests["Kv/Increment"]
+def test_unreachable_lock_is_released_with_a_warning(fake, client):
+    fake.faults["Lock/Acquire"].append(lose_response())
+    lost = client.lock("a").lost
+    assert not lost.wait(0.3)
+    with pytest.warns(ResourceWarning, match="lock 'a'"):
+        del lost
+        until(lambda: fake.requests["Lock/Release"])
+
+
+def test_loss_is_logged_without_the_value(fake, client, skip_time, caplog):
+    lock = client.lock("a", ttl=30, value="secret")
+    skip_time(30)
+    until(lambda: "lock 'a' with token 7 was lost" in caplog.text)
+    assert lock.lost.is_set() and "secret" not in caplog.text
+
+
+@pytest.mark.parametrize("flavor", ["sync"])
+def test_wait_on_the_thread_of_an_event_loop_warns(fake, client):
+    async def handler():
+        client.lock("free").release()
+        fake.faults["Lock/Acquire"].append(lambda *_: pb.LockAcquireResponse())
+        client.lock("held").release()
+
+    with pytest.warns(RuntimeWarning, match=r"lock 'held' blocks .* holdfast\.aio") as caught:
+        asyncio.run(handler())
+    assert [warning.filename for warning in caught] == [__file__]
 
 
 def test_wait_beyond_the_range_of_grpc_deadlines_reaches_the_server(fake, client):

@@ -12,9 +12,11 @@ from fake import lose_response, refuse
 
 import holdfast
 from holdfast import Increment, _clock, _limits, _reads
-from holdfast._proto import common_pb2 as common
-from holdfast._proto import kv_pb2 as kv
+from holdfast._blocking import BlockingRuntime
+from holdfast._runtime import run
 from holdfast._session import WINDOW, Session, Ticket
+from holdfast.v1 import common_pb2 as common
+from holdfast.v1 import kv_pb2 as kv
 
 
 def tags(fake):
@@ -84,6 +86,7 @@ def test_overload_is_reported_if_the_advice_exceeds_the_timeout(fake, client):
     assert caught.value.retry_after == 9
 
 
+@pytest.mark.parametrize("flavor", ["sync"])
 def test_interrupted_write_is_passed_by_the_watermark(fake, client):
     returned = threading.Event()
 
@@ -105,14 +108,17 @@ def test_interrupted_write_is_passed_by_the_watermark(fake, client):
 
 
 def test_number_beyond_the_window_waits_for_the_oldest_write():
+    def begin(ticket):
+        return run(session.begin(ticket, BlockingRuntime()))
+
     session, deadline = Session(), _clock.now() + 5
     oldest, others, beyond = Ticket(1, deadline), Ticket(WINDOW - 1, deadline), Ticket(1, deadline)
-    assert session.begin(oldest) and session.begin(others)
+    assert begin(oldest) and begin(others)
     assert session.tag(others).watermark == oldest.first
     session.finish(others)
-    assert not session.begin(Ticket(1, _clock.now() + 0.02))
+    assert not begin(Ticket(1, _clock.now() + 0.02))
     with ThreadPoolExecutor() as pool:
-        began = pool.submit(session.begin, beyond)
+        began = pool.submit(begin, beyond)
         session.finish(oldest)
         assert began.result()
     assert session.tag(beyond).watermark == beyond.first
@@ -167,6 +173,7 @@ def test_proxy_is_not_used_for_loopback(fake, monkeypatch):
             assert client.increment("a") == 1
 
 
+@pytest.mark.parametrize("flavor", ["sync"])
 def test_batch_get_does_not_go_through_all_keys_for_each_request(fake, client, monkeypatch):
     class Key(bytes):
         hashed = 0
@@ -177,6 +184,7 @@ def test_batch_get_does_not_go_through_all_keys_for_each_request(fake, client, m
 
     monkeypatch.setattr(_limits, "BATCH_OPERATIONS_MAX", 2)
     keys = [Key(b"%d" % number) for number in range(100)]
-    assert _reads.batch_get(client._context, keys, common.ReadOptions(), None) == [None] * 100
+    context = client._scope.context()
+    assert run(_reads.batch_get(context, keys, common.ReadOptions(), None)) == [None] * 100
     assert len(fake.requests["Kv/BatchGet"]) == 50
     assert Key.hashed < 10 * len(keys)

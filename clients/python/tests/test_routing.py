@@ -5,27 +5,26 @@ import socket
 import subprocess
 import sys
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent import futures
 from typing import Any
 
 import grpc
 import pytest
-from cluster import Cluster
+from cluster import Cluster, until
 
 import holdfast
 from holdfast import _router
-from holdfast._proto import cluster_pb2 as pb
-from holdfast._proto import common_pb2 as common
-from holdfast._proto import kv_pb2 as kv
-from holdfast._transport import Endpoint
+from holdfast._connection import Connection
+from holdfast.v1 import cluster_pb2 as pb
+from holdfast.v1 import common_pb2 as common
+from holdfast.v1 import kv_pb2 as kv
 
 HOME, FOREIGN = b"h" * 16, b"f" * 16
 FORK = """
 import os, signal, sys, holdfast
 db = holdfast.connect(sys.argv[1])
-while len(db._context.transport._nodes) < 2:
+while len(db._scope.context().transport._nodes) < 2:
     db.get("k")
 db.get("k")
 if os.fork() == 0:
@@ -91,7 +90,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Node]]:
 def connect(*nodes: Node, **options: Any) -> holdfast.Client:
     addresses = [node.address for node in nodes]
     db = holdfast.connect(addresses, token="secret", allow_token_without_tls=True, **options)
-    db._context.transport.current = db._context.transport.endpoints[0]
+    db._scope.context().transport.current = db._scope.context().transport.endpoints[0]
     return db
 
 
@@ -101,24 +100,17 @@ def server(db: holdfast.Client, **options: Any) -> int:
     return entry.value[0]
 
 
-def until(holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
-
-
 def test_real_leaders_get_their_keys(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.cli("keyspace", "create", "routed", "--ranges", 8)
     keys = [
         f"{n}{tail}" for n in range(4) for tail in ("", "{t}", "{}{t}", "{", "}{{t}}", "x" * 300)
     ]
     hits: list[bool] = []
-    call = Endpoint.call
+    call = Connection.call
 
-    def spy(node: Endpoint, *arguments: Any) -> Any:
-        response = call(node, *arguments)
-        hits.append(node.address == cluster.addresses[response.header.leader_node_id - 1])
+    async def spy(node: Connection, *arguments: Any) -> Any:
+        response = await call(node, *arguments)
+        hits.append(node.endpoint.address == cluster.addresses[response.header.leader_node_id - 1])
         return response
 
     def are_all_direct() -> bool:
@@ -128,7 +120,7 @@ def test_real_leaders_get_their_keys(cluster: Cluster, monkeypatch: pytest.Monke
             db.lease(key, ttl=60).revoke()
         return all(hits)
 
-    monkeypatch.setattr(Endpoint, "call", spy)
+    monkeypatch.setattr(Connection, "call", spy)
     with holdfast.connect(cluster.addresses[0], keyspace="routed", timeout=30) as db:
         until(are_all_direct)
     cluster.cli("keyspace", "drop", "routed", "--yes")

@@ -1,9 +1,16 @@
 """TLS, client certificates and tokens against a real node."""
 
+import asyncio
+import shutil
+
+import bridge
 import pytest
 from cluster import running
 
 import holdfast
+import holdfast.aio
+from holdfast.v1.cluster_pb2 import CreateKeyspaceRequest
+from holdfast.v1.cluster_pb2_grpc import ClusterStub
 
 
 @pytest.fixture(scope="module")
@@ -26,6 +33,34 @@ def test_certificate_or_token_authenticates(secure):
     cert = secure.certs / "client.crt"
     assert put(secure, cert=cert, key=cert.with_suffix(".key")).revision
     assert put(secure, token=secure.keys["root"]).revision
+
+
+def test_generated_stubs_create_a_keyspace_with_the_credentials_of_the_client(secure):
+    async def token():
+        return secure.keys["root"]
+
+    async def create():
+        async with holdfast.aio.connect(**options, token=token) as db, db.channel() as channel:
+            await ClusterStub(channel).CreateKeyspace(CreateKeyspaceRequest(name="b"), timeout=30)
+
+    options = {"endpoints": secure.addresses, "ca": secure.certs / "ca.crt", "timeout": 30}
+    asyncio.run(create())
+    with holdfast.connect(**options, token=secure.keys["root"]) as db, db.channel() as channel:
+        ClusterStub(channel).CreateKeyspace(CreateKeyspaceRequest(name="a"), timeout=30)
+        assert [db.with_keyspace(name).increment("n") for name in "ab"] == [1, 1]
+
+
+def test_tls_files_are_read_for_each_connection(secure, tmp_path, flavor):
+    secure.cli("cert", "ca", "--dir", tmp_path)
+    ca = tmp_path / "ca.crt"
+    with bridge.connect(flavor, secure.addresses, ca=ca, token=secure.keys["root"]) as db:
+        with pytest.raises(holdfast.Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+            db.get("absent")
+        ca.write_text("-----BEGIN CERT")
+        with pytest.raises(holdfast.Unavailable, match="cannot load CA"):
+            db.get("absent", timeout=1.5)
+        shutil.copy(secure.certs / "ca.crt", ca)
+        assert db.get("absent") is None
 
 
 def test_missing_rights_have_their_own_errors(secure):

@@ -1,10 +1,13 @@
 """Watches and scans resume without a gap or a duplicate."""
 
+import threading
+
 import pytest
+from cluster import until
 from fake import Fake
 
 import holdfast
-from holdfast._proto import kv_pb2 as kv
+from holdfast.v1 import kv_pb2 as kv
 
 CREATED = kv.WatchResponse(created=True, resume_token=b"start")
 
@@ -53,3 +56,24 @@ def test_scan_resumes_with_its_token_and_the_rest_of_its_limit(fake, client):
         fake.streams.append([kv.ScanResponse(entries=[{"key": key}], resume_token=key)])
     assert [entry.key for entry in client.scan(limit=2)] == [b"a", b"b"]
     assert [(r.resume_token, r.limit) for r in fake.requests["Kv/Scan"]] == [(b"", 2), (b"a", 1)]
+
+
+def test_groups_are_whole_revisions_and_their_tokens_never_skip(fake, client):
+    def part(*revisions, **fields):
+        puts = [kv.WatchEvent(kind="KIND_PUT", entry={"revision": one}) for one in revisions]
+        return kv.WatchResponse(events=puts, **fields)
+
+    fake.streams.append([CREATED, part(1, more=True), part(1, 2, resume_token=b"2")])
+    with client.watch(prefix="") as watch:
+        groups = [next(watch.groups()), watch.poll_group(5)]
+    seen = [(group.revision, len(group.events), group.resume_token) for group in groups]
+    assert seen == [(1, 2, b"start"), (2, 1, b"2")]
+
+
+def test_unreachable_watch_is_closed_with_a_warning(either):
+    def streams():
+        return [thread for thread in threading.enumerate() if thread.name == "holdfast-stream"]
+
+    with pytest.warns(ResourceWarning, match="watch"):
+        assert either.watch("quiet").poll(0) is None
+        until(lambda: not streams() and either.get("quiet") is None)

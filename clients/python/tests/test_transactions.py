@@ -25,7 +25,7 @@ from holdfast import (
     Put,
     Transaction,
 )
-from holdfast._proto import kv_pb2 as kv
+from holdfast.v1 import kv_pb2 as kv
 
 
 @pytest.fixture(scope="module")
@@ -227,6 +227,7 @@ def test_revision_for_an_untagged_prefix_is_logged_once(
         assert caplog.text.count("deprecated") == warnings
 
 
+@pytest.mark.parametrize("flavor", ["sync"])
 def test_transact_rejects_an_async_function(client: Client) -> None:
     async def write(tx: Transaction) -> None:
         tx.put("a", "1")

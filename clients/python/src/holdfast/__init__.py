@@ -1,13 +1,23 @@
-"""The Python SDK for Holdfast: keys, transactions, watches, leases and locks.
+"""The Python SDK for Holdfast: keys, transactions, watches, leases, locks and elections.
 
 Start with `connect`. All times are in seconds. Keys and values are `bytes`; a `str` is accepted
-wherever they are passed in, and is encoded as UTF-8.
+wherever they are passed in, and is encoded as UTF-8. `holdfast.aio` offers the same for asyncio.
 """
 
 from ._client import Client, connect
-from ._follow import Follow
-from ._lease import Lease
-from ._lock import Lock
+from ._guard import Guard
+from ._handles import (
+    Election,
+    Follow,
+    Leadership,
+    Lease,
+    Lock,
+    Observer,
+    Permit,
+    Semaphore,
+    Transaction,
+    Watch,
+)
 from ._operations import (
     Compare,
     Delete,
@@ -19,9 +29,19 @@ from ._operations import (
     Increment,
     Put,
 )
-from ._transact import Transaction
-from ._types import Entry, Event, ReadLevel, ReadPoint, Result, TxnResult
-from ._watch import Watch
+from ._types import (
+    Entry,
+    Event,
+    EventGroup,
+    Holder,
+    Leader,
+    LockState,
+    ReadLevel,
+    ReadPoint,
+    Result,
+    SemaphoreState,
+    TxnResult,
+)
 from .errors import (
     AlreadyExists,
     Closed,
@@ -50,6 +70,7 @@ from .errors import (
     Unavailable,
     Unimplemented,
     UnknownKeyspace,
+    WrongCluster,
 )
 
 __version__ = "0.3.0"
@@ -66,33 +87,44 @@ __all__ = [
     "DeletePrefix",
     "DeleteRange",
     "DiskFull",
+    "Election",
     "Entry",
     "Error",
     "Event",
+    "EventGroup",
     "FailedPrecondition",
     "Follow",
     "FutureRevision",
     "Get",
     "GetPrefix",
     "GetRange",
+    "Guard",
+    "Holder",
     "Increment",
     "Internal",
     "Invalid",
+    "Leader",
+    "Leadership",
     "Lease",
     "LeaseLost",
     "LeaseNotFound",
     "Lock",
     "LockHeld",
     "LockLost",
+    "LockState",
     "NotANumber",
+    "Observer",
     "OutcomeUnknown",
     "Overloaded",
     "PermissionDenied",
+    "Permit",
     "Put",
     "QuotaUsedUp",
     "ReadLevel",
     "ReadPoint",
     "Result",
+    "Semaphore",
+    "SemaphoreState",
     "StreamLost",
     "TooLarge",
     "TooStale",
@@ -103,5 +135,6 @@ __all__ = [
     "Unimplemented",
     "UnknownKeyspace",
     "Watch",
+    "WrongCluster",
     "connect",
 ]

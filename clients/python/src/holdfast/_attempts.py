@@ -2,19 +2,24 @@
 
 import random
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from . import _clock
+from . import _clock, _log
+from ._connection import Connection, Endpoint
 from ._failure import Failure
-from ._transport import Endpoint, Transport
-from .errors import Closed, Deadline, Overloaded
+from ._transport import Transport
+from .errors import Deadline, Overloaded, WrongCluster
 
 T = TypeVar("T")
 
 # A first attempt gets a third of the timeout and at most this, so that a paused node leaves time
 # for the others. The time doubles whenever as many attempts timed out as there are endpoints.
 _ATTEMPT_MAX = 2.0
+# Renewals are cheap and must not be late, so they try this many nodes, even behind one address,
+# before they allow more than this time.
+_URGENT_NODES_MIN = 3
+_URGENT_ATTEMPT_MAX = 1.0
 # With less time than this, an attempt could hardly do more than turn into an unknown outcome.
 _ATTEMPT_MIN = 0.02
 # A large request gets extra time for its transfer at this rate.
@@ -27,7 +32,7 @@ _CERTIFICATE_REJECTED = re.compile(
 
 
 class Attempts:
-    """The attempts of one operation. They share a deadline, and belong to one thread."""
+    """The attempts of one operation. They share a deadline, and belong to one caller."""
 
     def __init__(
         self,
@@ -35,6 +40,8 @@ class Attempts:
         timeout: float,
         request_bytes: int = 0,
         leader: Endpoint | None = None,
+        *,
+        is_urgent: bool = False,
     ) -> None:
         """`leader` gets the attempts until one fails, and the endpoints get the others."""
         transport.check_usable()
@@ -44,7 +51,9 @@ class Attempts:
         self._transport = transport
         self._endpoint = transport.current
         self._leader = None if leader is self._endpoint else leader
-        self._patience = min(timeout / 3, _ATTEMPT_MAX) + request_bytes / _BYTES_PER_SECOND
+        self._patience = min(timeout / 3, _URGENT_ATTEMPT_MAX if is_urgent else _ATTEMPT_MAX)
+        self._patience += request_bytes / _BYTES_PER_SECOND
+        self._round = max(len(transport.endpoints), _URGENT_NODES_MIN if is_urgent else 1)
         self._pause = _PAUSE_MIN
         self._failed = 0
         self._timed_out = 0
@@ -62,40 +71,53 @@ class Attempts:
     def start_at(self, endpoint: Endpoint) -> None:
         self._endpoint = endpoint
 
-    def run(self, attempt: Callable[[Endpoint], T]) -> T:
+    async def run(self, attempt: Callable[[Connection], Awaitable[T]]) -> T:
         """Repeats `attempt` until it succeeds. Raises the `Failure` that ends the operation."""
         while True:
             endpoint = self._leader or self._endpoint
-            if self._transport.closed.is_set():
-                raise Failure(Closed("the client is closed"))
             try:
-                if not self._leader and not endpoint.is_responsive:
-                    endpoint.probe(self.limit())
-                return attempt(endpoint)
+                return await self._try(endpoint, attempt)
             except Failure as failure:
                 self.may_have_run |= failure.may_have_run
+                if self._transport.closed.is_set():
+                    raise Failure.closed() from None
                 if not (failure.depends_on_route if self._leader else failure.is_transient):
                     raise
+                _log.events.debug("an attempt at %s failed: %s", endpoint.address, failure.error)
                 is_overloaded = isinstance(failure.error, Overloaded)
                 if not is_overloaded:
                     self._transport.distrust(endpoint)
                 if is_overloaded or not self._leader:
-                    self._recover(self._endpoint, failure)
+                    await self._recover(self._endpoint, failure)
                 self._leader = None
 
-    def _recover(self, endpoint: Endpoint, failure: Failure) -> None:
+    async def _try(self, endpoint: Endpoint, attempt: Callable[[Connection], Awaitable[T]]) -> T:
+        node = endpoint.acquire()
+        try:
+            if not self._leader and not node.is_responsive:
+                await node.probe(min(self.limit(), endpoint.patience))
+            return await attempt(node)
+        except Failure as failure:
+            self._transport.blame(node, failure)
+            raise
+        finally:
+            node.release()
+
+    async def _recover(self, endpoint: Endpoint, failure: Failure) -> None:
         """Prepares the next attempt, or raises if there is none."""
+        if failure.cluster and self._transport.is_displaced:
+            raise Failure(WrongCluster(f"{endpoint.address}: {failure.error}"), failure.code)
         count = len(self._transport.endpoints)
         is_late = isinstance(failure.error, Deadline)
-        if not failure.code:
-            endpoint.is_responsive = False
+        # The traceback would keep the caller's variables alive, and with them its locks.
+        failure.__traceback__ = failure.__context__ = None
         # The last attempt is often cut short, which says less than an earlier failure.
         if not is_late or endpoint.address not in self._reasons:
             self._reasons[endpoint.address] = failure
         self._endpoint = self._transport.avoid(endpoint)
         self._failed += 1
         self._timed_out += is_late
-        if is_late and self._timed_out % count == 0:
+        if is_late and self._timed_out % self._round == 0:
             self._patience *= 2
         pause = 0.0
         if self._failed % count == 0:
@@ -107,7 +129,7 @@ class Attempts:
                 raise failure
         if pause + _ATTEMPT_MIN >= self.left() or self._trusts_no_endpoint():
             raise self._summary(self._reasons[endpoint.address])
-        self._transport.closed.wait(pause)
+        await self._transport.closed.wait(pause)
 
     def _trusts_no_endpoint(self) -> bool:
         rejected = [_CERTIFICATE_REJECTED.search(str(f.error)) for f in self._reasons.values()]

@@ -1,9 +1,10 @@
 """Converts protobuf messages to the values that the SDK returns."""
 
-from ._proto import common_pb2 as common
-from ._proto import kv_pb2 as kv
-from ._types import Entry, Event, ReadPoint, Result, TxnResult
+from ._types import Entry, Event, LockState, ReadPoint, Result, TxnResult
 from .errors import ConditionFailed, Internal
+from .v1 import common_pb2 as common
+from .v1 import kv_pb2 as kv
+from .v1 import session_pb2 as pb
 
 
 def entry(message: common.Entry) -> Entry:
@@ -75,3 +76,10 @@ def event(message: kv.WatchEvent, range_id: int) -> Event:
         previous=optional_entry(message.previous),
         range_id=range_id,
     )
+
+
+def lock_state(state: pb.LockState) -> LockState:
+    if not state.held:
+        return LockState(False, 0, b"", 0.0, state.waiters)
+    remaining = state.remaining_ttl_ms / 1000
+    return LockState(True, state.fencing_token, state.value, remaining, state.waiters)

@@ -4,7 +4,8 @@ import math
 from collections.abc import Iterable
 
 from . import _limits as limits
-from ._lease import Lease
+from ._guard import Guard
+from ._held import BaseLease, Fenced
 from ._operations import (
     Compare,
     Delete,
@@ -17,10 +18,10 @@ from ._operations import (
     Put,
     Step,
 )
-from ._proto import common_pb2 as common
-from ._proto import kv_pb2 as kv
 from ._types import ReadLevel, ReadPoint
 from .errors import Invalid
+from .v1 import common_pb2 as common
+from .v1 import kv_pb2 as kv
 
 _LEVELS = {
     "linearizable": common.READ_LEVEL_LINEARIZABLE,
@@ -72,19 +73,48 @@ def condition(operation: Put | Delete) -> common.Condition | None:
     return given[0] if given else None
 
 
+def guard_of(given: Guard | Fenced | None) -> Guard | None:
+    if given is None or isinstance(given, Guard):
+        return given
+    if isinstance(given, Fenced):
+        return given.guard
+    raise Invalid(
+        "guard must be a Guard, lock, leadership or permit, "
+        f"got {type(given).__name__}; Guard.parse reads the text form"
+    )
+
+
+def guard(given: Guard) -> common.Guard:
+    if given.kind == "lock":
+        return common.Guard(name=given.name, fencing_token=given.token, owner_hash=given.holder)
+    return common.Guard(name=given.name, fencing_token=given.token, lease_id=given.holder)
+
+
+def guarded_condition(operation: Put | Delete, given: Guard | None) -> common.Condition | None:
+    if given is None:
+        return condition(operation)
+    guarded = common.GuardedCondition(guard=guard(given), condition=condition(operation))
+    return common.Condition(guarded=guarded)
+
+
 def put(operation: Put) -> kv.TxnPut:
     message = kv.TxnPut(
         key=limits.key(operation.key),
         value=limits.value(operation.value),
         return_previous=bool(operation.return_previous),
     )
+    if operation.keep_expiry:
+        if operation.ttl is not None or operation.lease is not None:
+            raise Invalid("keep_expiry cannot be combined with ttl or lease")
+        # A server that does not know the flag rejects this TTL.
+        message.keep_expiry, message.ttl_ms = True, 0
     if operation.ttl is not None:
         message.ttl_ms = limits.ttl_ms(operation.ttl)
     if (lease := operation.lease) is not None:
         if operation.ttl is not None:
             raise Invalid("ttl cannot be combined with lease")
         message.lease_id = limits.integer(
-            "lease", lease.id if isinstance(lease, Lease) else lease, 1
+            "lease", lease.id if isinstance(lease, BaseLease) else lease, 1
         )
     return message
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Any
 
 import grpc
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
 from . import errors
-from ._proto import common_pb2 as common
+from .v1 import common_pb2 as common
 
 _ERRORS: dict[int, type[errors.Error]] = {
     common.ERROR_CODE_MALFORMED: errors.Invalid,
@@ -46,6 +48,9 @@ _REJECTIONS: dict[grpc.StatusCode, type[errors.Error]] = {
 _NOT_CONNECTED = "failed to connect to all addresses"
 _STATUS_DETAILS_FIELD = 3
 
+CLUSTER_KEY = "holdfast-cluster-id"
+"""A node of another cluster refuses a request with this metadata, and returns its own ID in it."""
+
 
 @dataclass(eq=False)
 class Failure(Exception):
@@ -55,6 +60,12 @@ class Failure(Exception):
     code: int = common.ERROR_CODE_UNSPECIFIED
     may_have_run: bool = False
     is_transient: bool = False
+    cluster: str = ""
+    """The ID of the node's cluster, if the request was meant for another one."""
+
+    @staticmethod
+    def closed() -> Failure:
+        return Failure(errors.Closed("the client is closed"))
 
     @staticmethod
     def transient(message: str) -> Failure:
@@ -71,10 +82,15 @@ class Failure(Exception):
         return Failure(error, info.code, info.outcome_unknown or is_unknown, is_transient)
 
     @staticmethod
-    def from_rpc(rpc: grpc.RpcError) -> Failure:
-        if (info := _info(rpc)) is not None:
-            return Failure.from_info(info)
-        status, text = rpc.code(), rpc.details() or rpc.code().name
+    def from_status(
+        status: grpc.StatusCode, text: str | None, metadata: Iterable[tuple[str, Any]] | None
+    ) -> Failure:
+        trailers = dict(iter(metadata or ()))
+        if (info := _info(trailers.get("grpc-status-details-bin", b""))) is not None:
+            failure = Failure.from_info(info)
+            failure.cluster = trailers.get(CLUSTER_KEY, "")
+            return failure
+        text = text or status.name
         if status in _REJECTIONS:
             return Failure(_REJECTIONS[status](text))
         if status == grpc.StatusCode.UNAVAILABLE and text.startswith(_NOT_CONNECTED):
@@ -115,19 +131,16 @@ def _error(info: common.ErrorInfo) -> errors.Error:
     return _ERRORS.get(info.code, errors.Internal)(info.message)
 
 
-def _info(rpc: grpc.RpcError) -> common.ErrorInfo | None:
+def _info(status: bytes) -> common.ErrorInfo | None:
     """Extracts the details from a `google.rpc.Status`, without a dependency on its package."""
-    for name, data in rpc.trailing_metadata() or ():  # type: ignore[misc]
-        if name != "grpc-status-details-bin":  # type: ignore[has-type]
-            continue
-        try:
-            status = empty_pb2.Empty.FromString(data)  # type: ignore[has-type]
-            fields = unknown_fields.UnknownFieldSet(status)
-            for field in (fields[index] for index in range(len(fields))):
-                if field.field_number == _STATUS_DETAILS_FIELD and isinstance(field.data, bytes):
-                    info = common.ErrorInfo()
-                    if any_pb2.Any.FromString(field.data).Unpack(info):
-                        return info
-        except DecodeError:
-            return None
+    try:
+        message = empty_pb2.Empty.FromString(status)
+        fields = unknown_fields.UnknownFieldSet(message)
+        for field in (fields[index] for index in range(len(fields))):
+            if field.field_number == _STATUS_DETAILS_FIELD and isinstance(field.data, bytes):
+                info = common.ErrorInfo()
+                if any_pb2.Any.FromString(field.data).Unpack(info):
+                    return info
+    except DecodeError:
+        pass
     return None

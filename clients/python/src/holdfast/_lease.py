@@ -1,110 +1,85 @@
 """Leases, whose keys exist for as long as this process renews them."""
 
-from __future__ import annotations
-
-import contextlib
-import threading
-from functools import partial
-
-from . import _clock
+from . import _clock, _tenure
 from . import _limits as limits
 from . import _once as once
+from ._connection import Connection
 from ._context import Context
 from ._failure import Failure
-from ._proto import session_pb2 as pb
-from ._tenure import RENEWALS_PER_TTL, Tenure, renew_until
-from ._transport import Endpoint
+from ._tenure import RENEWALS_PER_TTL, Keeper, Tenure
+from ._types import Data
 from .errors import Error, LeaseLost, LeaseNotFound, OutcomeUnknown
+from .v1 import session_pb2 as pb
 
 # In a keyspace with one range, a lease needs no key, and any key leads to its session.
 _ANY_KEY = b"lease"
 
 
-class Lease:
-    """A lease that is renewed in the background, created by `Client.lease`."""
+class LeaseGrant:
+    """Implements `Grant`."""
 
-    def __init__(self, context: Context, lease_id: int, expires: float) -> None:
+    loss: type[Error] = LeaseLost
+
+    def __init__(self, context: Context, lease_id: int) -> None:
+        self.place = lease_id
+        self.label = f"lease {lease_id}"
         self._context = context
-        self._id = lease_id
-        self._revoking = threading.Lock()
-        self._tenure = Tenure(context, lease_id, expires, partial(_renew, context, lease_id))
 
-    @property
-    def id(self) -> int:
-        return self._id
+    async def renew(self, node: Connection, limit: float) -> float:
+        request = pb.LeaseKeepAliveRequest(keyspace=self._context.keyspace, lease_id=self.place)
+        # On the wire, a stream of one request and one response is a unary request.
+        response = await node.call("Lease/KeepAlive", request, pb.LeaseKeepAliveResponse, limit)
+        if response.HasField("error"):
+            raise Failure.from_info(response.error)
+        if not response.ttl_ms:
+            raise Failure(LeaseNotFound("it has expired or was revoked"))
+        return response.ttl_ms / 1000
 
-    @property
-    def lost(self) -> threading.Event:
-        """Set once the lease may have expired, or has been revoked."""
-        return self._tenure
-
-    @property
-    def remaining(self) -> float:
-        """The time for which the lease certainly lasts without another renewal."""
-        return self._tenure.remaining()
-
-    def check(self) -> None:
-        """Raises `LeaseLost` unless the lease certainly exists."""
-        if self._tenure.is_set():
-            raise LeaseLost(f"lease {self._id} was lost: {self._tenure.reason}")
-
-    def revoke(self, *, timeout: float | None = None) -> None:
-        """Deletes the lease and its keys. Raises `LeaseLost` if it was lost before.
-
-        The renewals stop even if this fails, so the lease then expires. Further calls do nothing.
-        """
-        timeout = None if timeout is None else limits.timeout(timeout)
-        self._context.transport.check_usable()
-        if not self._revoking.acquire(blocking=False):
-            return
-        was_lost, reason = self._tenure.is_set(), self._tenure.reason
-        self._tenure.reason = "it was revoked"
-        self._tenure.set()
-        request = pb.LeaseRevokeRequest(keyspace=self._context.keyspace, lease_id=self._id)
+    async def release(self, timeout: float | None) -> bool:
+        request = pb.LeaseRevokeRequest(keyspace=self._context.keyspace, lease_id=self.place)
         try:
             response = pb.LeaseRevokeResponse
-            once.write(self._context, "Lease/Revoke", request, response, self._id, timeout)
-        except Error as error:
-            if not was_lost and not isinstance(error, LeaseNotFound):
-                raise
-            was_lost, reason = True, reason if was_lost else str(error)
-        if was_lost:
-            raise LeaseLost(f"lease {self._id} was lost: {reason}")
-
-    def __enter__(self) -> Lease:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        # An exception from the block is more important than one from revoking.
-        with contextlib.suppress(*([Error] if kind else [])):
-            self.revoke()
+            await once.write(self._context, "Lease/Revoke", request, response, self.place, timeout)
+        except LeaseNotFound:
+            return False
+        return True
 
 
-def grant(context: Context, key: bytes, ttl_ms: int, timeout: float | None) -> Lease:
+async def acquire(
+    context: Context, key: Data | None, ttl: float, timeout: float | None
+) -> tuple[Tenure, int]:
+    place = b"" if key is None else limits.key(key)
+    lease, expires = await grant(context, place, limits.ttl_ms(ttl), timeout)
+    return Tenure(Keeper(context, lease, expires)), lease.place
+
+
+async def grant(
+    context: Context, key: bytes, ttl_ms: int, timeout: float | None
+) -> tuple[LeaseGrant, float]:
+    """Returns a lease and the time until which it certainly exists."""
+
+    async def undo(granted: tuple[LeaseGrant, float] | None) -> None:
+        if granted is not None:
+            await _tenure.abandon(granted[0])
+
+    # Only the response has the ID that is needed to revoke the lease.
+    return await context.runtime.shield(_grant(context, key, ttl_ms, timeout), undo)
+
+
+async def _grant(
+    context: Context, key: bytes, ttl_ms: int, timeout: float | None
+) -> tuple[LeaseGrant, float]:
     request = pb.LeaseGrantRequest(keyspace=context.keyspace, key=key, ttl_ms=ttl_ms)
     sent = _clock.now()
-    place = key or _ANY_KEY
-    response = once.write(context, "Lease/Grant", request, pb.LeaseGrantResponse, place, timeout)
-    ttl = response.ttl_ms / 1000
-    expires = sent + ttl
-    if _clock.now() - sent > ttl / RENEWALS_PER_TTL:
-        renew = partial(_renew, context, response.lease_id)
-        try:
-            expires = renew_until(context.attempts(timeout), renew)
-        except Failure as failure:
-            if isinstance(failure.error, LeaseNotFound):
-                raise LeaseLost("the lease expired before its grant arrived") from None
-            text = f"the lease was granted but not confirmed, and will expire: {failure.error}"
-            raise OutcomeUnknown(text) from None
-    return Lease(context, response.lease_id, expires)
-
-
-def _renew(context: Context, lease_id: int, node: Endpoint, limit: float) -> float:
-    request = pb.LeaseKeepAliveRequest(keyspace=context.keyspace, lease_id=lease_id)
-    # On the wire, a stream of one request and one response is a unary request.
-    response = node.call("Lease/KeepAlive", request, pb.LeaseKeepAliveResponse, limit)
-    if response.HasField("error"):
-        raise Failure.from_info(response.error)
-    if not response.ttl_ms:
-        raise Failure(LeaseNotFound("it has expired or was revoked"))
-    return response.ttl_ms / 1000
+    place, kind = key or _ANY_KEY, pb.LeaseGrantResponse
+    response = await once.write(context, "Lease/Grant", request, kind, place, timeout)
+    lease, ttl = LeaseGrant(context, response.lease_id), response.ttl_ms / 1000
+    if _clock.now() - sent <= ttl / RENEWALS_PER_TTL:
+        return lease, sent + ttl
+    try:
+        return lease, await _tenure.renew(lease, context.attempts(timeout))
+    except Failure as failure:
+        if isinstance(failure.error, LeaseNotFound):
+            raise LeaseLost("the lease expired before its grant arrived") from None
+        text = f"the lease was granted but not confirmed, and will expire: {failure.error}"
+        raise OutcomeUnknown(text) from None

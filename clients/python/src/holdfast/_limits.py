@@ -70,5 +70,17 @@ def timeout(given: float) -> float:
     return seconds("timeout", given, 0.001, TIMEOUT_MAX)
 
 
+def wait(what: str, given: float | None) -> float:
+    return math.inf if given is None else seconds(what, given)
+
+
+def lock_name(given: Data) -> bytes:
+    return data("lock name", given, LOCK_NAME_BYTES_MAX, may_be_empty=False)
+
+
+def prefix(given: Data) -> bytes:
+    return data("prefix", given, KEY_BYTES_MAX)
+
+
 def ttl_ms(given: float) -> int:
     return math.ceil(seconds("ttl", given, TTL_MIN) * 1000)

@@ -13,23 +13,22 @@ a while the new half reports a session that it lacks as `NOT_HERE`, and refuses 
 has inherited. So a session counts as gone only if a write fails again after `Open` was refused.
 """
 
-import contextlib
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Generic, TypeVar
 
 from . import _limits as limits
 from ._attempts import Attempts
+from ._connection import Connection
 from ._context import Context
 from ._failure import Failure
-from ._proto import common_pb2 as common
-from ._proto import kv_pb2 as kv
-from ._proto import session_pb2 as pb
 from ._routes import Place
 from ._session import Ticket
-from ._transport import Endpoint
 from .errors import Deadline, Error, Unavailable
+from .v1 import common_pb2 as common
+from .v1 import kv_pb2 as kv
+from .v1 import session_pb2 as pb
 
 T = TypeVar("T")
 R = TypeVar(
@@ -49,14 +48,13 @@ Request = (
     | pb.LeaseGrantRequest
     | pb.LeaseRevokeRequest
 )
-Send = Callable[[Endpoint, common.SessionTag, dict[int, int]], Sequence[T | Failure]]
+Send = Callable[[Connection, common.SessionTag, dict[int, int]], Awaitable[Sequence[T | Failure]]]
 """Sends the writes with the given indexes and numbers, and returns an outcome for each."""
 
 _SESSIONS_MAX = 3
 _OPENS_IN_TURN_MAX = 16
 # If all of those were in different ranges, this many more follow before the next attempt.
 _OPENS_IN_PARALLEL_MAX = 128
-_OPENERS = 16
 # The errors of a range that may not know the session.
 _NO_SESSION = (common.ERROR_CODE_SESSION_EXPIRED, common.ERROR_CODE_NOT_HERE)
 # A range stores these errors as the result of a write, so they hold for all of its attempts.
@@ -65,35 +63,40 @@ _STORED_ERRORS = (
     common.ERROR_CODE_LEASE_NOT_FOUND,
     common.ERROR_CODE_DUPLICATE_KEY,
     common.ERROR_CODE_COMPACTED,
+    common.ERROR_CODE_LOCK_NOT_HELD,
 )
 
 
-def write(
+async def write(
     context: Context,
     method: str,
     request: Request,
     response: type[R],
     place: Place,
     timeout: float | None,
+    *,
+    is_guarded: bool = False,
 ) -> R:
-    """Runs a request that is a single write."""
+    """Runs a request that is a single write. The `place` of a guarded one is that of its guard."""
     attempts = context.attempts(timeout, request.ByteSize() + limits.SESSION_TAG_BYTES, place)
 
-    def send(node: Endpoint, tag: common.SessionTag, _: dict[int, int]) -> list[R | Failure]:
+    async def send(
+        node: Connection, tag: common.SessionTag, _: dict[int, int]
+    ) -> list[R | Failure]:
         request.session.CopyFrom(tag)
-        return [node.call(method, request, response, attempts.limit())]
+        return [await node.call(method, request, response, attempts.limit())]
 
-    [outcome] = write_all(context, attempts, [place], send)
+    [outcome] = await write_all(context, attempts, [place], send)
     if isinstance(outcome, Error):
         raise outcome
     session = context.sessions.current(context.keyspace)
-    if session.id == request.session.client_id and outcome.header.range_id:
+    if session.id == request.session.client_id and outcome.header.range_id and not is_guarded:
         # The session cannot be about to expire in a range that has just served it.
-        session.anchor = outcome.header.range_id
+        session.note_open(outcome.header.range_id)
     return outcome
 
 
-def write_all(
+async def write_all(
     context: Context, attempts: Attempts, places: Sequence[Place], send: Send[T]
 ) -> list[T | Error]:
     """Returns an outcome for each write. Raises an error that the request got as a whole."""
@@ -102,7 +105,7 @@ def write_all(
         for _ in range(_SESSIONS_MAX):
             if not (pending := [write for write in writes if write.outcome is None]):
                 break
-            _Run(context, attempts, pending, send).run()
+            await _Run(context, attempts, pending, send).run()
         failure = Failure(Unavailable(f"{_SESSIONS_MAX} sessions in a row have expired"))
     except Failure as final:
         failure = final
@@ -148,17 +151,17 @@ class _Run(Generic[T]):
         self._anchor = 0
         self._open_mark = 0
 
-    def run(self) -> None:
+    async def run(self) -> None:
         """Gives each write an outcome, except those that must move to a new session."""
         try:
-            if not self._session.begin(self._ticket):
+            if not await self._session.begin(self._ticket, self._context.runtime):
                 raise Failure(Deadline("this client has too many writes in flight"))
             for offset, write in enumerate(self._pending):
                 write.seq = self._ticket.first + offset
                 write.was_opened = write.was_refused = False
                 write.needs_open = offset == 0 and not self._session.anchor
             while self._pending:
-                self._attempts.run(self._attempt)
+                await self._attempts.run(self._attempt)
         except _SessionGone:
             self._context.sessions.retire(self._context.keyspace, self._session)
             gone = Failure(Unavailable("its session has expired, or the keyspace was dropped"))
@@ -168,16 +171,16 @@ class _Run(Generic[T]):
         finally:
             self._session.finish(self._ticket)
 
-    def _attempt(self, node: Endpoint) -> None:
-        self._open_ranges(node)
+    async def _attempt(self, node: Connection) -> None:
+        await self._open_ranges(node)
         if not self._ticket.in_doubt:
             self._open_mark = self._session.open_mark()
             self._anchor = self._session.anchor
         elif self._session.was_opened_since(self._open_mark):
-            self._check_anchor(node, self._anchor)
+            await self._check_anchor(node, self._anchor)
         numbers = {write.index: write.seq for write in self._pending}
         try:
-            outcomes = self._send(node, self._session.tag(self._ticket), numbers)
+            outcomes = await self._send(node, self._session.tag(self._ticket), numbers)
         except Failure as failure:
             if failure.code not in _NO_SESSION:
                 for write in self._pending:
@@ -212,24 +215,22 @@ class _Run(Generic[T]):
         write.outcome = _report(outcome, write.in_doubt)
         return None
 
-    def _open_ranges(self, node: Endpoint) -> None:
+    async def _open_ranges(self, node: Connection) -> None:
         """Opens the session for some of the writes that need it. Most share their range."""
         waiting = [write for write in self._pending if write.needs_open]
         opened = set()
         for write in waiting[:_OPENS_IN_TURN_MAX]:
-            range_id = self._open(node, write)
+            range_id = await self._open(node, write)
             if range_id is None or range_id in opened:
                 break
             opened.add(range_id)
         else:
-            if more := waiting[_OPENS_IN_TURN_MAX:][:_OPENS_IN_PARALLEL_MAX]:
-                # No thread starts while the interpreter exits. Later attempts then open the rest.
-                with contextlib.suppress(RuntimeError), ThreadPoolExecutor(_OPENERS) as pool:
-                    list(pool.map(lambda write: self._open(node, write), more))
+            more = waiting[_OPENS_IN_TURN_MAX:][:_OPENS_IN_PARALLEL_MAX]
+            await self._context.runtime.gather([partial(self._open, node, one) for one in more])
         for write in self._pending:
             write.needs_open = False
 
-    def _open(self, node: Endpoint, write: _Write[T]) -> int | None:
+    async def _open(self, node: Connection, write: _Write[T]) -> int | None:
         """Opens the session for `write`. Returns its range, or `None` if that has refused."""
         request = pb.SessionOpenRequest(keyspace=self._context.keyspace, client_id=self._session.id)
         if isinstance(write.place, bytes):
@@ -240,8 +241,8 @@ class _Run(Generic[T]):
         try:
             if any_in_doubt:
                 # A retry may be on its way, and must not find its session in a new keyspace.
-                self._check_anchor(node, self._session.anchor)
-            response = node.call(
+                await self._check_anchor(node, self._session.anchor)
+            response = await node.call(
                 "Session/Open", request, pb.SessionOpenResponse, self._attempts.limit()
             )
         except Failure as failure:
@@ -255,16 +256,16 @@ class _Run(Generic[T]):
         finally:
             self._session.finish_open()
         write.was_opened = True
-        self._session.anchor = response.header.range_id
+        self._session.note_open(response.header.range_id)
         return response.header.range_id
 
-    def _check_anchor(self, node: Endpoint, anchor: int) -> None:
+    async def _check_anchor(self, node: Connection, anchor: int) -> None:
         request = pb.SessionKeepAliveRequest(
             keyspace=self._context.keyspace, range_id=anchor, client_id=self._session.id
         )
         try:
             limit = self._attempts.limit()
-            node.call("Session/KeepAlive", request, pb.SessionKeepAliveResponse, limit)
+            await node.call("Session/KeepAlive", request, pb.SessionKeepAliveResponse, limit)
         except Failure as failure:
             gone = (common.ERROR_CODE_UNKNOWN_KEYSPACE, common.ERROR_CODE_SESSION_EXPIRED)
             if failure.code in gone:

@@ -3,7 +3,7 @@
 from dataclasses import KW_ONLY, dataclass
 from typing import Literal
 
-from ._lease import Lease
+from ._held import BaseLease
 from ._types import Data
 
 
@@ -22,7 +22,8 @@ class Put:
     value: Data
     _: KW_ONLY
     ttl: float | None = None
-    lease: Lease | int | None = None
+    lease: BaseLease | int | None = None
+    keep_expiry: bool = False
     if_absent: bool = False
     if_revision: int | None = None
     if_value: Data | None = None

@@ -1,23 +1,21 @@
 """Reads that take several requests: batches of keys, and scans."""
 
-from collections.abc import Generator
 from contextlib import closing
 
 from . import _decode as decode
 from . import _limits as limits
 from ._attempts import Attempts
+from ._connection import Connection, Responses
 from ._context import Context
 from ._failure import Failure
-from ._proto import common_pb2 as common
-from ._proto import kv_pb2 as kv
 from ._routes import place_of_read
-from ._stream import Stream
-from ._transport import Endpoint
 from ._types import Entry
 from .errors import TooLarge, Unimplemented
+from .v1 import common_pb2 as common
+from .v1 import kv_pb2 as kv
 
 
-def batch_get(
+async def batch_get(
     context: Context, keys: list[bytes], read: common.ReadOptions, timeout: float | None
 ) -> list[Entry | None]:
     attempts = context.attempts(timeout, place=place_of_read(keys[0], read) if keys else None)
@@ -25,11 +23,11 @@ def batch_get(
     missing = list(dict.fromkeys(keys))
     count = limits.BATCH_OPERATIONS_MAX
 
-    def attempt(node: Endpoint) -> None:
+    async def attempt(node: Connection) -> None:
         nonlocal count
         asked = missing[:count]
         request = kv.BatchGetRequest(keyspace=context.keyspace, keys=asked, read=read)
-        response = node.call("Kv/BatchGet", request, kv.BatchGetResponse, attempts.limit())
+        response = await node.call("Kv/BatchGet", request, kv.BatchGetResponse, attempts.limit())
         failures = []
         for key, item in zip(asked, response.items, strict=True):
             if item.status.grpc_code:
@@ -46,39 +44,28 @@ def batch_get(
 
     try:
         while missing:
-            attempts.run(attempt)
+            await attempts.run(attempt)
     except Failure as failure:
         raise failure.error from None
     return [found[key] for key in keys]
 
 
-def scan(
-    context: Context, request: kv.ScanRequest, timeout: float | None
-) -> Generator[Entry, None, None]:
-    pages = _Pages(context, request, timeout)
-    try:
-        while not pages.is_done:
-            yield from map(decode.entry, pages.next().entries)
-    finally:
-        pages.close()
-
-
-def collect(
+async def collect(
     context: Context, prefix: bytes, timeout: float | None, *, snapshot: bool
 ) -> tuple[list[Entry], bytes]:
     """Returns the keys with `prefix`, and the token for a watch of their later changes."""
     request = kv.ScanRequest(keyspace=context.keyspace, prefix=prefix, snapshot=snapshot)
-    with closing(_Pages(context, request, timeout)) as pages:
-        first = pages.next()
+    with closing(Pages(context, request, timeout)) as pages:
+        first = await pages.next()
         if not first.watch_token:
             raise Unimplemented("the server returned no watch token; upgrade it to 0.3.0 or later")
         entries = list(map(decode.entry, first.entries))
         while not pages.is_done:
-            entries += map(decode.entry, pages.next().entries)
+            entries += map(decode.entry, (await pages.next()).entries)
     return entries, first.watch_token
 
 
-class _Pages:
+class Pages:
     """The pages of a scan. After a failure, it continues at the same read points."""
 
     def __init__(self, context: Context, request: kv.ScanRequest, timeout: float | None) -> None:
@@ -86,14 +73,14 @@ class _Pages:
         self._context = context
         self._request = request
         self._timeout = timeout
-        self._node = context.transport.current
-        self._stream: Stream[kv.ScanResponse] | None = None
+        self._endpoint = context.transport.current
+        self._stream: Responses[kv.ScanResponse] | None = None
 
-    def next(self) -> kv.ScanResponse:
+    async def next(self) -> kv.ScanResponse:
         attempts = self._context.attempts(self._timeout)
-        attempts.start_at(self._node)
+        attempts.start_at(self._endpoint)
         try:
-            page = attempts.run(lambda node: self._receive(node, attempts))
+            page = await attempts.run(lambda node: self._receive(node, attempts))
         except Failure as failure:
             raise failure.error from None
         # Later pages are read at the points of the first one, by a server of any version.
@@ -111,12 +98,12 @@ class _Pages:
             self._stream.close()
             self._stream = None
 
-    def _receive(self, node: Endpoint, attempts: Attempts) -> kv.ScanResponse:
+    async def _receive(self, node: Connection, attempts: Attempts) -> kv.ScanResponse:
         if self._stream is None:
-            self._node = node
-            self._stream = node.stream("Kv/Scan", self._request, kv.ScanResponse, hold=False)
+            self._endpoint = node.endpoint
+            self._stream = await node.stream("Kv/Scan", self._request, kv.ScanResponse)
         try:
-            return self._stream.expect(attempts.limit())
+            return await self._stream.expect(attempts.limit())
         except Failure:
             self.close()
             raise

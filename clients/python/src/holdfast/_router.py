@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from ._config import is_address
-from ._proto import cluster_pb2 as pb
-from ._proto import common_pb2 as common
 from ._routes import Place, Routes
+from .v1 import cluster_pb2 as pb
+from .v1 import common_pb2 as common
 
 MISSES_MAX = 16
 """The number of responses that the map does not explain, after which it is fetched."""

@@ -5,8 +5,8 @@ from collections import Counter
 
 import xxhash
 
-from ._proto import cluster_pb2 as pb
-from ._proto import common_pb2 as common
+from .v1 import cluster_pb2 as pb
+from .v1 import common_pb2 as common
 
 Place = bytes | int
 """The key or lease ID that determines the range of a request."""
@@ -16,8 +16,13 @@ def position(place: Place) -> int:
     """Returns the point on the hash ring. Of a key with a `{tag}`, only the tag counts."""
     if isinstance(place, int):
         return place >> 32 << 32
-    tag, brace, _ = place.partition(b"{")[2].partition(b"}")
-    return xxhash.xxh3_64_intdigest(tag if tag and brace else place)
+    return xxhash.xxh3_64_intdigest(tag(place) or place)
+
+
+def tag(key: bytes) -> bytes:
+    """Returns the `{tag}` of a key or prefix, which is empty if there is none."""
+    inside, brace, _ = key.partition(b"{")[2].partition(b"}")
+    return inside if brace else b""
 
 
 def place_of_read(key: bytes, read: common.ReadOptions) -> Place | None:

@@ -9,10 +9,13 @@ Invariants:
 
 import os
 import threading
+from collections import OrderedDict
 from dataclasses import dataclass
 
 from . import _clock
-from ._proto import common_pb2 as common
+from ._runtime import Runtime, Signal
+from .v1 import common_pb2 as common
+from .v1 import session_pb2 as pb
 
 WINDOW = 1024
 """The number of results that a range stores for a session."""
@@ -38,43 +41,59 @@ class Session:
         self.id = os.urandom(16)
         self.anchor = 0
         """A range in which the session was open recently, or 0 before it is first opened."""
+        self.ranges: set[int] = set()
+        """The ranges in which it is known to have been open."""
         self._open_changes = 0
         self._opening = 0
         self._next = 1
-        self._tickets: list[Ticket] = []
-        self._changed = threading.Condition()
+        # Both are in the order of their numbers.
+        self._tickets: OrderedDict[Ticket, None] = OrderedDict()
+        self._waiting: OrderedDict[Ticket, Signal] = OrderedDict()
+        self._mutex = threading.Lock()
 
-    def begin(self, ticket: Ticket) -> bool:
-        """Numbers `ticket`, and waits until it is in the window. False means that time is up."""
-        with self._changed:
+    async def begin(self, ticket: Ticket, runtime: Runtime) -> bool:
+        """Numbers `ticket`, and waits until it is in the window. False means that time is up.
+
+        `finish` must follow, however this ends.
+        """
+        with self._mutex:
             # Numbering comes before waiting, so that single writes cannot starve a batch.
             ticket.first = self._next
             self._next += ticket.count
-            self._tickets.append(ticket)
-            while ticket.first + ticket.count - self._watermark() > WINDOW:
-                if (left := ticket.deadline - _clock.now()) <= 0:
-                    return False
-                self._changed.wait(min(left, _RECHECK_INTERVAL))
-            return True
+            self._tickets[ticket] = None
+            if self._fits(ticket):
+                return True
+            admitted = self._waiting[ticket] = runtime.signal()
+        while (left := ticket.deadline - _clock.now()) > 0:
+            if await admitted.wait(min(left, _RECHECK_INTERVAL)):
+                return True
+            with self._mutex:
+                self._admit()
+        return False
 
     def finish(self, ticket: Ticket) -> None:
-        with self._changed:
-            self._tickets = [other for other in self._tickets if other is not ticket]
-            self._changed.notify_all()
+        with self._mutex:
+            self._tickets.pop(ticket, None)
+            self._waiting.pop(ticket, None)
+            self._admit()
+
+    def note_open(self, range_id: int) -> None:
+        self.anchor = range_id
+        self.ranges.add(range_id)
 
     def tag(self, ticket: Ticket) -> common.SessionTag:
-        with self._changed:
+        with self._mutex:
             watermark = min(self._watermark(), ticket.first)
         return common.SessionTag(client_id=self.id, seq=ticket.first, watermark=watermark)
 
     def begin_open(self) -> bool:
         """Records that an `Open` is about to be sent. Returns whether any write is in doubt."""
-        with self._changed:
+        with self._mutex:
             self._opening += 1
             return any(ticket.in_doubt for ticket in self._tickets)
 
     def finish_open(self) -> None:
-        with self._changed:
+        with self._mutex:
             self._opening -= 1
             self._open_changes += 1
 
@@ -82,15 +101,24 @@ class Session:
         return self._open_changes
 
     def was_opened_since(self, mark: int) -> bool:
-        with self._changed:
+        with self._mutex:
             return self._opening > 0 or self._open_changes != mark
+
+    def _fits(self, ticket: Ticket) -> bool:
+        return ticket.first + ticket.count - self._watermark() <= WINDOW
+
+    def _admit(self) -> None:
+        while self._waiting and self._fits(next(iter(self._waiting))):
+            self._waiting.popitem(last=False)[1].set()
 
     def _watermark(self) -> int:
         # The deadline also frees a ticket whose `finish` was cut off by a KeyboardInterrupt.
         now = _clock.now()
-        while self._tickets and self._tickets[0].deadline < now:
-            del self._tickets[0]
-        return self._tickets[0].first if self._tickets else self._next
+        while self._tickets:
+            if (oldest := next(iter(self._tickets))).deadline >= now:
+                return oldest.first
+            del self._tickets[oldest]
+        return self._next
 
 
 class Sessions:
@@ -110,3 +138,11 @@ class Sessions:
         with self._mutex:
             if self._current.get(keyspace) is session:
                 del self._current[keyspace]
+
+    def close_requests(self) -> list[pb.SessionCloseRequest]:
+        """Takes no lock, because a signal handler may close the client."""
+        return [
+            pb.SessionCloseRequest(keyspace=keyspace, range_id=range_id, client_id=session.id)
+            for keyspace, session in self._current.copy().items()
+            for range_id in session.ranges.copy()
+        ]

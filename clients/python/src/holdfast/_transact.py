@@ -1,19 +1,22 @@
-"""Optimistic transactions: a function that runs again if a key that it has read changes."""
+"""Optimistic writes: a function that runs again if a key that it has read changes."""
 
 import dataclasses
-import inspect
+import math
 import random
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from . import _clock, _writes
+from . import _encode as encode
 from . import _limits as limits
 from ._context import Context
-from ._lease import Lease
+from ._guard import Guard
+from ._held import BaseLease
 from ._operations import Compare, Delete, Get, Increment, Put, Step
 from ._types import Data, Result
-from .errors import Closed, Deadline, Invalid, NotANumber
+from .errors import Closed, ConditionFailed, Deadline, FailedPrecondition, NotANumber
+from .v1 import kv_pb2 as kv
 
 T = TypeVar("T")
 
@@ -30,50 +33,79 @@ class _Conflict(Exception):
 
 
 class Transaction:
-    """The reads and writes of one run of the function of `Client.transact`, for one thread.
+    """The reads and writes of one run of the function of `Client.transact`.
 
-    All reads show the same moment, and the writes of this run. Writes are sent after it returns.
+    All reads show the same moment, and the writes of this run. Writes are sent after it returns,
+    so `put` and `delete` are not awaited.
     """
 
-    def __init__(self, context: Context, deadline: float) -> None:
+    def __init__(self, context: Context, guard: Guard | None, deadline: float) -> None:
         self._context = context
+        self._guard = guard
         self._deadline = deadline
+        # Each read must confirm all earlier ones, so concurrent reads take turns.
+        self._reading = context.runtime.mutex()
         self._compares: list[Compare] = []
         self._values: dict[bytes, bytes | None] = {}
         self._writes: dict[bytes, Put | Delete | Increment] = {}
         self._has_conflict = False
         self._is_finished = False
 
-    def get(self, key: Data) -> bytes | None:
+    async def get(self, key: Data) -> bytes | None:
         """Returns the value of `key`, or None if it does not exist."""
-        return self.get_many([key])[0]
+        return (await self.get_many([key]))[0]
 
-    def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
+    async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
         """Returns the values of `keys` in their order, with at most one request."""
         self._check_usable()
         wanted = limits.keys(keys)
-        if missing := [key for key in dict.fromkeys(wanted) if key not in self._values]:
-            results = self._send([Get(key) for key in missing])
-            for key, entry in zip(missing, (result.entry for result in results), strict=True):
-                self._values[key] = entry.value if entry else None
-                self._compares.append(Compare(key, revision=entry.revision if entry else 0))
+        await self._reading.acquire(math.inf)
+        try:
+            self._check_usable()
+            if missing := [key for key in dict.fromkeys(wanted) if key not in self._values]:
+                results = await self._send([Get(key) for key in missing], None)
+                for key, entry in zip(missing, (result.entry for result in results), strict=True):
+                    self._values.setdefault(key, entry.value if entry else None)
+                    self._compares.append(Compare(key, revision=entry.revision if entry else 0))
+        finally:
+            self._reading.release()
         return [self._values[key] for key in wanted]
 
     def put(
-        self, key: Data, value: Data, *, ttl: float | None = None, lease: Lease | int | None = None
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: float | None = None,
+        lease: BaseLease | int | None = None,
+        keep_expiry: bool = False,
     ) -> None:
-        """Sets `key`, which expires after `ttl` or with `lease` if one is given."""
-        value = limits.value(value)
-        self._write(Put(limits.key(key), value, ttl=ttl, lease=lease), value)
+        """Sets `key`, with the options of `Client.put`.
+
+        With `keep_expiry`, the commit raises `FailedPrecondition` if the key does not exist.
+        """
+        key, value = limits.key(key), limits.value(value)
+        step = Put(key, value, ttl=ttl, lease=lease, keep_expiry=keep_expiry)
+        # Only the last write of a key is sent, so it must account for the earlier one.
+        if keep_expiry and (earlier := self._writes.get(key)) is not None:
+            encode.put(step)
+            if isinstance(earlier, Delete):
+                raise FailedPrecondition(f"cannot keep the expiry of {key!r}, which was deleted")
+            if isinstance(earlier, Put):
+                step = dataclasses.replace(earlier, value=value)
+            elif Compare(key, revision=0) in self._compares:
+                step = Put(key, value)
+        self._write(step, value)
 
     def delete(self, key: Data) -> None:
         """Deletes `key` if it exists."""
         self._write(Delete(limits.key(key)), None)
 
-    def increment(self, key: Data, delta: int = 1) -> int:
+    async def increment(self, key: Data, delta: int = 1) -> int:
         """Reads the decimal number at `key`, or 0, adds `delta`, and returns the sum."""
         key = limits.key(key)
-        total = limits.integer("delta", delta, _INT64[0], _INT64[-1]) + _number(self.get(key))
+        total = limits.integer("delta", delta, _INT64[0], _INT64[-1])
+        total += _number(await self.get(key))
         earlier = self._writes.get(key, Increment(key, 0))
         if isinstance(earlier, Increment):
             delta += earlier.delta
@@ -94,22 +126,21 @@ class Transaction:
         self._check_usable()
         key = limits.key(step.key)
         count = len(self._compares) + len(self._writes) + (key not in self._writes)
+        count += self._guard is not None
         limits.at_most("number of reads and writes", count, limits.TXN_OPERATIONS_MAX)
         self._writes[key] = step
         self._values[key] = value
 
-    def _commit(self) -> None:
+    async def _commit(self) -> None:
         self._check_usable()
         # Without writes, the last read has already confirmed all others.
-        if self._writes:
-            self._send(list(self._writes.values()))
+        if self._writes or self._guard:
+            await self._send(list(self._writes.values()), self._guard)
 
-    def _send(self, steps: Sequence[Step]) -> tuple[Result, ...]:
+    async def _send(self, steps: Sequence[Step], guard: Guard | None) -> tuple[Result, ...]:
         """Runs `steps` if no key that was read has changed."""
-        left = min(self._deadline - _clock.now(), limits.TIMEOUT_MAX)
-        if left < _REQUEST_MIN:
-            raise Deadline("the timeout of the transaction has passed; nothing was written")
-        response = _writes.txn(self._context, self._compares, steps, (), left)
+        left = _time_left(self._deadline)
+        response = await _writes.txn(self._context, self._compares, steps, (), guard, left)
         self._has_conflict = not response.succeeded
         self._check_usable()
         return response.results
@@ -121,17 +152,19 @@ class Transaction:
             raise _Conflict("a key has changed since it was read; the function will run again")
 
 
-def run(context: Context, function: Callable[[Transaction], T], timeout: float | None) -> T:
+async def transact(
+    context: Context,
+    function: Callable[[Transaction], T | Awaitable[T]],
+    guard: Guard | None,
+    timeout: float | None,
+) -> T:
     deadline = context.attempts(timeout).deadline
     pause = _PAUSE_MIN
     while True:
-        transaction = Transaction(context, deadline)
+        transaction = Transaction(context, guard, deadline)
         try:
-            result = function(transaction)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise Invalid("the function must not be async; nothing was written")
-            transaction._commit()
+            result = await context.runtime.resolve(function(transaction))
+            await transaction._commit()
             return result
         except Exception:
             # The function may have turned the conflict into an error of its own.
@@ -139,11 +172,49 @@ def run(context: Context, function: Callable[[Transaction], T], timeout: float |
                 raise
         finally:
             transaction._is_finished = True
-        wait = random.uniform(0, pause)
-        if _clock.now() + wait + _REQUEST_MIN >= deadline:
-            raise Deadline("other clients changed the keys until the timeout; nothing was written")
-        context.transport.closed.wait(wait)
-        pause = min(pause * 2, _PAUSE_MAX)
+        pause = await _back_off(context, pause, deadline)
+
+
+async def update(
+    context: Context,
+    key: bytes,
+    function: Callable[[bytes | None], Data | Awaitable[Data]],
+    guard: Guard | None,
+    timeout: float | None,
+) -> bytes:
+    deadline = context.attempts(timeout).deadline
+    request = kv.GetRequest(keyspace=context.keyspace, key=key)
+    pause = _PAUSE_MIN
+    while True:
+        read = await context.read("Kv/Get", request, kv.GetResponse, key, _time_left(deadline))
+        old = read.entry
+        result: Data = await context.runtime.resolve(function(old.value if read.found else None))
+        value = limits.data("result of the function", result, limits.VALUE_BYTES_MAX)
+        # Without the flag, keys that do not expire can be updated on older servers too.
+        expires = bool(old.lease_id or old.expires_at_ms)
+        revision = old.revision if read.found else None
+        put = Put(key, value, keep_expiry=expires, if_absent=not read.found, if_revision=revision)
+        try:
+            await _writes.put(context, put, guard, _time_left(deadline))
+        except ConditionFailed:
+            pause = await _back_off(context, pause, deadline)
+        else:
+            return value
+
+
+def _time_left(deadline: float) -> float:
+    if (left := deadline - _clock.now()) < _REQUEST_MIN:
+        raise Deadline("the timeout has passed; nothing was written")
+    return min(left, limits.TIMEOUT_MAX)
+
+
+async def _back_off(context: Context, pause: float, deadline: float) -> float:
+    """Waits after a conflict, and returns the limit of the next pause."""
+    wait = random.uniform(0, pause)
+    if _clock.now() + wait + _REQUEST_MIN >= deadline:
+        raise Deadline("other clients changed the keys until the timeout; nothing was written")
+    await context.transport.closed.wait(wait)
+    return min(pause * 2, _PAUSE_MAX)
 
 
 def _number(value: bytes | None) -> int:

@@ -85,3 +85,54 @@ class Event:
     previous: Entry | None
     range_id: int
     """The range of the key. Revisions are ordered only within a range."""
+
+
+@dataclass(frozen=True, slots=True)
+class EventGroup:
+    """The changes of one revision of one range: all that a transaction has changed there."""
+
+    events: tuple[Event, ...]
+    revision: int
+    range_id: int
+    resume_token: bytes
+    """`Watch.resume_token` after this group. It may repeat groups, but never skips one."""
+
+
+@dataclass(frozen=True, slots=True)
+class LockState:
+    """The state of a lock. Unless it is held, the fields of its holder are empty."""
+
+    held: bool
+    token: int
+    value: bytes
+    remaining: float
+    """The time until the lock expires without a renewal."""
+    waiters: int
+
+
+@dataclass(frozen=True, slots=True)
+class Leader:
+    """The leader of an election."""
+
+    value: bytes
+    token: int
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """The holder of a permit."""
+
+    slot: int
+    token: int
+    value: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class SemaphoreState:
+    """The state of a semaphore."""
+
+    permits: int
+    """The number that the first client in the queue has declared, or 0 if there is none."""
+    holders: tuple[Holder, ...]
+    """Sorted by slot."""
+    waiters: int

@@ -1,169 +1,157 @@
 """Watches, which resume on another node without a gap or a duplicate."""
 
-from __future__ import annotations
-
-import math
-import threading
+import asyncio
 from collections import deque
 
-from . import _clock
+from . import _clock, _log
 from . import _decode as decode
 from . import _limits as limits
 from ._attempts import Attempts
+from ._connection import Connection, Responses
 from ._context import Context
 from ._failure import Failure
-from ._proto import kv_pb2 as kv
-from ._stream import Stream
-from ._transport import Endpoint
-from ._types import Event
+from ._feed import Feed
+from ._types import Event, EventGroup
 from .errors import Closed, Error, Internal, StreamLost, TooLarge
+from .v1 import kv_pb2 as kv
 
 _JOINED_BYTES_MAX = 1 << 30
 _POLL_INTERVAL = 1.0
 _RECONNECT_PAUSE = 0.05
 
 
-class Watch:
-    """An iterator over changes, created by `Client.watch`. Any thread may close it.
+async def start(context: Context, create: kv.WatchCreate, timeout: float | None) -> "WatchFeed":
+    create.watch_id, create.keyspace, create.parts = 1, context.keyspace, True
+    watch = WatchFeed(context, create)
+    try:
+        await watch.connect(context.attempts(timeout))
+    except Failure as failure:
+        raise failure.error from None
+    return watch
 
-    It reconnects for as long as it takes. An error, such as `Compacted`, stops it permanently.
-    """
 
-    def __init__(self, context: Context, create: kv.WatchCreate, timeout: float | None) -> None:
-        self._stream: Stream[kv.WatchResponse] | None = None
-        self._context = context
+class WatchFeed(Feed):
+    """Reconnects for as long as it takes. An error, such as `Compacted`, stops it permanently."""
+
+    def __init__(self, context: Context, create: kv.WatchCreate) -> None:
+        super().__init__(context)
+        self.token = create.resume_token
+        """The position after the events that were returned, or an earlier one."""
+        self._stream: Responses[kv.WatchResponse] | None = None
         self._create = create
-        self._token = create.resume_token
-        self._node = context.transport.current
-        self._closed = threading.Event()
-        self._reader = threading.Lock()
+        self._reader = context.runtime.mutex()
         self._error: Error | None = None
         self._events: deque[Event] = deque()
         self._parts: list[kv.WatchEvent] = []
         self._parts_bytes = 0
-        try:
-            self._connect(context.attempts(timeout))
-        except Failure as failure:
-            raise failure.error from None
 
-    @property
-    def resume_token(self) -> bytes:
-        """A token for `Client.watch` that continues this watch, even in another process.
+    async def poll(self, timeout: float | None) -> Event | None:
+        events = await self._take_events(timeout, is_grouped=False)
+        return events[0] if events else None
 
-        It never skips an event that has not been returned yet. Events that arrived together share
-        a token, so those that were returned before the last of them would be repeated.
-        """
-        return self._token
-
-    def poll(self, timeout: float | None = None) -> Event | None:
-        """Returns the next event, or None after `timeout`. Raises `Closed` after `close`."""
-        wait = math.inf if timeout is None else limits.seconds("timeout", timeout)
-        deadline = _clock.now() + wait
-        self._context.transport.check_usable()
-        if not self._reader.acquire(timeout=-1 if timeout is None else wait):
+    async def poll_group(self, timeout: float | None) -> EventGroup | None:
+        if not (events := await self._take_events(timeout, is_grouped=True)):
             return None
-        try:
-            while not self._closed.is_set():
-                if self._error is not None:
-                    raise self._error
-                if self._events:
-                    event = self._events.popleft()
-                    if not self._events:
-                        self._token = self._create.resume_token
-                    return event
-                if not self._advance(deadline - _clock.now()) and _clock.now() >= deadline:
-                    return None
-            raise Closed("the watch is closed")
-        finally:
-            self._reader.release()
+        return EventGroup(tuple(events), events[0].entry.revision, events[0].range_id, self.token)
 
-    def close(self) -> None:
-        """Stops the watch. An iteration that is waiting in another thread finishes."""
-        if not self._context.transport.is_inherited:
-            self._closed.set()
-            self._disconnect()
+    def disconnect(self) -> bool:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.close()
+        return stream is not None
 
-    def __iter__(self) -> Watch:
-        return self
-
-    def __next__(self) -> Event:
-        try:
-            while (event := self.poll()) is None:
-                pass
-        except Closed:
-            if self._closed.is_set():
-                raise StopIteration from None
-            raise
-        return event
-
-    def __enter__(self) -> Watch:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __del__(self) -> None:
-        self._disconnect()
-
-    def _advance(self, left: float) -> bool:
-        """Reconnects, or waits for one response. Returns whether one arrived."""
-        try:
-            if (stream := self._stream) is None:
-                timeout = min(max(left, _POLL_INTERVAL), self._context.timeout)
-                self._connect(self._context.attempts(timeout))
-            elif (response := stream.poll(min(left, _POLL_INTERVAL))) is not None:
-                self._take(response)
-                return True
-        except Failure as failure:
-            self._recover(failure)
-        except BaseException:
-            # A KeyboardInterrupt may have dropped a response, which a new stream repeats.
-            self._disconnect()
-            raise
-        return False
-
-    def _recover(self, failure: Failure) -> None:
-        self._disconnect()
-        if not failure.is_transient:
-            self._error = failure.error
-        elif not self._closed.wait(_RECONNECT_PAUSE):
-            self._context.transport.avoid(self._node)
-
-    def _connect(self, attempts: Attempts) -> None:
-        def attempt(node: Endpoint) -> kv.WatchResponse:
+    async def connect(self, attempts: Attempts) -> None:
+        async def attempt(node: Connection) -> kv.WatchResponse:
             if self._closed.is_set():
                 raise Failure(Closed("the watch is closed"))
             request = kv.WatchRequest(create=self._create)
-            self._node = node
-            self._stream = stream = node.stream("Kv/Watch", request, kv.WatchResponse, hold=True)
+            self._stream = stream = await node.stream("Kv/Watch", request, kv.WatchResponse)
             try:
-                response = stream.expect(attempts.limit())
-                _check_not_canceled(response)
+                response = await stream.expect(attempts.limit())
                 if not response.created:
                     raise Failure(Internal("the first response does not confirm the watch"))
                 has_position = self._create.resume_token or self._create.from_revision
                 if not has_position and not response.resume_token:
                     # A node that cannot start the watch confirms it, and cancels it at once.
-                    _check_not_canceled(stream.expect(attempts.limit()))
+                    await stream.expect(attempts.limit())
                     raise Failure(StreamLost("the watch has no position to resume from"))
             except BaseException:
-                self._disconnect()
+                self.disconnect()
                 raise
             return response
 
-        created = attempts.run(attempt)
-        self._context.transport.pin_cluster(created.header.cluster_id)
+        created = await attempts.run(attempt)
         # The new stream repeats a revision whose parts were incomplete.
         self._parts, self._parts_bytes = [], 0
         if created.resume_token:
             self._create.resume_token = created.resume_token
             if not self._events:
-                self._token = created.resume_token
+                self.token = created.resume_token
         if self._closed.is_set():
-            self._disconnect()
+            self.disconnect()
 
-    def _take(self, response: kv.WatchResponse) -> None:
-        _check_not_canceled(response)
+    async def _take_events(self, timeout: float | None, *, is_grouped: bool) -> list[Event]:
+        wait = limits.wait("timeout", timeout)
+        deadline = _clock.now() + wait
+        self._context.transport.check_usable()
+        if not await self._reader.acquire(wait):
+            return []
+        try:
+            while not self._closed.is_set():
+                if self._error is not None:
+                    raise self._error
+                if self._events:
+                    return self._pop(is_grouped=is_grouped)
+                if not await self._advance(deadline - _clock.now()) and _clock.now() >= deadline:
+                    return []
+            raise Closed("the watch is closed")
+        finally:
+            self._reader.release()
+
+    def _pop(self, *, is_grouped: bool) -> list[Event]:
+        """The waiting events are whole revisions of one range."""
+        taken = [self._events.popleft()]
+        revision = taken[0].entry.revision
+        while is_grouped and self._events and self._events[0].entry.revision == revision:
+            taken.append(self._events.popleft())
+        if not self._events:
+            self.token = self._create.resume_token
+        return taken
+
+    async def _advance(self, left: float) -> bool:
+        """Reconnects, or waits for one response. Returns whether one arrived."""
+        stream = self._stream
+        try:
+            if stream is None:
+                timeout = min(max(left, _POLL_INTERVAL), self._context.timeout)
+                await self.connect(self._context.attempts(timeout))
+                _log.events.info("the watch of %r has resumed", self._create.key)
+            elif (response := await stream.poll(min(left, _POLL_INTERVAL))) is not None:
+                self._accept(response)
+                return True
+        except Failure as failure:
+            await self._recover(failure, stream.node if stream else None)
+        except asyncio.CancelledError:
+            # It arrives only at a wait, so nothing was lost.
+            raise
+        except BaseException:
+            # A KeyboardInterrupt may have dropped a response, which a new stream repeats.
+            self.disconnect()
+            raise
+        return False
+
+    async def _recover(self, failure: Failure, node: Connection | None) -> None:
+        self.disconnect()
+        if not failure.is_transient:
+            self._error = failure.error
+            return
+        if node is not None and not self._closed.is_set():
+            _log.events.debug("a watch at %s failed: %s", node.endpoint.address, failure.error)
+            self._context.transport.blame(node, failure)
+            self._context.transport.avoid(node.endpoint)
+        await self._closed.wait(_RECONNECT_PAUSE)
+
+    def _accept(self, response: kv.WatchResponse) -> None:
         self._parts.extend(response.events)
         if response.more:
             self._parts_bytes += response.ByteSize()
@@ -177,16 +165,4 @@ class Watch:
         self._events, self._create.resume_token = events, token
         self._parts, self._parts_bytes = [], 0
         if not events:
-            self._token = token
-
-    def _disconnect(self) -> None:
-        stream, self._stream = self._stream, None
-        if stream is not None:
-            stream.close()
-
-
-def _check_not_canceled(response: kv.WatchResponse) -> None:
-    if response.HasField("cancel_error"):
-        raise Failure.from_info(response.cancel_error)
-    if response.canceled:
-        raise Failure.transient("the node canceled the watch")
+            self.token = token

@@ -1,4 +1,4 @@
-"""Writes of several keys: transactions, batches and prefix deletes."""
+"""Writes of single keys, transactions, batches and prefix deletes."""
 
 from collections.abc import Sequence
 
@@ -6,24 +6,90 @@ from . import _decode as decode
 from . import _encode as encode
 from . import _limits as limits
 from . import _once as once
+from ._connection import Connection
 from ._context import Context
 from ._failure import Failure
+from ._guard import Guard
 from ._operations import Compare, Delete, Get, GetPrefix, GetRange, Increment, Put, Step
-from ._proto import common_pb2 as common
-from ._proto import kv_pb2 as kv
-from ._transport import Endpoint
 from ._types import Result, TxnResult
 from .errors import Error, Internal, Invalid, OutcomeUnknown
+from .v1 import common_pb2 as common
+from .v1 import kv_pb2 as kv
 
 
-def txn(
+async def put(
+    context: Context, operation: Put, guard: Guard | None, timeout: float | None
+) -> Result:
+    step = encode.put(operation)
+    request = kv.PutRequest(
+        keyspace=context.keyspace,
+        key=step.key,
+        value=step.value,
+        ttl_ms=step.ttl_ms if step.HasField("ttl_ms") else None,
+        lease_id=step.lease_id,
+        keep_expiry=step.keep_expiry,
+        condition=encode.guarded_condition(operation, guard),
+        return_previous=step.return_previous,
+    )
+    place = guard.name if guard else step.key
+    response = await once.write(
+        context, "Kv/Put", request, kv.PutResponse, place, timeout, is_guarded=bool(guard)
+    )
+    if not response.applied:
+        raise decode.condition_failed(response.current)
+    return Result(response.revision, previous=decode.optional_entry(response.previous))
+
+
+async def delete(
+    context: Context, operation: Delete, guard: Guard | None, timeout: float | None
+) -> Result:
+    request = kv.DeleteRequest(
+        keyspace=context.keyspace,
+        key=limits.key(operation.key),
+        condition=encode.guarded_condition(operation, guard),
+        return_previous=bool(operation.return_previous),
+    )
+    place = guard.name if guard else request.key
+    response = await once.write(
+        context, "Kv/Delete", request, kv.DeleteResponse, place, timeout, is_guarded=bool(guard)
+    )
+    if not response.applied:
+        raise decode.condition_failed(response.current)
+    previous = decode.optional_entry(response.previous)
+    return Result(response.header.revision, deleted=response.deleted > 0, previous=previous)
+
+
+async def increment(
+    context: Context,
+    operation: Increment,
+    ttl: float | None,
+    guard: Guard | None,
+    timeout: float | None,
+) -> int:
+    if guard is not None:
+        if ttl is not None:
+            raise Invalid("a guarded increment cannot set a ttl; use transact with a put")
+        return (await txn(context, (), [operation], (), guard, timeout)).results[0].value or 0
+    step = encode.increment(operation)
+    request = kv.IncrementRequest(
+        keyspace=context.keyspace,
+        key=step.key,
+        delta=step.delta,
+        ttl_ms=None if ttl is None else limits.ttl_ms(ttl),
+    )
+    kind = kv.IncrementResponse
+    return (await once.write(context, "Kv/Increment", request, kind, step.key, timeout)).value
+
+
+async def txn(
     context: Context,
     compares: Sequence[Compare],
     success: Sequence[Step],
     failure: Sequence[Step],
+    guard: Guard | None,
     timeout: float | None,
 ) -> TxnResult:
-    count = len(compares) + len(success) + len(failure)
+    count = len(compares) + len(success) + len(failure) + (guard is not None)
     if count == 0:
         raise Invalid("a transaction must refer to at least one key")
     limits.at_most("number of compares and operations", count, limits.TXN_OPERATIONS_MAX)
@@ -33,11 +99,15 @@ def txn(
         success=[encode.txn_operation(operation) for operation in success],
         failure=[encode.txn_operation(operation) for operation in failure],
     )
-    place = _first_key([*compares, *success, *failure])
+    if guard is not None:
+        request.compares.insert(0, kv.Compare(guard=encode.guard(guard)))
+    place = guard.name if guard else _first_key([*compares, *success, *failure])
     if not all(isinstance(step, Get | GetRange | GetPrefix) for step in (*success, *failure)):
-        response = once.write(context, "Kv/Txn", request, kv.TxnResponse, place, timeout)
+        response = await once.write(
+            context, "Kv/Txn", request, kv.TxnResponse, place, timeout, is_guarded=bool(guard)
+        )
     else:
-        response = context.read("Kv/Txn", request, kv.TxnResponse, place, timeout)
+        response = await context.read("Kv/Txn", request, kv.TxnResponse, place, timeout)
     return decode.txn(request, response)
 
 
@@ -51,7 +121,7 @@ def _first_key(items: Sequence[Compare | Step]) -> bytes:
     return starts[0]
 
 
-def batch_write(
+async def batch_write(
     context: Context, operations: Sequence[Put | Delete | Increment], timeout: float | None
 ) -> list[Result]:
     limits.at_most("number of operations", len(operations), limits.BATCH_OPERATIONS_MAX)
@@ -62,14 +132,16 @@ def batch_write(
     if not items:
         return []
 
-    def send(
-        node: Endpoint, tag: common.SessionTag, numbers: dict[int, int]
+    async def send(
+        node: Connection, tag: common.SessionTag, numbers: dict[int, int]
     ) -> list[kv.BatchWriteResult | Failure]:
         request = kv.BatchWriteRequest(keyspace=context.keyspace, session=tag)
         for index, seq in numbers.items():
             items[index].seq = seq
             request.items.append(items[index])
-        response = node.call("Kv/BatchWrite", request, kv.BatchWriteResponse, attempts.limit())
+        response = await node.call(
+            "Kv/BatchWrite", request, kv.BatchWriteResponse, attempts.limit()
+        )
         if len(response.results) != len(numbers):
             text = f"got {len(response.results)} results for {len(numbers)} writes"
             raise Failure(Internal(text), may_have_run=True)
@@ -79,23 +151,23 @@ def batch_write(
         ]
 
     places = [limits.key(operation.key) for operation in operations]
-    outcomes = once.write_all(context, attempts, places, send)
+    outcomes = await once.write_all(context, attempts, places, send)
     return [
         Result(error=outcome) if isinstance(outcome, Error) else decode.batch_result(item, outcome)
         for item, outcome in zip(items, outcomes, strict=True)
     ]
 
 
-def delete_prefix(context: Context, prefix: bytes, timeout: float | None) -> int:
+async def delete_prefix(context: Context, prefix: bytes, timeout: float | None) -> int:
     """Sends no session, which would have to be open in every range, and so never repeats."""
     request = kv.DeleteRequest(keyspace=context.keyspace, key=prefix, prefix=True)
     attempts = context.attempts(timeout)
 
-    def attempt(node: Endpoint) -> kv.DeleteResponse:
+    async def attempt(node: Connection) -> kv.DeleteResponse:
         # There is only one attempt, so it gets all the time, and a node that responds.
-        node.probe(attempts.limit())
+        await node.probe(attempts.limit())
         try:
-            return node.call("Kv/Delete", request, kv.DeleteResponse, attempts.left())
+            return await node.call("Kv/Delete", request, kv.DeleteResponse, attempts.left())
         except Failure as failure:
             failure.is_transient &= not failure.may_have_run
             raise
@@ -103,7 +175,7 @@ def delete_prefix(context: Context, prefix: bytes, timeout: float | None) -> int
     deleted = 0
     try:
         while True:
-            response = attempts.run(attempt)
+            response = await attempts.run(attempt)
             deleted += response.deleted
             if not response.more:
                 return deleted

@@ -90,11 +90,11 @@ class LeaseLost(Error):
 
 
 class LockHeld(Error):
-    """Another client held the lock for as long as the caller was willing to wait."""
+    """Others held the lock, the leadership or all permits for as long as the caller waited."""
 
 
 class LockLost(Error):
-    """A lock was not renewed in time, so another client may have held it."""
+    """A lock, leadership or permit may have passed to another client, or a guard did not hold."""
 
 
 class Unavailable(Error):
@@ -107,6 +107,10 @@ class Deadline(Unavailable):
 
 class TooStale(Unavailable):
     """No replica is fresh enough for a follower read."""
+
+
+class WrongCluster(Unavailable):
+    """The endpoints now lead to another cluster. Only a new client can use that one."""
 
 
 class Overloaded(Error):
@@ -134,4 +138,4 @@ class Internal(Error):
 
 
 class Closed(Error):
-    """The client or watch was closed, or belongs to the parent of this forked process."""
+    """The client or watch was closed, or the object belongs to the parent of a forked process."""

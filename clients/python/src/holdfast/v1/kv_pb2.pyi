@@ -1,4 +1,4 @@
-from holdfast._proto import common_pb2 as _common_pb2
+from holdfast.v1 import common_pb2 as _common_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -34,7 +34,7 @@ class GetResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., found: bool = ..., entry: _Optional[_Union[_common_pb2.Entry, _Mapping]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "value", "ttl_ms", "lease_id", "condition", "return_previous", "session", "direct")
+    __slots__ = ("keyspace", "key", "value", "ttl_ms", "lease_id", "condition", "return_previous", "session", "direct", "keep_expiry")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +44,7 @@ class PutRequest(_message.Message):
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
+    KEEP_EXPIRY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     value: bytes
@@ -53,7 +54,8 @@ class PutRequest(_message.Message):
     return_previous: bool
     session: _common_pb2.SessionTag
     direct: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., return_previous: bool = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ...) -> None: ...
+    keep_expiry: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., return_previous: bool = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ..., keep_expiry: bool = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("header", "applied", "current", "previous", "revision", "create_revision", "version")
@@ -136,7 +138,7 @@ class IncrementResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., value: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Compare(_message.Message):
-    __slots__ = ("key", "operator", "revision", "create_revision", "version", "value", "lease_id", "exists")
+    __slots__ = ("key", "operator", "revision", "create_revision", "version", "value", "lease_id", "exists", "guard")
     class Operator(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         OPERATOR_UNSPECIFIED: _ClassVar[Compare.Operator]
@@ -157,6 +159,7 @@ class Compare(_message.Message):
     VALUE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     EXISTS_FIELD_NUMBER: _ClassVar[int]
+    GUARD_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     operator: Compare.Operator
     revision: int
@@ -165,7 +168,8 @@ class Compare(_message.Message):
     value: bytes
     lease_id: int
     exists: bool
-    def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ...) -> None: ...
+    guard: _common_pb2.Guard
+    def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ..., guard: _Optional[_Union[_common_pb2.Guard, _Mapping]] = ...) -> None: ...
 
 class TxnOperation(_message.Message):
     __slots__ = ("get", "put", "delete", "increment", "delete_range", "get_range")
@@ -212,18 +216,20 @@ class TxnGet(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class TxnPut(_message.Message):
-    __slots__ = ("key", "value", "ttl_ms", "lease_id", "return_previous")
+    __slots__ = ("key", "value", "ttl_ms", "lease_id", "return_previous", "keep_expiry")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_EXPIRY_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     ttl_ms: int
     lease_id: int
     return_previous: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., return_previous: bool = ...) -> None: ...
+    keep_expiry: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., return_previous: bool = ..., keep_expiry: bool = ...) -> None: ...
 
 class TxnDelete(_message.Message):
     __slots__ = ("key", "return_previous")

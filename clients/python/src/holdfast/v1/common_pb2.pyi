@@ -157,14 +157,36 @@ class SessionTag(_message.Message):
     def __init__(self, client_id: _Optional[bytes] = ..., seq: _Optional[int] = ..., watermark: _Optional[int] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("if_absent", "if_revision", "if_value")
+    __slots__ = ("if_absent", "if_revision", "if_value", "guarded")
     IF_ABSENT_FIELD_NUMBER: _ClassVar[int]
     IF_REVISION_FIELD_NUMBER: _ClassVar[int]
     IF_VALUE_FIELD_NUMBER: _ClassVar[int]
+    GUARDED_FIELD_NUMBER: _ClassVar[int]
     if_absent: bool
     if_revision: int
     if_value: bytes
-    def __init__(self, if_absent: bool = ..., if_revision: _Optional[int] = ..., if_value: _Optional[bytes] = ...) -> None: ...
+    guarded: GuardedCondition
+    def __init__(self, if_absent: bool = ..., if_revision: _Optional[int] = ..., if_value: _Optional[bytes] = ..., guarded: _Optional[_Union[GuardedCondition, _Mapping]] = ...) -> None: ...
+
+class GuardedCondition(_message.Message):
+    __slots__ = ("guard", "condition")
+    GUARD_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    guard: Guard
+    condition: Condition
+    def __init__(self, guard: _Optional[_Union[Guard, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ...) -> None: ...
+
+class Guard(_message.Message):
+    __slots__ = ("name", "fencing_token", "owner_hash", "lease_id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FENCING_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OWNER_HASH_FIELD_NUMBER: _ClassVar[int]
+    LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    fencing_token: int
+    owner_hash: int
+    lease_id: int
+    def __init__(self, name: _Optional[bytes] = ..., fencing_token: _Optional[int] = ..., owner_hash: _Optional[int] = ..., lease_id: _Optional[int] = ...) -> None: ...
 
 class ErrorInfo(_message.Message):
     __slots__ = ("code", "message", "retryable", "leader_node_id", "leader_address", "bound", "retry_after_ms", "outcome_unknown", "deadline_passed", "suspended", "range_epoch")

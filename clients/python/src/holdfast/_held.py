@@ -1,0 +1,54 @@
+"""What the locks, leases, leaderships and permits of both clients have in common."""
+
+from ._guard import Guard
+from ._tenure import Tenure
+
+
+class Held:
+    """A grant that is renewed in the background, for as long as it or its `lost` is reachable."""
+
+    _tenure: Tenure
+
+    @property
+    def remaining(self) -> float:
+        """The time for which it is certainly held without another renewal."""
+        return self._tenure.keeper.remaining()
+
+    def check(self) -> None:
+        """Raises `LockLost`, or `LeaseLost` for a lease, unless it is certainly held."""
+        self._tenure.keeper.check()
+
+
+class BaseLease(Held):
+    """A lease of either client."""
+
+    _id: int
+
+    @property
+    def id(self) -> int:
+        return self._id
+
+
+class Fenced(Held):
+    """A lock, leadership or permit of either client."""
+
+    _guard: Guard
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than that of every earlier grant of this name."""
+        return self._guard.token
+
+    @property
+    def guard(self) -> Guard:
+        """The value for `guard=`, with which a write is applied only while this grant holds."""
+        return self._guard
+
+
+class BasePermit(Fenced):
+    """A permit of either client."""
+
+    @property
+    def slot(self) -> int:
+        """A number below that of the permits, which no other holder has at the same time."""
+        return int(self._guard.name.rpartition(b"/")[2])

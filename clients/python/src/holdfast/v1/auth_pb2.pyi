@@ -1,0 +1,220 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class LoginRequest(_message.Message):
+    __slots__ = ("name", "password")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    password: str
+    def __init__(self, name: _Optional[str] = ..., password: _Optional[str] = ...) -> None: ...
+
+class LoginResponse(_message.Message):
+    __slots__ = ("token", "expires_in_ms")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    expires_in_ms: int
+    def __init__(self, token: _Optional[str] = ..., expires_in_ms: _Optional[int] = ...) -> None: ...
+
+class WhoamiRequest(_message.Message):
+    __slots__ = ("keyspace",)
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
+
+class WhoamiResponse(_message.Message):
+    __slots__ = ("enabled", "user", "proof", "roles", "administers", "permission")
+    ENABLED_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    PROOF_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    ADMINISTERS_FIELD_NUMBER: _ClassVar[int]
+    PERMISSION_FIELD_NUMBER: _ClassVar[int]
+    enabled: bool
+    user: str
+    proof: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    administers: bool
+    permission: Permission
+    def __init__(self, enabled: bool = ..., user: _Optional[str] = ..., proof: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administers: bool = ..., permission: _Optional[_Union[Permission, _Mapping]] = ...) -> None: ...
+
+class Permission(_message.Message):
+    __slots__ = ("keyspace", "prefix", "read", "write", "watch", "lock", "admin", "backup")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    READ_FIELD_NUMBER: _ClassVar[int]
+    WRITE_FIELD_NUMBER: _ClassVar[int]
+    WATCH_FIELD_NUMBER: _ClassVar[int]
+    LOCK_FIELD_NUMBER: _ClassVar[int]
+    ADMIN_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    prefix: bytes
+    read: bool
+    write: bool
+    watch: bool
+    lock: bool
+    admin: bool
+    backup: bool
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ..., read: bool = ..., write: bool = ..., watch: bool = ..., lock: bool = ..., admin: bool = ..., backup: bool = ...) -> None: ...
+
+class Role(_message.Message):
+    __slots__ = ("name", "permissions")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    permissions: _containers.RepeatedCompositeFieldContainer[Permission]
+    def __init__(self, name: _Optional[str] = ..., permissions: _Optional[_Iterable[_Union[Permission, _Mapping]]] = ...) -> None: ...
+
+class User(_message.Message):
+    __slots__ = ("name", "roles", "has_password", "keys")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    HAS_PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    has_password: bool
+    keys: _containers.RepeatedCompositeFieldContainer[ApiKey]
+    def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., has_password: bool = ..., keys: _Optional[_Iterable[_Union[ApiKey, _Mapping]]] = ...) -> None: ...
+
+class ApiKey(_message.Message):
+    __slots__ = ("id", "note", "created_at_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    note: str
+    created_at_ms: int
+    def __init__(self, id: _Optional[str] = ..., note: _Optional[str] = ..., created_at_ms: _Optional[int] = ...) -> None: ...
+
+class ListUsersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListUsersResponse(_message.Message):
+    __slots__ = ("enabled", "users", "roles")
+    ENABLED_FIELD_NUMBER: _ClassVar[int]
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    enabled: bool
+    users: _containers.RepeatedCompositeFieldContainer[User]
+    roles: _containers.RepeatedCompositeFieldContainer[Role]
+    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ...) -> None: ...
+
+class ChangeUsersRequest(_message.Message):
+    __slots__ = ("enabled", "add_user", "delete_user", "set_password", "grant_role", "revoke_role", "add_role", "delete_role", "grant", "revoke", "add_key", "delete_key", "renew_token_key")
+    ENABLED_FIELD_NUMBER: _ClassVar[int]
+    ADD_USER_FIELD_NUMBER: _ClassVar[int]
+    DELETE_USER_FIELD_NUMBER: _ClassVar[int]
+    SET_PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    GRANT_ROLE_FIELD_NUMBER: _ClassVar[int]
+    REVOKE_ROLE_FIELD_NUMBER: _ClassVar[int]
+    ADD_ROLE_FIELD_NUMBER: _ClassVar[int]
+    DELETE_ROLE_FIELD_NUMBER: _ClassVar[int]
+    GRANT_FIELD_NUMBER: _ClassVar[int]
+    REVOKE_FIELD_NUMBER: _ClassVar[int]
+    ADD_KEY_FIELD_NUMBER: _ClassVar[int]
+    DELETE_KEY_FIELD_NUMBER: _ClassVar[int]
+    RENEW_TOKEN_KEY_FIELD_NUMBER: _ClassVar[int]
+    enabled: bool
+    add_user: AddUser
+    delete_user: str
+    set_password: SetPassword
+    grant_role: UserRole
+    revoke_role: UserRole
+    add_role: str
+    delete_role: str
+    grant: RolePermission
+    revoke: RolePermission
+    add_key: AddKey
+    delete_key: str
+    renew_token_key: RenewTokenKey
+    def __init__(self, enabled: bool = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., delete_user: _Optional[str] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., grant_role: _Optional[_Union[UserRole, _Mapping]] = ..., revoke_role: _Optional[_Union[UserRole, _Mapping]] = ..., add_role: _Optional[str] = ..., delete_role: _Optional[str] = ..., grant: _Optional[_Union[RolePermission, _Mapping]] = ..., revoke: _Optional[_Union[RolePermission, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[str] = ..., renew_token_key: _Optional[_Union[RenewTokenKey, _Mapping]] = ...) -> None: ...
+
+class AddUser(_message.Message):
+    __slots__ = ("name", "password", "roles")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    password: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., password: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SetPassword(_message.Message):
+    __slots__ = ("name", "password")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    password: str
+    def __init__(self, name: _Optional[str] = ..., password: _Optional[str] = ...) -> None: ...
+
+class UserRole(_message.Message):
+    __slots__ = ("user", "role")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    role: str
+    def __init__(self, user: _Optional[str] = ..., role: _Optional[str] = ...) -> None: ...
+
+class RolePermission(_message.Message):
+    __slots__ = ("role", "permission")
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    PERMISSION_FIELD_NUMBER: _ClassVar[int]
+    role: str
+    permission: Permission
+    def __init__(self, role: _Optional[str] = ..., permission: _Optional[_Union[Permission, _Mapping]] = ...) -> None: ...
+
+class RenewTokenKey(_message.Message):
+    __slots__ = ("end_tokens",)
+    END_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    end_tokens: bool
+    def __init__(self, end_tokens: bool = ...) -> None: ...
+
+class AddKey(_message.Message):
+    __slots__ = ("user", "note")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    note: str
+    def __init__(self, user: _Optional[str] = ..., note: _Optional[str] = ...) -> None: ...
+
+class ChangeUsersResponse(_message.Message):
+    __slots__ = ("key",)
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    def __init__(self, key: _Optional[str] = ...) -> None: ...
+
+class ExportUsersRequest(_message.Message):
+    __slots__ = ("salvage",)
+    SALVAGE_FIELD_NUMBER: _ClassVar[int]
+    salvage: bool
+    def __init__(self, salvage: bool = ...) -> None: ...
+
+class ExportUsersResponse(_message.Message):
+    __slots__ = ("content", "users", "enabled")
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    ENABLED_FIELD_NUMBER: _ClassVar[int]
+    content: bytes
+    users: int
+    enabled: bool
+    def __init__(self, content: _Optional[bytes] = ..., users: _Optional[int] = ..., enabled: bool = ...) -> None: ...
+
+class ImportUsersRequest(_message.Message):
+    __slots__ = ("content",)
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    content: bytes
+    def __init__(self, content: _Optional[bytes] = ...) -> None: ...
+
+class ImportUsersResponse(_message.Message):
+    __slots__ = ("imported",)
+    IMPORTED_FIELD_NUMBER: _ClassVar[int]
+    imported: bool
+    def __init__(self, imported: bool = ...) -> None: ...

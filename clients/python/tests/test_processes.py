@@ -1,0 +1,80 @@
+"""Forks, gevent and the exit of the interpreter, each in a process of its own."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+FORK = """
+db = holdfast.connect(sys.argv[1])
+db.increment("a")
+with db.lock("a") as lock:
+    if os.fork() == 0:
+        signal.alarm(40)
+        assert lock.lost.is_set()
+        with contextlib.suppress(holdfast.Closed):
+            lock.release()
+        assert db.increment("a") == 2
+        db.close()
+        os._exit(0)
+    assert os.wait()[1] == 0
+    lock.check()
+    assert db.increment("a") == 3
+"""
+FORK_AIO = """
+db = holdfast.aio.connect(sys.argv[1])
+assert asyncio.run(db.increment("a")) == 1
+if os.fork() == 0:
+    signal.alarm(40)
+    assert asyncio.run(db.increment("a")) == 2
+    os._exit(0)
+assert os.wait()[1] == 0
+assert asyncio.run(db.increment("a")) == 3
+asyncio.run(db.close())
+"""
+GEVENT = """
+db = holdfast.connect(sys.argv[1], timeout=30)
+from gevent import joinall, monkey, sleep, spawn
+monkey.patch_all()
+
+def hold(seconds):
+    with db.lock("gevent", ttl=3):
+        sleep(seconds)
+
+with db.watch("gevent") as watch:
+    joinall([spawn(hold, seconds) for seconds in [4] + [0] * 15], raise_error=True)
+    db.put("gevent", "done")
+    assert next(watch).entry.value == b"done"
+db.close()
+"""
+EXIT = """
+db = holdfast.connect(sys.argv[1])
+atexit.register(db.close)
+db.batch_write([holdfast.Increment("a"), holdfast.Increment("b")])
+"""
+
+
+def run(program, address):
+    imports = "import asyncio, atexit, contextlib, os, signal, sys, holdfast, holdfast.aio"
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    command = [sys.executable, "-c", imports + program, address]
+    subprocess.run(command, env=environment, check=True, timeout=60)
+
+
+@pytest.mark.parametrize(("program", "releases"), [(FORK, 1), (FORK_AIO, 0)], ids=["sync", "aio"])
+def test_forked_child_has_its_own_session_and_none_of_the_locks(fake, program, releases):
+    run(program, fake.addresses[0])
+    before, child, after = (request.session.client_id for request in fake.requests["Kv/Increment"])
+    assert before == after != child
+    assert len(fake.requests["Lock/Release"]) == releases
+
+
+def test_greenlets_that_wait_do_not_stop_the_renewals(cluster):
+    pytest.importorskip("gevent")
+    run(GEVENT, cluster.addresses[0])
+
+
+def test_sessions_are_closed_while_the_interpreter_exits(fake):
+    run(EXIT, fake.addresses[0])
+    assert len(fake.requests["Session/Close"]) == 2
