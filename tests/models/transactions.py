@@ -2,8 +2,8 @@
 """An exhaustive model of transactions across ranges (docs/internals/transactions.md).
 
 It has attempts, claims, queues, decisions and their recovery, beside reads, writes, a TTL, a lease
-with a lock, and splits. A transaction runs as a whole on a reference store at its Decide. Each
-response must match the reference at a moment of its request, which is strict serializability.
+with a lock, guards, and splits. A transaction runs as a whole on a reference store at its Decide.
+Each response must match the reference at a moment of its request, which is strict serializability.
 
 A range is a linearizable log, so Raft itself is not modelled. Neither are intervals, writes of the
 failure branch, Replay, renewals, forced recovery or timers. Parts vote in any order, which includes
@@ -33,6 +33,7 @@ class Txn(NamedTuple):
     home: int
     compares: tuple[tuple[int, int], ...]
     increments: tuple[int, ...]
+    is_guarded: bool = False  # by the first grant of a lock in its home
 
     def parts(self) -> list[int]:
         return sorted(({key for key, _ in self.compares} | set(self.increments)) - {self.home})
@@ -77,6 +78,7 @@ class Attempt(NamedTuple):
     is_at_child: bool = False  # it began after its home had split
     is_queued: bool = False  # its request has a place in the coordinator's queue
     waits_at: frozenset[int] = frozenset()  # keys at whose leaders it is queued
+    saw_lock: bool = False  # its guard held when a part was prepared
 
 
 class Read(NamedTuple):
@@ -128,6 +130,9 @@ class Commit(Model[World]):
         yield from self.single_keys(s)
         if self.scene.leased >= 0:
             yield from self.expire_lease(s, self.scene.leased)
+        if any(txn.is_guarded for txn in self.scene.txns) and not s.has_lock_passed:
+            # No claim delays this, so a lock never waits for a transaction.
+            yield Step("the lock passes to the next holder", s._replace(has_lock_passed=True))
         if self.scene.has_wide_read:
             yield from self.read_share(s)
         if self.scene.has_atomic_read and s.read:
@@ -300,7 +305,8 @@ class Commit(Model[World]):
     def prepare(self, s: World, a: int, key: int) -> Step:
         attempt = s.attempts[a]
         vote = self.scene.txns[attempt.txn].vote(key, s.store[key])
-        after = self.change(s, a, votes=put(attempt.votes, key, vote))
+        saw_lock = self.defect == "GUARD_CHECKED_AT_PREPARE" and not s.has_lock_passed
+        after = self.change(s, a, votes=put(attempt.votes, key, vote), saw_lock=saw_lock)
         # The search cannot detect starvation, so its cause is checked instead.
         starves = self.is_write_queued_at(s, key) or self.is_lease_overdue(s, key)
         wrong = "a later claim delays a queued write or an expiry" if starves else ""
@@ -323,6 +329,9 @@ class Commit(Model[World]):
             return Step(f"attempt {a} is too late", aborting)
         if self.has_left(s, attempt) and self.defect != "DECIDE_FORWARDED":
             return Step(f"the home of attempt {a} has split", aborting)
+        is_fenced = txn.is_guarded and s.has_lock_passed
+        if is_fenced and self.defect == "GUARD_BEFORE_SESSION" and s.ran[t] not in ("", "refused"):
+            return Step(f"attempt {a} fails its guard", s, False, "a wrong response")
         if s.session[t] and self.defect != "DECIDE_IGNORES_SESSION":
             # The retry is answered at once, so the first attempt must have stored its writes.
             first = [(k, s.attempts[x]) for k, x in s.claims if s.attempts[x].txn == t]
@@ -330,10 +339,15 @@ class Commit(Model[World]):
             wrong = "a retry is answered before Finish" if is_behind else ""
             return Step(f"attempt {a} is a duplicate", aborting, False, wrong)
         outcome = outcome_of([*attempt.votes, txn.vote(txn.home, s.store[txn.home])])
+        if is_fenced and not attempt.saw_lock:
+            outcome = "else" if self.defect == "GUARD_SELECTS_BRANCH" else "refused"
         label = f"attempt {a} decides: {outcome}"
         if s.ran[t]:
             return Step(label, s, False, "a transaction ran twice")
-        if outcome != outcome_of([txn.vote(key, value) for key, value in enumerate(s.reference)]):
+        if is_fenced and outcome != "refused":
+            return Step(label, s, False, "the previous holder of a lock ran a branch")
+        votes = [txn.vote(key, value) for key, value in enumerate(s.reference)]
+        if not is_fenced and outcome != outcome_of(votes):
             return Step(label, s, False, "a transaction saw a state that never existed")
         if outcome == "then" and s.has_lock_passed and self.scene.leased in dict(txn.compares):
             return Step(label, s, False, "the previous holder of a lock committed")
@@ -544,6 +558,7 @@ class Commit(Model[World]):
 TRANSFER = Txn(home=0, compares=((1, 1),), increments=(0, 1))
 GUARDED = Txn(home=0, compares=((1, 1),), increments=(0,))
 SKEW = (GUARDED, Txn(home=1, compares=((0, 1),), increments=(1,)))
+FENCED = Txn(home=0, compares=(), increments=(1,), is_guarded=True)
 FLICKER = ((0, 1), (1, 2), (1, 1), (0, MISSING))
 SCENES = {
     "retry": Scene((1, 1), (Txn(0, (), (0, 1)),), attempts=2, can_fail=True, writes=((1, TEXT),)),
@@ -568,6 +583,8 @@ SCENES = {
     "atomic read, TTL": Scene((1, 1), (TRANSFER,), expiring=1, has_atomic_read=True),
     "lease": Scene((1, 1), (GUARDED, Txn(1, ((1, 1),), (0,))), leased=1),
     "lease, faults": Scene((1, 1), (TRANSFER,), can_fail=True, leased=1),
+    "guard": Scene((1, 1), (FENCED,), attempts=2, can_fail=True, writes=((1, 5),)),
+    "guard, splits": Scene((1, 1), (FENCED, TRANSFER), can_fail=True, splits=True),
 }
 
 DEFECTS = {
@@ -602,6 +619,9 @@ DEFECTS = {
     "OVERDUE_LEASE_CLAIMED": "lease",
     "CLAIMED_LEASE_LOSES_LOCK": "lease",
     "LOCK_PASSES_AFTER_CLAIM": "lease",
+    "GUARD_CHECKED_AT_PREPARE": "guard",
+    "GUARD_BEFORE_SESSION": "guard",
+    "GUARD_SELECTS_BRANCH": "guard",
 }
 
 
