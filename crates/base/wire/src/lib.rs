@@ -10,6 +10,7 @@ pub mod cluster_id;
 mod codec;
 mod convert;
 mod error;
+mod guard;
 pub mod names;
 mod secrets;
 #[allow(clippy::disallowed_methods)]
@@ -19,6 +20,7 @@ mod unary;
 pub use codec::{Codec, ProtobufDecoder, ProtobufEncoder};
 pub use convert::WireError;
 pub use error::{ErrorInfoExt, error_info, status_of, status_with};
+pub use guard::InvalidGuard;
 
 /// Returns the descriptors of everything here, including stored messages and those between nodes.
 pub fn descriptors() -> Vec<u8> {

@@ -108,14 +108,14 @@ pub struct SessionTag {
     pub watermark: u64,
 }
 /// A condition on the current state of a key. The write is applied only if it holds.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Condition {
-    #[prost(oneof = "condition::Kind", tags = "1, 2, 3")]
+    #[prost(oneof = "condition::Kind", tags = "1, 2, 3, 4")]
     pub kind: ::core::option::Option<condition::Kind>,
 }
 /// Nested message and enum types in `Condition`.
 pub mod condition {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// The key must not exist. The value of this field is ignored.
         #[prost(bool, tag = "1")]
@@ -126,6 +126,47 @@ pub mod condition {
         /// The key must exist and have this value.
         #[prost(bytes, tag = "3")]
         IfValue(::prost::bytes::Bytes),
+        /// The write requires a guard, and possibly another condition. Not available in batches.
+        #[prost(message, tag = "4")]
+        Guarded(::prost::alloc::boxed::Box<super::GuardedCondition>),
+    }
+}
+/// A guard, and the condition that is tested if it holds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GuardedCondition {
+    #[prost(message, optional, tag = "1")]
+    pub guard: ::core::option::Option<Guard>,
+    /// An optional condition, which cannot have another guard.
+    #[prost(message, optional, boxed, tag = "2")]
+    pub condition: ::core::option::Option<::prost::alloc::boxed::Box<Condition>>,
+}
+/// Requires that a grant of a lock, a leadership or a permit still holds. If it does not, the
+/// request fails with `ERROR_CODE_LOCK_NOT_HELD` and changes nothing. The grant and the keys must be
+/// in the same keyspace, but can be in any ranges. The session of a guarded request must be open in
+/// the range of `name`. Requires cluster version 6; servers before version 0.3.0 reject the request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Guard {
+    /// The name of the lock, or the key of the slot of an election or semaphore.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// The fencing token of the grant.
+    #[prost(uint64, tag = "2")]
+    pub fencing_token: u64,
+    /// Identifies the holder, because tokens start over in a keyspace that is created again.
+    #[prost(oneof = "guard::Holder", tags = "3, 4")]
+    pub holder: ::core::option::Option<guard::Holder>,
+}
+/// Nested message and enum types in `Guard`.
+pub mod guard {
+    /// Identifies the holder, because tokens start over in a keyspace that is created again.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Holder {
+        /// For a lock, the 64-bit XXH3 hash of the owner that was passed to `Acquire`.
+        #[prost(fixed64, tag = "3")]
+        OwnerHash(u64),
+        /// For a slot, the lease that its key is attached to.
+        #[prost(uint64, tag = "4")]
+        LeaseId(u64),
     }
 }
 /// The details of an error. A failed request returns a `google.rpc.Status` in
@@ -256,7 +297,8 @@ pub enum ErrorCode {
     SessionStale = 16,
     /// `NOT_FOUND`. The lease does not exist or has expired.
     LeaseNotFound = 17,
-    /// `FAILED_PRECONDITION`. The lock is not held with this fencing token.
+    /// `FAILED_PRECONDITION`. The lock is not held with this fencing token, or the guard of a write
+    /// does not hold.
     LockNotHeld = 18,
     /// `UNAVAILABLE`. The node is starting or shutting down, or the keyspace is suspended. Nothing was
     /// proposed.
@@ -5871,7 +5913,7 @@ pub struct GetResponse {
     #[prost(message, optional, tag = "4")]
     pub staleness: ::core::option::Option<Staleness>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutRequest {
     /// The keyspace. Empty means `default`.
     #[prost(string, tag = "1")]
@@ -5900,6 +5942,11 @@ pub struct PutRequest {
     /// Disables forwarding to other nodes, as in `GetRequest`.
     #[prost(bool, tag = "9")]
     pub direct: bool,
+    /// Keeps the expiry time or the lease of the key. The key must exist; otherwise the put is not
+    /// applied, as if a condition did not hold. Also set `ttl_ms` to 0, so that servers before version
+    /// 0.3.0 reject the put instead of ignoring this field. Requires cluster version 6.
+    #[prost(bool, tag = "10")]
+    pub keep_expiry: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {
@@ -5928,7 +5975,7 @@ pub struct PutResponse {
     #[prost(uint64, tag = "7")]
     pub version: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRequest {
     /// The keyspace. Empty means `default`.
     #[prost(string, tag = "1")]
@@ -5950,7 +5997,7 @@ pub struct DeleteRequest {
     pub direct: bool,
     /// Deletes all keys in the keyspace that start with `key`. Each range deletes at most 100,000
     /// keys, in one revision, and all ranges use the same `session.seq`. Cannot be combined with
-    /// `condition` or `return_previous`.
+    /// `condition` or `return_previous`. To guard it, use `TxnDeleteRange`.
     #[prost(bool, tag = "7")]
     pub prefix: bool,
 }
@@ -6021,7 +6068,7 @@ pub struct Compare {
     /// The comparison. The attribute of the key is on the left, the given value on the right.
     #[prost(enumeration = "compare::Operator", tag = "2")]
     pub operator: i32,
-    #[prost(oneof = "compare::Target", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "compare::Target", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub target: ::core::option::Option<compare::Target>,
 }
 /// Nested message and enum types in `Compare`.
@@ -6093,6 +6140,10 @@ pub mod compare {
         /// false that it does not.
         #[prost(bool, tag = "8")]
         Exists(bool),
+        /// Guards the whole transaction: if the guard does not hold, neither branch runs. Only the first
+        /// compare can be a guard, and it has no `key` or `operator`.
+        #[prost(message, tag = "9")]
+        Guard(super::Guard),
     }
 }
 /// One step of a transaction.
@@ -6170,6 +6221,9 @@ pub struct TxnPut {
     pub lease_id: u64,
     #[prost(bool, tag = "5")]
     pub return_previous: bool,
+    /// If the key does not exist, a transaction fails with `ERROR_CODE_FAILED_PRECONDITION`.
+    #[prost(bool, tag = "6")]
+    pub keep_expiry: bool,
 }
 /// A delete in a transaction or batch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6303,7 +6357,7 @@ pub struct BatchGetResponse {
     pub items: ::prost::alloc::vec::Vec<BatchGetItem>,
 }
 /// One write of a batch.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchWriteItem {
     /// An optional condition, for puts and deletes only.
     #[prost(message, optional, tag = "4")]
