@@ -55,6 +55,8 @@ type call struct {
 	// rejections counts the consecutive rejections, of which the first was at rejectedAt.
 	rejections int
 	rejectedAt time.Time
+	// reauthenticatedAt is when a rejected token was last followed by another attempt.
+	reauthenticatedAt time.Time
 	// last is the most informative failure so far.
 	last *Error
 }
@@ -211,9 +213,19 @@ func (k *call) isHopeless(failure *Error) bool {
 	return k.rejections >= 2*len(k.client.endpoints) && time.Since(k.rejectedAt) >= maxRejection
 }
 
+// reauthenticates reports whether a rejected token gets another attempt, because the token function may
+// have a newer one. A wait can outlast many tokens, so only two rejections in quick succession are final.
+func (k *call) reauthenticates(failure *Error) bool {
+	if failure.kind != ErrUnauthenticated || !k.client.config.identity.canChange || time.Since(k.reauthenticatedAt) < maxRejection {
+		return false
+	}
+	k.reauthenticatedAt = time.Now()
+	return true
+}
+
 // backOff prepares the next attempt after a failure. It returns the error to report if there is none.
 func (k *call) backOff(failure *Error) *Error {
-	if !failure.transient {
+	if !failure.transient && !k.reauthenticates(failure) {
 		return failure
 	}
 	k.blame(failure)

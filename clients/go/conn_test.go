@@ -67,6 +67,22 @@ func TestTokenFunctionIsAskedForEachAttempt(t *testing.T) {
 	is(t, failure(Connect(address, WithTokenFunc(token))), ErrInvalid)
 }
 
+func TestWatchContinuesWithANewToken(t *testing.T) {
+	rejected := refuse(pb.ErrorCode_ERROR_CODE_UNAUTHENTICATED)
+	c := connect(t, fake(t, map[string]handler{
+		methodGet: func(int, grpc.ServerStream) error { return rejected },
+		methodWatch: func(n int, s grpc.ServerStream) error {
+			if _ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")}); n == 1 {
+				return rejected
+			}
+			_ = s.SendMsg(&pb.WatchResponse{Events: []*pb.WatchEvent{{Entry: &pb.Entry{}}}})
+			return hang(n, s)
+		},
+	}), AllowTokenWithoutTLS(), WithTokenFunc(func(context.Context) (string, error) { return "token", nil }))
+	equal(t, failure(must(c.Watch(t.Context(), Watch{})).Next(t.Context())), nil)
+	is(t, failure(c.Get(t.Context(), "k")), ErrUnauthenticated)
+}
+
 type logLines struct{ record[string] }
 
 func (l *logLines) Write(line []byte) (int, error) {

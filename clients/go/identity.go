@@ -24,8 +24,10 @@ const (
 // An identity adds the token and the ID of the client's cluster to every request. The cluster is that of
 // the first response, and never changes: revisions, tokens and locks mean nothing in another one.
 type identity struct {
-	token   func(context.Context) (string, error)
-	cluster atomic.Pointer[clusterID]
+	token func(context.Context) (string, error)
+	// canChange says that token is the caller's function.
+	canChange bool
+	cluster   atomic.Pointer[clusterID]
 }
 
 type clusterID struct {

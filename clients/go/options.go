@@ -98,17 +98,18 @@ func absolute(path string) string {
 // WithToken authenticates with a token or API key. It requires TLS or [AllowTokenWithoutTLS].
 func WithToken(token string) Option {
 	return func(c *config) error {
-		c.identity.token = func(context.Context) (string, error) { return token, nil }
+		c.identity.token, c.identity.canChange = func(context.Context) (string, error) { return token, nil }, false
 		return checkToken(token)
 	}
 }
 
 // WithTokenFunc is like [WithToken] for a token that changes. token is called for every attempt of a
 // request, also concurrently, so it should cache the token. If it fails, the request is retried until its
-// deadline. Requests with the context that it gets have no token, so it can log in through [Client.Conn].
+// deadline. If the cluster rejects a token, even that of an open watch, token is called once more.
+// Requests with the context that it gets have no token, so it can log in through [Client.Conn].
 func WithTokenFunc(token func(context.Context) (string, error)) Option {
 	return func(c *config) error {
-		if c.identity.token = token; token == nil {
+		if c.identity.token, c.identity.canChange = token, true; token == nil {
 			return invalid("the token function must not be nil")
 		}
 		return nil
