@@ -33,6 +33,25 @@ assert os.wait()[1] == 0
 assert asyncio.run(db.increment("a")) == 3
 asyncio.run(db.close())
 """
+FORK_IN_LOOP = """
+db = holdfast.aio.connect(sys.argv[1])
+
+def child():
+    signal.alarm(40)
+    try:
+        asyncio.run(db.increment("a"))
+    except holdfast.Closed as error:
+        os._exit("spawn" not in str(error))
+
+async def main():
+    await db.increment("a")
+    if os.fork() == 0:
+        child()
+    assert os.wait()[1] == 0
+    assert await db.increment("a") == 2
+
+asyncio.run(main())
+"""
 GEVENT = """
 db = holdfast.connect(sys.argv[1], timeout=30)
 from gevent import joinall, monkey, sleep, spawn
@@ -68,6 +87,10 @@ def test_forked_child_has_its_own_session_and_none_of_the_locks(fake, program, r
     before, child, after = (request.session.client_id for request in fake.requests["Kv/Increment"])
     assert before == after != child
     assert len(fake.requests["Lock/Release"]) == releases
+
+
+def test_child_of_a_connected_event_loop_gets_an_error_and_does_not_hang(fake):
+    run(FORK_IN_LOOP, fake.addresses[0])
 
 
 def test_greenlets_that_wait_do_not_stop_the_renewals(cluster):

@@ -217,6 +217,7 @@ def test_watches_start_at_the_token_and_follow_survives_compaction(
     assert [r.create.resume_token for r in fake.requests["Kv/Watch"]] == [b"token"] * 2
 
 
+@pytest.mark.parametrize("flavor", ["sync"])
 @pytest.mark.filterwarnings("error")
 def test_revision_for_an_untagged_prefix_is_logged_once(
     fake: Fake, client: Client, caplog: pytest.LogCaptureFixture

@@ -171,7 +171,7 @@ class Transport:
 
         deadline = _clock.now() + _FAREWELL_TIMEOUT
         for endpoint in (self.current, *self._nodes.values()):
-            if (node := endpoint.connection) and not node.has_failed and endpoint.is_connected():
+            if (node := endpoint.connection) and endpoint.is_connected():
                 requests = self.sessions.close_requests()
                 await self.runtime.gather([partial(close, node, one) for one in requests])
                 return

@@ -98,6 +98,7 @@ class WatchFeed(Feed):
             return []
         try:
             while not self._closed.is_set():
+                self._context.transport.check_usable()
                 if self._error is not None:
                     raise self._error
                 if self._events:

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
-import functools
+import gc
 import inspect
 import math
 import os
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -13,6 +14,7 @@ import grpc
 
 from .._failure import Failure
 from .._runtime import PARALLEL_MAX, Metadata, Options, Work, run
+from ..errors import Closed
 
 T = TypeVar("T")
 
@@ -20,11 +22,21 @@ T = TypeVar("T")
 _CLEAN_UP_WAIT = 0.25
 _SETTLE_WAIT = 1.0
 
+_channels: "weakref.WeakSet[_Channel]" = weakref.WeakSet()
+
 
 class LoopRuntime:
     """Implements `Runtime` for the event loop that is running when it is created."""
 
+    is_unusable = False
+    """Whether this process was forked while `grpc.aio` was in use. Its requests would hang."""
+
     def __init__(self) -> None:
+        if self.is_unusable:
+            raise Closed(
+                "holdfast.aio cannot be used in a process that was forked while a running event "
+                "loop had connections; close the client before the fork, or use the spawn method"
+            )
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
         # The loop itself refers to tasks only weakly.
@@ -187,19 +199,17 @@ class _Mutex:
 class _Channel:
     def __init__(self, runtime: LoopRuntime, channel: grpc.aio.Channel) -> None:
         self._runtime = runtime
-        self._channel = channel
-        self._stub = functools.cache(channel.unary_unary)
+        self._channel: grpc.aio.Channel | None = channel
         self._calls: set[Any] = set()
-        self._is_closed = False
+        _channels.add(self)
 
     def state(self) -> grpc.ChannelConnectivity | None:
-        return None if self._is_closed else self._channel.get_state()
+        return None if self._channel is None else self._channel.get_state()
 
     async def call(
         self, path: str, request: bytes, timeout: float | None, metadata: Metadata
     ) -> bytes:
-        self._check_open()
-        call: Any = self._stub(path)(request, timeout=timeout, metadata=metadata)
+        call = self._open().unary_unary(path)(request, timeout=timeout, metadata=metadata)
         # Awaiting the call itself would cancel the caller if the channel is closed.
         finished = asyncio.get_running_loop().create_future()
         call.add_done_callback(lambda _: _wake(finished))
@@ -238,27 +248,34 @@ class _Channel:
             with contextlib.suppress(RuntimeError):
                 loop.call_soon(on_end)
 
-        self._check_open()
         loop = asyncio.get_running_loop()
-        stub: Any = self._channel.unary_stream(path)
-        call = stub(request, metadata=metadata)
+        call = self._open().unary_stream(path)(request, metadata=metadata)
         self._calls.add(call)
         call.add_done_callback(end)
         return _Stream(self._runtime, call)
 
     def close(self) -> None:
-        self._is_closed = True
+        channel, self._channel = self._channel, None
         # A loop that is closed refuses the callbacks of canceled calls.
         for call in list(self._calls):
             with contextlib.suppress(RuntimeError):
                 call.cancel()
         # Without a grace period, this coroutine does not suspend.
-        with contextlib.suppress(RuntimeError):
-            run(self._channel.close(None))
+        if channel is not None:
+            with contextlib.suppress(RuntimeError):
+                run(channel.close(None))
 
-    def _check_open(self) -> None:
-        if self._is_closed:
+    def is_open(self) -> bool:
+        return self._channel is not None
+
+    def prepare_fork(self) -> None:
+        if self._runtime.is_finished():
+            self.close()
+
+    def _open(self) -> Any:
+        if self._channel is None:
             raise Failure.transient("the connection was closed")
+        return self._channel
 
 
 class _Stream:
@@ -304,3 +321,19 @@ async def _failure(call: Any) -> Failure:
     """The call has finished, so this does not suspend."""
     status, text = await call.code(), await call.details()
     return Failure.from_status(status, text, await call.trailing_metadata())
+
+
+def _prepare_fork() -> None:
+    """`grpc.aio` has one thread while any of its objects exists, and a child would lack it."""
+    if channels := list(_channels):
+        for channel in channels:
+            channel.prepare_fork()
+        gc.collect()
+
+
+def _enter_child() -> None:
+    LoopRuntime.is_unusable |= any(channel.is_open() for channel in _channels)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_prepare_fork, after_in_child=_enter_child)
