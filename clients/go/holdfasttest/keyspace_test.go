@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -168,5 +169,36 @@ func TestFailuresAreExplained(t *testing.T) {
 			}
 			until(t, isEmpty(directory))
 		})
+	}
+}
+
+func TestReadmeExampleRunsInANewProject(t *testing.T) {
+	t.Parallel()
+	module, err := filepath.Abs("..")
+	check(t, err)
+	readme, err := os.ReadFile("../README.md")
+	check(t, err)
+	// With the checksums at hand, the test needs no checksum database.
+	sums, err := os.ReadFile("../go.sum")
+	check(t, err)
+	project := t.TempDir()
+	example := regexp.MustCompile("(?s)```golang\n(.*?)```").FindSubmatch(readme)[1]
+	check(t, os.WriteFile(filepath.Join(project, "visits_test.go"), example, 0o644))
+	check(t, os.WriteFile(filepath.Join(project, "go.sum"), sums, 0o644))
+	var output []byte
+	for _, arguments := range [][]string{
+		{"mod", "init", "example"},
+		{"mod", "edit", "-replace", "holdfast.example/holdfast=" + module},
+		{"mod", "tidy"},
+		{"test", "-count=1", "-v"},
+	} {
+		command := exec.Command("go", arguments...)
+		command.Dir, command.Env = project, append(os.Environ(), "HOLDFASTD="+binary(t))
+		if output, err = command.CombinedOutput(); err != nil {
+			t.Fatalf("go %v: %v\n%s", arguments, err, output)
+		}
+	}
+	if !strings.Contains(string(output), "PASS: TestVisits") {
+		t.Errorf("%s", output)
 	}
 }

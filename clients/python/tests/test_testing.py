@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -16,20 +17,10 @@ import holdfast
 from holdfast.testing import Server, ServerError
 
 SOURCE = Path(__file__).resolve().parents[1] / "src"
+README = SOURCE.parent / "README.md"
 
-USER_TESTS = """
-import asyncio, time
-import holdfast.aio
-
-def test_writes(holdfast_client):
-    holdfast_client.put("key", "value", if_absent=True)
-
-def test_writes_again(holdfast_keyspace):
-    async def write():
-        endpoints, name = holdfast_keyspace.endpoints, holdfast_keyspace.name
-        async with holdfast.aio.connect(endpoints, keyspace=name) as db:
-            await db.put("key", "value", if_absent=True)
-    asyncio.run(write())
+FAILING_TEST = """
+import time
 
 def test_fails(holdfast_server, holdfast_keyspace):
     earlier = len(holdfast_server.log())
@@ -151,7 +142,8 @@ def test_crash_of_the_server_is_reported(holdfastd, temporary):
 
 def test_fixtures_isolate_tests_and_show_the_log(holdfastd, tmp_path, temporary, monkeypatch):
     monkeypatch.setenv("HOLDFASTD", str(holdfastd))
-    output = run_pytest(tmp_path, USER_TESTS)
+    examples = re.search(r"^```py\n(.*?)^```", README.read_text(), re.M | re.S)[1]
+    output = run_pytest(tmp_path, examples + FAILING_TEST)
     assert "1 failed, 2 passed" in output
     assert "deleted the replica" in output.partition("Captured holdfastd")[2]
     assert list(temporary.iterdir()) == []
