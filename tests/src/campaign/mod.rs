@@ -58,7 +58,7 @@ enum Command {
     Judge {
         /// The file with the history
         history: PathBuf,
-        /// The history was recorded through the SDK for Python or Go
+        /// The history was recorded through an SDK's driver
         #[arg(long)]
         sdk: bool,
     },

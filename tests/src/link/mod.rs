@@ -14,6 +14,7 @@
 //!   held back by a cut are delivered when it ends, unless the connection has ended before.
 //! * Every rule counts the bytes it was applied to; a rule that counted nothing proves nothing.
 
+mod balancer;
 mod caller;
 mod line;
 mod pump;
@@ -28,6 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub(crate) use balancer::Balancer;
 pub(crate) use caller::Callers;
 use line::Line;
 
@@ -134,6 +136,15 @@ impl Links {
     /// Starts a proxy that forwards the connections of the client `from` to `inside`, an address of
     /// node `to`. Returns the address of the proxy, which no other client may use.
     pub(crate) async fn relay(&self, from: usize, to: usize, inside: String) -> Result<String> {
+        self.relay_to(from, move || (to, inside.clone())).await
+    }
+
+    /// Like [`Links::relay`], but `pick` returns the node and its address for each connection.
+    async fn relay_to(
+        &self,
+        from: usize,
+        pick: impl Fn() -> (usize, String) + Send + 'static,
+    ) -> Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (links, address) = (self.clone(), listener.local_addr()?.to_string());
         let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
@@ -141,7 +152,8 @@ impl Links {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                let (links, inside) = (links.clone(), inside.clone());
+                let links = links.clone();
+                let (to, inside) = pick();
                 if connections.len() < CONNECTIONS_MAX {
                     connections
                         .spawn(async move { links.connect(from, to, stream, &inside).await });

@@ -1,15 +1,16 @@
 //! A client of the current Rust SDK or of a released SDK, for loads that need no history.
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use holdfast_client::Client;
 use holdfast_testkit::history::{Output, Request};
 
 use super::driver::Driver;
 use super::protocol::{Line, encode};
-use super::{driver_command, rust_driver};
+use super::{TESTS, driver_command, rust_driver};
 use crate::cluster::Cluster;
 
 /// An SDK that can connect to a cluster.
@@ -35,7 +36,7 @@ impl Connector {
     /// # Errors
     /// If `tests/released/driver` fails.
     pub fn released(language: &'static str) -> Result<Option<Self>> {
-        let command = driver_command("released/driver", language)?;
+        let command = driver_command(&Path::new(TESTS).join("released/driver"), language)?;
         Ok(command.map(|command| Self::Released(language, command)))
     }
 
@@ -74,6 +75,6 @@ impl Connection {
             }
             Inner::Driver(driver) => driver.send(message).response().await,
         };
-        Ok(result.map_err(|failure| anyhow!("{failure}"))?.output(request).0)
+        Ok(result?.output(request).0)
     }
 }

@@ -1,7 +1,7 @@
 //! One driver process: its pipes, its requests in flight, and its signals.
 
-use std::collections::BTreeMap;
-use std::process::Stdio;
+use std::collections::{BTreeMap, VecDeque};
+use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::{mpsc, oneshot};
 
 use super::locked;
@@ -22,13 +22,17 @@ const RESPONSE_LIMIT: Duration = Duration::from_secs(120);
 const QUEUE_MAX: usize = 1_024;
 /// Maximum number of problems that are kept.
 const PROBLEMS_MAX: usize = 5;
+/// Maximum number of log lines that are kept, and the number that a failure shows.
+const LOG_LINES_MAX: usize = 1_000;
+const LOG_LINES_SHOWN: usize = 15;
 
 /// A running driver.
 pub(super) struct Driver {
-    /// The process is not waited for until it is dropped, so its ID is not reused.
+    /// Until it is closed or dropped, the process is not waited for, so its ID is not reused.
     child: Mutex<Child>,
     id: u32,
-    requests: mpsc::Sender<String>,
+    /// The lines for stdin, and `None` for its end.
+    requests: mpsc::Sender<Option<String>>,
     state: Arc<Mutex<State>>,
 }
 
@@ -40,6 +44,8 @@ struct State {
     has_exited: bool,
     /// Misbehavior that no history shows.
     problems: Vec<String>,
+    /// The last lines of stderr.
+    log: VecDeque<String>,
 }
 
 impl State {
@@ -59,6 +65,11 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Whether the response has arrived.
+    pub fn is_done(&self) -> bool {
+        !locked(&self.state).in_flight.contains_key(&self.id)
+    }
+
     pub async fn response(self) -> Result<Fields, Failure> {
         if let Ok(Ok(line)) = tokio::time::timeout(RESPONSE_LIMIT, self.response).await {
             return line.result();
@@ -74,6 +85,7 @@ impl Driver {
         let (program, first) = command.split_first().context("the driver has no command")?;
         let mut command = Command::new(program);
         command.args(first).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.stderr(Stdio::piped());
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("HOLDFAST_") {
                 command.env_remove(name);
@@ -87,6 +99,7 @@ impl Driver {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(child.stdin.take().context("stdin is a pipe")?, queue));
         tokio::spawn(read(child.stdout.take().context("stdout is a pipe")?, state.clone()));
+        tokio::spawn(keep_log(child.stderr.take().context("stderr is a pipe")?, state.clone()));
         Ok(Self { child: Mutex::new(child), id, requests, state })
     }
 
@@ -95,10 +108,9 @@ impl Driver {
         self.send_with(message, None)
     }
 
-    /// Sends a `watch` request, and also returns the lines of that watch.
-    pub fn watch(&self, key: &str, is_prefix: bool) -> (Pending, mpsc::Receiver<Line>) {
+    /// Sends a `watch` or `observe` request, and also returns its lines.
+    pub fn watch(&self, message: Value) -> (Pending, mpsc::Receiver<Line>) {
         let (sender, lines) = mpsc::channel(QUEUE_MAX);
-        let message = json!({"op": "watch", "key": key, "prefix": is_prefix});
         (self.send_with(message, Some(sender)), lines)
     }
 
@@ -114,7 +126,7 @@ impl Driver {
         let id = state.last_id;
         message["id"] = id.into();
         // Otherwise the sender is dropped, and the request fails at once.
-        if !state.has_exited && self.requests.try_send(format!("{message}\n")).is_ok() {
+        if !state.has_exited && self.requests.try_send(Some(format!("{message}\n"))).is_ok() {
             state.in_flight.insert(id, sender);
             state.watches.extend(watch.map(|watch| (id, watch)));
         }
@@ -128,6 +140,25 @@ impl Driver {
 
     pub fn problems(&self) -> Vec<String> {
         locked(&self.state).problems.clone()
+    }
+
+    /// Returns the last lines that the driver has written to stderr.
+    pub fn log(&self) -> Vec<String> {
+        locked(&self.state).log.iter().cloned().collect()
+    }
+
+    /// Returns the end of the log, for the message of a failure.
+    pub fn log_tail(&self) -> String {
+        let log = self.log();
+        let tail = log.iter().skip(log.len().saturating_sub(LOG_LINES_SHOWN));
+        tail.flat_map(|line| ["\n    | ", line]).collect()
+    }
+
+    /// Closes stdin, and waits until the driver exits. It must not get a signal afterwards.
+    pub async fn close(&self) -> Result<ExitStatus> {
+        self.requests.send(None).await.context("the driver has exited")?;
+        let exited = async || locked(&self.child).try_wait()?.context("the driver does not exit");
+        crate::eventually(RESPONSE_LIMIT, exited).await
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
@@ -147,11 +178,22 @@ impl Driver {
     }
 }
 
-async fn write(mut stdin: ChildStdin, mut queue: mpsc::Receiver<String>) {
-    while let Some(line) = queue.recv().await {
+async fn write(mut stdin: ChildStdin, mut queue: mpsc::Receiver<Option<String>>) {
+    while let Some(Some(line)) = queue.recv().await {
         if stdin.write_all(line.as_bytes()).await.is_err() {
             return;
         }
+    }
+}
+
+async fn keep_log(stderr: ChildStderr, state: Arc<Mutex<State>>) {
+    let mut lines = BufReader::new(stderr).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let log = &mut locked(&state).log;
+        if log.len() == LOG_LINES_MAX {
+            log.pop_front();
+        }
+        log.push_back(String::from_utf8_lossy(&line).into_owned());
     }
 }
 

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::holders::Claim;
-use super::pair::{NUMBERS, Pair};
+use super::pair::{CONTEST_NUMBERS, NUMBERS, Pair};
 use crate::link::{Break, Count};
 use crate::load::{Load, fault};
 use crate::nemesis::Field;
@@ -165,7 +165,9 @@ impl Target<'_> {
             sleep(HOLD).await;
             // On a busy machine, no response may have been sent yet.
             crate::ensure_eventually!(counts().0 > before.0, "no response is held back");
-            (1..=nodes).for_each(|node| self.pair.links.sever(self.number(), node, Break::Reset));
+            for (number, node) in self.struck(nodes) {
+                self.pair.links.sever(number, node, Break::Reset);
+            }
             sleep(RESET).await;
             self.cut(nodes, false, false);
             self.progresses().await.context("after a reset")?;
@@ -258,10 +260,16 @@ impl Target<'_> {
     }
 
     fn cut(&self, nodes: usize, requests: bool, responses: bool) {
-        for node in 1..=nodes {
-            self.pair.links.change(self.number(), node, |rule| rule.cut = requests);
-            self.pair.links.change(node, self.number(), |rule| rule.cut = responses);
+        for (number, node) in self.struck(nodes) {
+            self.pair.links.change(number, node, |rule| rule.cut = requests);
+            self.pair.links.change(node, number, |rule| rule.cut = responses);
         }
+    }
+
+    /// Returns the links that a network fault affects, each as a driver and a node.
+    fn struck(&self, nodes: usize) -> impl Iterator<Item = (usize, usize)> {
+        let numbers = [self.number(), CONTEST_NUMBERS[self.index]];
+        (1..=nodes).flat_map(move |node| numbers.map(|number| (number, node)))
     }
 
     /// Returns a count for both directions between the driver and `node`.

@@ -43,20 +43,23 @@ pub(super) struct SdkKv {
     holders: Arc<Holders>,
     watches: Watches,
     ranges: Ranges,
-    defect: Option<Defect>,
+    repeats_increments: bool,
     increments: AtomicUsize,
 }
 
 impl SdkKv {
-    pub fn new(
-        driver: Driver,
-        holders: Arc<Holders>,
-        ranges: Ranges,
-        defect: Option<Defect>,
-    ) -> Self {
+    pub fn new(driver: Driver, holders: Arc<Holders>, ranges: Ranges, defects: &[Defect]) -> Self {
         let driver = Arc::new(driver);
-        let watches = Watches::new(driver.clone(), ranges.clone(), defect);
-        Self { driver, holders, watches, ranges, defect, increments: AtomicUsize::new(0) }
+        let watches = Watches::new(driver.clone(), ranges.clone(), defects);
+        let repeats_increments = defects.contains(&Defect::RepeatIncrement);
+        Self {
+            driver,
+            holders,
+            watches,
+            ranges,
+            repeats_increments,
+            increments: AtomicUsize::new(0),
+        }
     }
 
     /// Returns the number of acknowledged increments.
@@ -78,7 +81,7 @@ impl SdkKv {
 
     async fn count_increment(&self, request: &Request) {
         let count = 1 + self.increments.fetch_add(1, Ordering::Relaxed);
-        if self.defect == Some(Defect::RepeatIncrement)
+        if self.repeats_increments
             && count.is_multiple_of(Defect::PERIOD)
             && let Some(message) = encode(request)
         {

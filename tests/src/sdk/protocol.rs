@@ -16,6 +16,9 @@ pub(super) struct Line {
     pub id: Option<u64>,
     pub watch: Option<u64>,
     pub event: Option<Entry>,
+    pub events: Vec<Entry>,
+    pub resume_token: String,
+    pub leader: Option<Holder>,
     ok: Fields,
     pub error: Option<Failure>,
 }
@@ -31,11 +34,27 @@ pub(super) struct Fields {
     pub lease: u64,
     pub token: u64,
     pub held: bool,
-    condition_failed: bool,
-    deleted: u64,
-    value: i64,
-    succeeded: bool,
-    results: Vec<Fields>,
+    pub guard: String,
+    pub slot: u32,
+    pub leader: Option<Holder>,
+    pub holders: Vec<Holder>,
+    pub waiters: usize,
+    pub tasks: usize,
+    pub condition_failed: bool,
+    pub deleted: u64,
+    /// A number for an increment, and otherwise a string.
+    pub value: Value,
+    pub succeeded: bool,
+    pub results: Vec<Fields>,
+}
+
+/// A leader, or the holder of a permit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(default)]
+pub(super) struct Holder {
+    pub slot: u32,
+    pub token: u64,
+    pub value: String,
 }
 
 /// An entry or an event.
@@ -43,12 +62,14 @@ pub(super) struct Fields {
 #[serde(default)]
 pub(super) struct Entry {
     #[serde(rename = "type")]
-    kind: String,
+    pub kind: String,
     pub key: String,
-    value: String,
-    revision: u64,
+    pub value: String,
+    pub revision: u64,
     create_revision: u64,
     version: u64,
+    pub lease: u64,
+    pub expires_at_ms: u64,
 }
 
 /// An error of the SDK.
@@ -57,7 +78,7 @@ pub(super) struct Entry {
 pub(super) struct Failure {
     code: String,
     message: String,
-    outcome_unknown: bool,
+    pub outcome_unknown: bool,
 }
 
 impl Line {
@@ -109,6 +130,16 @@ impl Failure {
         Self { code: "DRIVER".to_owned(), message, outcome_unknown: true }
     }
 
+    /// Whether the error comes from the SDK, and not from [`Failure::no_response`].
+    pub fn is_of_sdk(&self) -> bool {
+        self.code != "DRIVER"
+    }
+
+    /// Whether the cluster has refused a write because of its guard.
+    pub fn is_refusal(&self) -> bool {
+        self.code == "LOCK_NOT_HELD" && !self.outcome_unknown
+    }
+
     pub fn outcome(&self) -> Outcome {
         let text = self.to_string();
         if self.outcome_unknown { Outcome::Unknown(text) } else { Outcome::Failed(text) }
@@ -120,6 +151,8 @@ impl fmt::Display for Failure {
         write!(f, "{}: {}", self.code, self.message)
     }
 }
+
+impl std::error::Error for Failure {}
 
 /// Returns the message for `request`, without its ID; `None` if the request needs a handle.
 pub(super) fn encode(request: &Request) -> Option<Value> {
@@ -167,6 +200,10 @@ fn steps(steps: &[Step]) -> Value {
 }
 
 impl Fields {
+    fn number(&self) -> i64 {
+        self.value.as_i64().unwrap_or(0)
+    }
+
     /// Returns the result of `request`, and the revision that it made: 0 if it made none, or if the
     /// SDK does not report it. The caller adds the entries of a scan, because it knows the ranges.
     pub fn output(&self, request: &Request) -> (Output, u64) {
@@ -177,7 +214,7 @@ impl Fields {
             Request::Put { .. } => (Output::Written { create: 0, version: 0 }, self.revision),
             Request::Delete { .. } if self.deleted == 0 => (Output::Deleted(0), 0),
             Request::Delete { .. } => (Output::Deleted(self.deleted), self.revision),
-            Request::Increment { .. } => (Output::Number(self.value), self.revision),
+            Request::Increment { .. } => (Output::Number(self.number()), self.revision),
             Request::Txn { then, otherwise, .. } => {
                 let steps = if self.succeeded { then } else { otherwise };
                 let results = steps.iter().zip(&self.results).map(step_output).collect();
@@ -203,7 +240,7 @@ fn step_output((step, result): (&Step, &Fields)) -> StepOutput {
         Step::Get(_) => StepOutput::Read(result.entry.as_ref().map(Entry::item)),
         Step::Put(..) => StepOutput::Written,
         Step::Delete(_) => StepOutput::Deleted(result.deleted),
-        Step::Increment(..) => StepOutput::Number(result.value),
+        Step::Increment(..) => StepOutput::Number(result.number()),
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use holdfast_testkit::history::Event;
 use holdfast_testkit::kv::{Delivered, WatchEnd, WatchStart, Watching};
+use serde_json::json;
 use tokio::sync::{mpsc, watch};
 
 use super::driver::Driver;
@@ -37,8 +38,8 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub fn new(driver: Arc<Driver>, ranges: Ranges, defect: Option<Defect>) -> Self {
-        let drops_events = defect == Some(Defect::DropEvent);
+    pub fn new(driver: Arc<Driver>, ranges: Ranges, defects: &[Defect]) -> Self {
+        let drops_events = defects.contains(&Defect::DropEvent);
         Self { driver, ranges, drops_events, feeds: Mutex::default() }
     }
 
@@ -57,7 +58,8 @@ impl Watches {
 
     /// Starts a watch in the SDK, and returns the number of its feed.
     async fn open(&self, start: &WatchStart) -> Result<usize, WatchEnd> {
-        let (pending, lines) = self.driver.watch(&start.key, start.is_prefix);
+        let message = json!({"op": "watch", "key": start.key, "prefix": start.is_prefix});
+        let (pending, lines) = self.driver.watch(message);
         let feed = watch::Sender::new(Feed::default());
         let collector = Collector {
             driver: self.driver.clone(),

@@ -90,7 +90,7 @@ pub(crate) struct Torture {
     /// Number of faults, or pairs of faults, in each run
     #[arg(long, default_value_t = 2)]
     strikes: usize,
-    /// Send the load through this SDK instead of the Rust SDK; see clients/DRIVER.md
+    /// Send the load through this SDK's driver, and add guarded writes; see clients/DRIVER.md
     #[arg(long, value_parser = one_of(&Language::ALL))]
     sdk: Option<Language>,
     /// Add a defect to that SDK; the torture must then fail
@@ -146,9 +146,9 @@ impl Torture {
     /// If a cluster cannot be started, which is not a result of the torture.
     pub async fn run(self) -> Result<Report> {
         let Some(language) = self.sdk else { return self.all_runs(None).await };
-        let missing = || format!("a tool is missing; see `clients/{language}/check driver`");
+        let missing = || format!("a tool for the {language} SDK is missing; see clients/DRIVER.md");
         let mut sdk = Sdk::prepare(language)?.with_context(missing)?;
-        sdk.defect = self.defect;
+        sdk.defects.extend(self.defect);
         let mut report = self.all_runs(Some(&sdk)).await?;
         report.notes.push(format!("SDK for {language}"));
         report.notes.extend(LEFT_OUT.map(|check| format!("not checked: {check}")));

@@ -1,4 +1,4 @@
-//! One run whose load goes through the SDK for Python or Go.
+//! One run whose load goes through an SDK's driver.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_client::{Client, History};
 use holdfast_testkit::Random;
-use holdfast_testkit::check::{Evidence, judge};
+use holdfast_testkit::check::{Evidence, Verdict, judge};
 use holdfast_testkit::history::{self, Output};
 use holdfast_testkit::workload::{self, Plan};
 
@@ -15,7 +15,7 @@ use super::sum::RunCounts;
 use crate::cluster::Cluster;
 use crate::load::{Load, failures, keep_history, punctuality};
 use crate::nemesis::{Field, Kind};
-use crate::sdk::{Fault, Pair, Sdk, checkers};
+use crate::sdk::{Contest, Fault, Pair, Sdk, checkers};
 use crate::splits::{SPLITS_LIMIT, request_split};
 use crate::wait::eventually;
 
@@ -27,6 +27,8 @@ const INCREMENTS_MIN: usize = 40;
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// Number of splits that are requested with each fault of an SDK, if it has any.
 const SPLITS_PER_FAULT: usize = 2;
+/// Number of ranges of the keyspace for guarded writes, before any split.
+const GUARDED_RANGES: u32 = 2;
 /// Minimum number of lock grants in every run.
 const GRANTS_MIN: usize = 5;
 /// Minimum number of facts that each checker must judge.
@@ -56,8 +58,9 @@ fn plan(seed: u64) -> Plan {
     }
 }
 
-/// Runs a load through two drivers of `sdk`, in a keyspace of its own. Injects the SDK's faults and
-/// then `strikes`, for `stand` each, and runs the checkers.
+/// Runs a load through two drivers of `sdk`, and guarded writes through two more, each in a
+/// keyspace of its own. Injects the SDK's faults and then `strikes`, for `stand` each, and runs the
+/// checkers.
 ///
 /// # Errors
 /// If a check found something, a fault was not proven, or a driver or the cluster does not recover.
@@ -77,19 +80,26 @@ pub async fn run_sdk(
     // The client's map must know the keyspace, because it supplies the range of every key.
     client.get("map").await?;
     let pair = Pair::start(sdk, cluster, &client, DEADLINE).await?;
+    // The checkers of the load account for every revision of its ranges.
+    let guarded = admin.keyspace(&format!("{keyspace}-guarded"));
+    creator.create_keyspace(guarded.keyspace_name(), GUARDED_RANGES, replicas, history).await?;
+    let contest = Contest::start(sdk, cluster, &pair, &guarded, seed).await?;
     let load = Load::through(&client, plan(seed), pair.stores());
     let (recorder, workload) = (load.recorder().clone(), load.workload().clone());
-    let run = Run { sdk, pair: &pair, strikes, stand };
-    let counts = run.perform(cluster, &client, load).await.map_err(|error| {
+    let run = Run { sdk, pair: &pair, guarded: &guarded, strikes, stand };
+    let counts = run.perform(cluster, &client, load, contest).await.map_err(|error| {
         // The load must not continue while the next cluster is tortured.
         workload.finish();
         workload.stop();
         let place = keep_history(&recorder).map(|path| path.display().to_string());
         let place = place.unwrap_or_else(|why| format!("none ({why})"));
-        anyhow!("{error:#}\nproblems of the drivers: {:?}\nhistory: {place}", pair.problems())
+        let (problems, logs) = (pair.problems(), pair.log_tails());
+        anyhow!("{error:#}\nproblems of the drivers: {problems:?}{logs}\nhistory: {place}")
     })?;
     drop(pair);
-    admin.cluster().drop_keyspace(&keyspace).await.context("dropping the keyspace")?;
+    for keyspace in [keyspace.as_str(), guarded.keyspace_name()] {
+        admin.cluster().drop_keyspace(keyspace).await.context("dropping the keyspace")?;
+    }
     cluster.healthy().await.context("after dropping the keyspace")?;
     Ok(counts)
 }
@@ -97,6 +107,8 @@ pub async fn run_sdk(
 struct Run<'a> {
     sdk: &'a Sdk,
     pair: &'a Pair,
+    /// A client for the keyspace of the guarded writes.
+    guarded: &'a Client,
     strikes: &'a [Strike],
     stand: Duration,
 }
@@ -107,6 +119,7 @@ impl Run<'_> {
         cluster: &mut Cluster,
         client: &Client,
         load: Load,
+        contest: Contest,
     ) -> Result<RunCounts> {
         let started = eventually(START_LIMIT, async || {
             let count = self.pair.increments_min();
@@ -119,7 +132,8 @@ impl Run<'_> {
         // A run with splits also has them during the faults that are aimed at a driver.
         let has_splits = self.sdk.has_splits || self.strikes.iter().any(Strike::has_splits);
         for fault in &self.sdk.faults {
-            for _ in (0..SPLITS_PER_FAULT).filter(|_| has_splits) {
+            let splitting = [client; SPLITS_PER_FAULT].into_iter().chain([self.guarded]);
+            for client in splitting.filter(|_| has_splits) {
                 let pick = field.random.u64();
                 eventually(START_LIMIT, async || request_split(client, pick).await).await?;
             }
@@ -132,11 +146,14 @@ impl Run<'_> {
             let ranges = cluster.splits_finished(client, None, SPLITS_LIMIT).await?;
             splits.finished = ranges.saturating_sub(RANGES as usize);
             ensure!(splits.finished > 0, "no evidence: no range has split");
+            cluster.splits_finished(self.guarded, None, SPLITS_LIMIT).await?;
         }
+        let guards = contest.stop().await.context("guarded writes")?;
         let history = load.stop().await?.history()?;
         let losses = self.pair.judge_holders().await?;
         // On a blocking thread, because the checkers' searches take long.
-        let mut counts = tokio::task::spawn_blocking(move || judged(&history, proofs)).await??;
+        let counts = tokio::task::spawn_blocking(move || judged(&history, proofs, guards));
+        let mut counts = counts.await??;
         ensure!(self.pair.problems().is_empty(), "a driver misbehaved");
         // A paused driver loses a lock and a lease.
         let losses_min = if self.sdk.faults.contains(&Fault::PauseDriver) { 2 } else { 0 };
@@ -146,11 +163,14 @@ impl Run<'_> {
     }
 }
 
-/// Runs the checkers on the history of a run whose faults have these proofs.
-fn judged(history: &history::History, proofs: Vec<String>) -> Result<RunCounts> {
+/// Runs the checkers on the history of a run whose faults have these proofs. `guards` is the
+/// verdict on its guarded writes.
+fn judged(history: &history::History, proofs: Vec<String>, guards: Verdict) -> Result<RunCounts> {
     let mut checkers = checkers(punctuality(history));
     checkers.push(Box::new(Evidence(quota(proofs.len()))));
-    let report = judge(history, &checkers);
+    let mut report = judge(history, &checkers);
+    report.verdicts.push(("guards", guards));
+    let report = report.demand("guards", FACTS_MIN);
     let report = checkers.iter().fold(report, |report, one| report.demand(one.name(), FACTS_MIN));
     ensure!(report.is_clean(), "{report}");
     let answers = || history.operations().filter_map(|operation| operation.answer());

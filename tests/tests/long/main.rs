@@ -9,6 +9,7 @@ mod authority;
 mod backup_jobs;
 mod balance;
 mod bank;
+mod behaviours;
 mod borders;
 mod checkout;
 mod clocks;

@@ -9,6 +9,7 @@
 
 pub mod check;
 pub mod commits;
+pub mod guards;
 pub mod history;
 pub mod kv;
 pub mod liveness;

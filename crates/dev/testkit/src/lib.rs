@@ -12,5 +12,5 @@ pub mod restores;
 pub mod sim;
 pub mod transactions;
 
-pub use holdfast_checkers::{check, history, workload};
+pub use holdfast_checkers::{check, guards, history, workload};
 pub use holdfast_env::sim::Random;

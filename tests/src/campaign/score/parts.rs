@@ -33,6 +33,10 @@ pub(super) const PARTS: &[Part] = &[
         ("write stall in moves, p99", AtMost(STALL_MAX_MS)),
         ("most replicas of a joining node", AtMost(SHARE_MAX)),
     ]),
+    sdk("sdk-rust", "torture --minutes 3 --sdk rust"),
+    sdk("sdk-go", "torture --minutes 3 --sdk go"),
+    sdk("sdk-python", "torture --minutes 3 --sdk python"),
+    sdk("sdk-python-aio", "torture --minutes 3 --sdk python-aio"),
     part("steps", "steps")
         .limits(&[("runs", AtLeast(200.0)), (CASES, AtLeast(KillInMove::CASES as f64))]),
     part("splits", "trials --only splits").seed_offset(None),
@@ -96,6 +100,14 @@ const ALL_CHECKERS: &str =
 
 const fn part(name: &'static str, campaign: &'static str) -> Part {
     Part { name, campaign, seed_offset: Some(0), limits: &[], checkers: "" }
+}
+
+/// Returns a part that tortures an SDK. `guards` counts the refused writes of superseded holders.
+const fn sdk(name: &'static str, campaign: &'static str) -> Part {
+    part(name, campaign)
+        .seed_offset(Some(SPLITS_FROM))
+        .limits(&[("facts checked by `guards`", AtLeast(100.0))])
+        .checkers("fencing holders lifetimes linearizable lost once watches")
 }
 
 impl Part {
