@@ -122,7 +122,8 @@ impl Claims {
     }
 
     fn add_txn(&mut self, txn: &Txn) {
-        for Compare { key, end, .. } in &txn.compares {
+        // A lock needs no claim, because it is checked in the entry that decides.
+        for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.names_lock()) {
             match end.is_empty() {
                 true => self.add_key(key, false),
                 false => self.add_interval(key, end, false),

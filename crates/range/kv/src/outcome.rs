@@ -502,6 +502,9 @@ pub enum Refusal {
     /// The caller neither holds the lock under that token nor waits for it.
     #[error("the lock is not held with this fencing token")]
     LockNotHeld,
+    /// A step of a transaction is to keep the expiry of a key that does not exist.
+    #[error("a put that keeps the expiry requires the key to exist; compare its existence first")]
+    KeyNotFound,
     /// The revision is already compacted.
     #[error("revisions before {oldest} are compacted")]
     Compacted {

@@ -422,6 +422,7 @@ impl<'a> Look<'a> {
     fn txn(&mut self, txn: &Txn) -> Result<()> {
         for compare in &txn.compares {
             match compare.end.is_empty() {
+                _ if compare.names_lock() => self.need(Need::Lock(compare.key.clone()))?,
                 true => self.version(&compare.key, true)?,
                 false => self.interval(&self.swept.skip(&compare.key), &compare.end)?,
             }

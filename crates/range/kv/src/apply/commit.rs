@@ -84,6 +84,9 @@ impl Applier<'_> {
     pub(super) fn prepare(&mut self, prepare: Prepare) -> OrStop<Outcome> {
         let Prepare { attempt, home, mut share } = prepare;
         self.check_share(&share)?;
+        if share.txn.guard().is_some() {
+            return Err(Refusal::Malformed { what: "only the home can check a guard" }.into());
+        }
         if self.transactions.parts.contains(attempt.id) {
             return Err(Refusal::Claimed { by: attempt.id, gives_way: true }.into());
         }
@@ -185,6 +188,7 @@ impl Applier<'_> {
         if attempt.term != self.term && !defect!(DECIDE_IN_LATER_TERM) {
             return Err(Refusal::TermEnded.into());
         }
+        self.check_guard(&share.txn)?;
         let succeeded = votes.iter().all(|vote| vote.holds)
             && Walk::of_share(&mut Live::new(self)).compares(&share.txn)?;
         let ran = self.run_share(share, succeeded, Phase::Running, votes)?;

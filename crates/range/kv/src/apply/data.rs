@@ -46,11 +46,12 @@ impl Applier<'_> {
     pub(super) fn put(&mut self, put: &Put) -> OrStop<Outcome> {
         self.own(&put.key)?;
         let found = self.find(&put.key)?;
-        if !self.holds(put.condition.as_ref(), found.visible.as_ref())? {
-            return self.condition_failed(found.visible.as_ref());
-        }
-        let stored = self.stored_by(put);
-        self.check_attachment(&put.key, stored.lease, found.lease())?;
+        let old = found.visible.as_ref();
+        let holds = self.holds(put.condition.as_ref(), old)?;
+        let Some(stored) = self.stored_by(put, old).filter(|_| holds) else {
+            return self.condition_failed(old);
+        };
+        self.check_attachment(&put.key, LeaseId(put.lease), found.lease())?;
         let asked = found.visible.as_ref().filter(|_| put.return_previous);
         let previous = self.returned(asked)?;
         self.bury(found.hidden)?;
@@ -155,14 +156,13 @@ impl Applier<'_> {
         })
     }
 
-    /// Returns the version that a put writes.
-    pub(super) fn stored_by<'p>(&self, put: &'p Put) -> Stored<'p> {
-        Stored {
-            key: &put.key,
-            value: put.value.clone(),
-            lease: LeaseId(put.lease),
-            expires_at_ms: self.expiry(put.ttl_ms),
-        }
+    /// Returns the version that a put writes over `old`; none if it lacks the expiry to keep.
+    pub(super) fn stored_by<'p>(&self, put: &'p Put, old: Option<&Version>) -> Option<Stored<'p>> {
+        let (lease, expires_at_ms) = match put.keeps_expiry {
+            true => old.map(|old| (old.entry.lease, old.entry.expires_at_ms))?,
+            false => (LeaseId(put.lease), self.expiry(put.ttl_ms)),
+        };
+        Some(Stored { key: &put.key, value: put.value.clone(), lease, expires_at_ms })
     }
 
     /// Returns the sum of an increment and the version that it writes.

@@ -12,7 +12,9 @@ use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{Applier, OrStop};
-use crate::command::{LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, lock_secret};
+use crate::command::{
+    LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, Txn, lock_secret, owner_hash,
+};
 use crate::records::{Attachment, Due, LockRecord, Party, Subject, seal};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
@@ -90,6 +92,20 @@ impl Applier<'_> {
             self.hand_on(&release.name, &mut lock)?;
         }
         self.conclude(&release.name, &release.owner, &old, lock, changed)
+    }
+
+    /// Refuses a transaction whose guard does not hold.
+    pub(super) fn check_guard(&mut self, txn: &Txn) -> OrStop<()> {
+        let Some((name, grant)) = txn.guard() else { return Ok(()) };
+        self.own(name)?;
+        let held = if grant.is_slot {
+            self.find(name)?.visible.map(|slot| (slot.entry.revision.0, slot.entry.lease.0))
+        } else {
+            let lock = self.lock_now(name)?;
+            lock.is_held().then(|| (lock.token.0, owner_hash(&lock.owner)))
+        };
+        let holds = held == Some((grant.token, grant.holder));
+        if holds { Ok(()) } else { Err(Refusal::LockNotHeld.into()) }
     }
 
     /// Handles a lock that is due in the expiry index: hands it on, or indexes it at its
@@ -208,7 +224,7 @@ impl Applier<'_> {
         Ok(Outcome::Lock(LockOutcome { standing, expires_at_ms, changed, state }))
     }
 
-    /// Returns the current state of a lock, for an answer to a retry.
+    /// Returns the current state of a lock, without changing it.
     pub(super) fn lock_now(&self, name: &Bytes) -> Result<LockState> {
         let mut lock = self.lock(name)?;
         if let Some(holder) = &lock.holder

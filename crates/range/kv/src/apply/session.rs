@@ -51,6 +51,7 @@ mod code {
     pub const NO_SPACE: u32 = 75;
     pub const CORRUPT: u32 = 76;
     pub const PERMISSION_DENIED: u32 = 77;
+    pub const KEY_NOT_FOUND: u32 = 78;
     pub const MALFORMED: u32 = 127;
 }
 
@@ -439,7 +440,8 @@ impl Applier<'_> {
             return self.condition_failed(then.as_ref());
         }
         let now = self.find(key)?.visible;
-        if self.holds(condition, now.as_ref())? {
+        let needs_key = matches!(operation, Operation::Put(put) if put.keeps_expiry);
+        if self.holds(condition, now.as_ref())? && !(needs_key && now.is_none()) {
             return Err(Refusal::Compacted { oldest: self.compacted }.into());
         }
         self.condition_failed(now.as_ref())
@@ -517,6 +519,7 @@ pub(super) fn refused(refusal: &Refusal) -> (u32, u64) {
         Refusal::ResultTooLarge { limit } => (code::RESULT_TOO_LARGE, limit),
         Refusal::LockQueueFull { limit } => (code::LOCK_QUEUE_FULL, limit),
         Refusal::LockNotHeld => (code::LOCK_NOT_HELD, 0),
+        Refusal::KeyNotFound => (code::KEY_NOT_FOUND, 0),
         Refusal::NoSpace => (code::NO_SPACE, 0),
         Refusal::Corrupt => (code::CORRUPT, 0),
         Refusal::Auth(AuthRefusal::PermissionDenied) => (code::PERMISSION_DENIED, 0),
@@ -557,6 +560,7 @@ pub(super) fn refusal(code: u32, detail: u64) -> Refusal {
         code::RESULT_TOO_LARGE => Refusal::ResultTooLarge { limit: detail },
         code::LOCK_QUEUE_FULL => Refusal::LockQueueFull { limit: detail },
         code::LOCK_NOT_HELD => Refusal::LockNotHeld,
+        code::KEY_NOT_FOUND => Refusal::KeyNotFound,
         code::NO_SPACE => Refusal::NoSpace,
         code::CORRUPT => Refusal::Corrupt,
         code::PERMISSION_DENIED => AuthRefusal::PermissionDenied.into(),

@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_model::Revision;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
+use holdfast_model::{LeaseId, Revision};
 
 use super::data::{lease_of, number};
 use super::session::refused;
@@ -56,6 +56,11 @@ fn wide_read(step: &TxnStep) -> Option<&RangeRead> {
 /// Subtracts the size of `entry` from `bytes_left`, if it fits.
 fn takes(bytes_left: &mut usize, entry: &Entry) -> bool {
     bytes_left.checked_sub(entry.weight()).inspect(|left| *bytes_left = *left).is_some()
+}
+
+/// Returns the replaced entry `old` without its value, if `put` requests that.
+fn metadata_for(put: &Put, old: &Entry) -> Option<Entry> {
+    put.returns_metadata.then(|| Entry { value: Bytes::new(), ..old.clone() })
 }
 
 fn limit_of(range: &RangeRead) -> usize {
@@ -101,6 +106,7 @@ pub(super) trait TxnState {
 impl Applier<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> OrStop<Outcome> {
         self.configured()?;
+        self.check_guard(txn)?;
         let savepoint = self.work.savepoint();
         match self.run(txn) {
             Ok(outcome) => {
@@ -211,9 +217,10 @@ impl<'g, G: TxnState> Walk<'g, G> {
         Self { state, rules, bytes_left, wide_bytes_left: bytes_left, keys_left }
     }
 
-    /// Whether all compares of `txn` hold.
+    /// Whether all compares of `txn` hold, apart from its guard, which was checked before.
     pub fn compares(&mut self, txn: &Txn) -> OrStop<bool> {
-        txn.compares.iter().try_fold(true, |holds, compare| Ok(holds && self.compare(compare)?))
+        let mut compares = txn.compares.iter().skip(usize::from(txn.guard().is_some()));
+        compares.try_fold(true, |holds, compare| Ok(holds && self.compare(compare)?))
     }
 
     /// Runs a branch of a share, up to the first step that is refused.
@@ -396,6 +403,7 @@ fn compares(target: &CompareTarget, comparison: Comparison, entry: Option<&Entry
             Some(entry) => entry.value.cmp(given),
             None => return false,
         },
+        CompareTarget::Guard(_) => return false,
     };
     match comparison {
         Comparison::Equal => ordering.is_eq(),
@@ -502,12 +510,13 @@ impl TxnState for Live<'_, '_> {
         self.applier.own(&put.key)?;
         self.write_once(&put.key)?;
         let old = self.applier.find(&put.key)?.visible;
-        let stored = self.applier.stored_by(put);
+        let stored = self.applier.stored_by(put, old.as_ref()).ok_or(Refusal::KeyNotFound)?;
         if !matches!(self.phase, Phase::Finishing) {
-            self.applier.check_attachment(&put.key, stored.lease, lease_of(old.as_ref()))?;
+            self.applier.check_attachment(&put.key, LeaseId(put.lease), lease_of(old.as_ref()))?;
         }
         let asked = old.as_ref().filter(|_| put.return_previous);
         let replaced = asked.map(|old| self.applier.work.complete(old)).transpose()?;
+        let replaced = replaced.or_else(|| metadata_for(put, &old.as_ref()?.entry));
         let revision = self.revision();
         let ordinal = self.next_ordinal();
         self.applier.store(stored, old, revision, ordinal)?;
@@ -659,7 +668,7 @@ impl TxnState for Past<'_, '_> {
     fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
         let old = self.get(&put.key)?;
         self.made(&put.key)?;
-        Ok(old.filter(|_| put.return_previous))
+        Ok(if put.return_previous { old } else { old.and_then(|old| metadata_for(put, &old)) })
     }
 
     fn delete(&mut self, key: &Bytes, _is_wanted: bool) -> OrStop<Option<Entry>> {

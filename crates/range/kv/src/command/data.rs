@@ -35,6 +35,13 @@ pub struct Put {
     /// Whether the outcome carries the entry that was replaced.
     #[prost(bool, tag = "5")]
     pub return_previous: bool,
+    /// Whether the key keeps its expiry and lease, and so must exist. Requires cluster version 6.
+    #[prost(bool, tag = "6")]
+    pub keeps_expiry: bool,
+    /// Whether a transaction's result has the replaced entry, if only without its value. Requires
+    /// cluster version 6.
+    #[prost(bool, tag = "7")]
+    pub returns_metadata: bool,
     /// The condition; none means always.
     #[prost(oneof = "Condition", tags = "10, 11, 12")]
     pub condition: Option<Condition>,

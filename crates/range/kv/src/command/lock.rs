@@ -83,3 +83,8 @@ pub fn lock_secret(owner: &[u8]) -> &[u8] {
         _ => owner,
     }
 }
+
+/// Returns the number by which a guard identifies `owner`. It does not reveal the secret.
+pub fn owner_hash(owner: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(lock_secret(owner))
+}

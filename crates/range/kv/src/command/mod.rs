@@ -54,13 +54,14 @@ pub use etcd::{
 pub use lease::{LeaseGrant, LeaseRevoke, Renew};
 pub use lock::{
     LOCK_OWNER_BYTES_MAX, LOCK_SECRET_BYTES, LOCK_VALUE_BYTES_MAX, LOCK_WAITERS_MAX, LockAcquire,
-    LockKeepAlive, LockRelease, lock_secret,
+    LockKeepAlive, LockRelease, lock_secret, owner_hash,
 };
 pub use range::{Compact, Configure, Expire, HistorySetting};
 pub use session::{SessionClose, SessionKeepAlive, SessionOpen};
 pub use split::{Split, SplitReplica};
 pub use transaction::{
-    Compare, CompareTarget, Comparison, Get, RangeRead, Txn, TxnOperation, TxnStep, tag_position,
+    Compare, CompareTarget, Comparison, Get, Grant, RangeRead, Txn, TxnOperation, TxnStep,
+    tag_position,
 };
 
 /// The newest apply behaviour this build knows. Replicas of other builds apply the same entries, so

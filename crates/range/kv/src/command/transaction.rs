@@ -29,6 +29,12 @@ impl Txn {
         if succeeded { &self.success } else { &self.failure }
     }
 
+    /// Returns the name and the grant of its guard, if it has one.
+    pub fn guard(&self) -> Option<(&Bytes, Grant)> {
+        let first = self.compares.first()?;
+        Some((&first.key, first.grant()?))
+    }
+
     /// Returns the operations of both branches.
     pub fn operations(&self) -> impl Iterator<Item = &TxnOperation> {
         self.success.iter().chain(&self.failure).filter_map(|step| step.operation.as_ref())
@@ -65,7 +71,7 @@ pub struct Compare {
     #[prost(enumeration = "Comparison", tag = "3")]
     pub comparison: i32,
     /// The field to compare, and the value to compare it with.
-    #[prost(oneof = "CompareTarget", tags = "10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "CompareTarget", tags = "10, 11, 12, 13, 14, 15, 16")]
     pub target: Option<CompareTarget>,
 }
 
@@ -104,6 +110,46 @@ pub enum CompareTarget {
     /// Whether the key exists (only `Equal` and `NotEqual`).
     #[prost(bool, tag = "15")]
     Exists(bool),
+    /// Not a field, but a grant that must still hold, or else the transaction is refused. Only the
+    /// first compare can be one, so it is checked at the home, in the entry that decides. Requires
+    /// cluster version 6.
+    #[prost(message, tag = "16")]
+    Guard(Grant),
+}
+
+/// A grant of the lock or slot that the key of its compare names.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Grant {
+    /// The fencing token.
+    #[prost(uint64, tag = "1")]
+    pub token: u64,
+    /// Whether a key is the slot of an election or semaphore, and `holder` is its lease. Otherwise
+    /// `holder` is the [`owner_hash`](super::owner_hash) of a lock.
+    #[prost(bool, tag = "2")]
+    pub is_slot: bool,
+    /// Identifies the holder, because tokens start over in a keyspace that is created again.
+    #[prost(fixed64, tag = "3")]
+    pub holder: u64,
+}
+
+impl Compare {
+    /// Returns the compare that requires `grant` of the lock or slot `name`.
+    pub fn guard(name: Bytes, grant: Grant) -> Self {
+        Self { key: name, target: Some(CompareTarget::Guard(grant)), ..Self::default() }
+    }
+
+    /// Returns the grant that it requires, if it is a guard.
+    pub fn grant(&self) -> Option<Grant> {
+        match self.target {
+            Some(CompareTarget::Guard(grant)) => Some(grant),
+            _ => None,
+        }
+    }
+
+    /// Whether its key is the name of a lock.
+    pub fn names_lock(&self) -> bool {
+        self.grant().is_some_and(|grant| !grant.is_slot)
+    }
 }
 
 /// One step of a transaction.

@@ -260,6 +260,9 @@ impl Limits {
         if put.ttl_ms != 0 && put.lease != 0 {
             return rule("a key cannot have both a TTL and a lease");
         }
+        if put.keeps_expiry && (put.ttl_ms, put.lease) != (0, 0) {
+            return rule("a put that keeps the expiry cannot also set a TTL or a lease");
+        }
         Ok(())
     }
 
@@ -316,7 +319,10 @@ impl Limits {
             self.transaction_operations_max,
             *operations,
         )?;
-        for compare in &txn.compares {
+        for (index, compare) in txn.compares.iter().enumerate() {
+            if compare.grant().is_some() && (index > 0 || depth > 1 || !compare.end.is_empty()) {
+                return rule("a transaction can have only one guard, as its first compare");
+            }
             self.existing_key(&compare.key)?;
             if !compare.end.is_empty() {
                 self.interval(&compare.key, &compare.end)?;

@@ -50,6 +50,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         lease: 7,
         return_previous: true,
         condition: Some(Condition::IfRevision(9)),
+        ..Put::default()
     };
     let delete = Delete {
         key: bytes(b"key"),
@@ -453,4 +454,11 @@ fn the_state_hash_covers_what_the_log_says_and_stays_what_it_is() {
 fn options_of_opening_a_session_keep_their_field_numbers() {
     let open = SessionOpen { client: "c".into(), parent: 7, takes_over: true };
     assert_eq!(prost::Message::encode_to_vec(&open), b"\x0a\x01c\x10\x07\x18\x01");
+}
+
+#[test]
+fn guards_and_kept_expiries_keep_their_bytes() {
+    let line = "txn l.lock=2/a then put:k=1:keep:metadata; txn s.slot=3/7 then del:k";
+    let command = command(&mut World::bare(), line);
+    compare("guards-v4.txt", &format!("command {}\n", hex(&command.to_bytes())));
 }

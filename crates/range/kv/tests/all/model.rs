@@ -158,7 +158,8 @@ fn operation() -> impl Strategy<Value = Operation> {
     let ttl = prop_oneof![1 => Just(0), 1 => 1_000..4_000u64];
     prop_oneof![
         6 => (key(), value(), ttl, condition()).prop_map(|(key, value, ttl_ms, condition)| {
-            Operation::Put(Put { key, value, ttl_ms, lease: 0, return_previous: true, condition })
+            let put = Put { key, value, ttl_ms, ..Put::default() };
+            Operation::Put(Put { return_previous: true, condition, ..put })
         }),
         2 => (key(), condition()).prop_map(|(key, condition)| {
             Operation::Delete(Delete { key, return_previous: true, condition })

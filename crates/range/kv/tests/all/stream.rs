@@ -176,7 +176,7 @@ fn put() -> impl Strategy<Value = Put> {
         |(key, value, ttl_ms, lease, condition)| {
             let value = Bytes::from(value.to_string());
             let ttl_ms = if lease == 0 { ttl_ms } else { 0 };
-            Put { key, value, ttl_ms, lease, return_previous: true, condition }
+            Put { key, value, ttl_ms, lease, return_previous: true, condition, ..Put::default() }
         },
     )
 }

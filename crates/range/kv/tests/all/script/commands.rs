@@ -185,6 +185,8 @@ fn put(pair: &str, options: &Options<'_>) -> Put {
         ttl_ms: options.get("ttl").map_or(0, millis),
         lease: options.get("lease").map_or(0, int),
         return_previous: options.has("prev"),
+        keeps_expiry: options.has("keep"),
+        returns_metadata: options.has("metadata"),
         condition: options.condition(),
     }
 }
@@ -230,6 +232,12 @@ fn compare(word: &str) -> Compare {
         "lease" => CompareTarget::Lease(int(given)),
         "value" => CompareTarget::Value(bytes(given)),
         "exists" => CompareTarget::Exists(given == "true"),
+        "lock" | "slot" => {
+            let (token, holder) = given.split_once('/').expect("TOKEN/HOLDER");
+            let is_slot = name == "slot";
+            let holder = if is_slot { int(holder) } else { owner_hash(holder.as_bytes()) };
+            CompareTarget::Guard(Grant { token: int(token), is_slot, holder })
+        }
         other => panic!("unknown figure {other}"),
     };
     let (key, end) =
