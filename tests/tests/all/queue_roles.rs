@@ -51,3 +51,36 @@ fn a_role_with_a_prefix_shares_the_semaphores_and_elections_with_that_prefix() {
         Ok(())
     });
 }
+
+#[test]
+fn guard_needs_the_permission_for_its_grant_and_none_to_read_the_key() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        until(async || cli.ok("auth role add team")).await?;
+        cli.ok("auth role grant team all default --prefix a/")?;
+        cli.ok("auth role grant team write default --prefix out/")?;
+        cli.ok("auth user add root --role root")?;
+        cli.ok("auth user add anna --role team")?;
+        let key = |user| anyhow::Ok(cli.ok(&format!("auth key add {user}"))?.text());
+        let keys = [key("root")?, key("anna")?];
+        cli.ok("auth enable")?;
+        let connect = |key| Client::builder(cluster.endpoints()).deadline(PATIENCE).token(key);
+        let root = connect(keys[0].trim()).connect().await?;
+        let anna = connect(keys[1].trim()).connect().await?;
+
+        let (lock, foreign) = (anna.lock("a/x").acquire().await?, root.lock("b").acquire().await?);
+        let leadership = anna.election("a/x").campaign("anna").await?;
+        for guard in [lock.guard(), leadership.guard()] {
+            anna.put("out/k", "secret").guard(guard.clone()).await?;
+            let put = anna.put("out/k", "v").guard(guard.clone()).await?;
+            ensure!(put.previous.is_none(), "{put:?}");
+            let revealing = anna.put("out/k", "v").guard(guard.clone()).if_absent().await;
+            ensure!(matches!(revealing, Err(Error::PermissionDenied(_))), "{revealing:?}");
+            let elsewhere = anna.put("b/k", "v").guard(guard).await;
+            ensure!(matches!(elsewhere, Err(Error::PermissionDenied(_))), "{elsewhere:?}");
+        }
+        let probing = anna.put("out/k", "v").guard(foreign.guard()).await;
+        ensure!(matches!(probing, Err(Error::PermissionDenied(_))), "{probing:?}");
+        Ok(())
+    });
+}

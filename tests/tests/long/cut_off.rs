@@ -11,6 +11,7 @@ use holdfast_tests::{
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use holdfast_wire::v1;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Request;
@@ -134,6 +135,23 @@ fn a_command_keeps_its_exit_code_where_its_lock_cannot_be_given_back() {
         fs::write(cluster.folder().join("release"), "")?;
         let finished = running.finish()?.expect_code(7)?;
         ensure!(finished.stderr.contains("cannot release"), "{}", finished.stderr);
+        Ok(())
+    });
+}
+
+#[test]
+fn only_a_node_that_is_cut_off_asks_its_clients_to_reconnect() {
+    scenario(Options::nodes(3).linked(), async |cluster| {
+        let closes = async |node, key: &'static str| {
+            let mut put = Request::new(v1::PutRequest { key: key.into(), ..Default::default() });
+            put.set_timeout(Duration::from_secs(2));
+            let status = cluster.rpc(node).await?.kv().put(put).await.err();
+            anyhow::Ok(status.is_some_and(|it| it.metadata().contains_key("holdfast-reconnect")))
+        };
+        cluster.cut_off(1, true);
+        ensure_eventually!(closes(1, "k").await?);
+        ensure!(!closes(1, "").await?, "an invalid request closes the connection");
+        ensure!(!closes(2, "k").await?, "a node of the majority closes the connection");
         Ok(())
     });
 }

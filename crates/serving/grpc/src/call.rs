@@ -10,9 +10,9 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use prost::Message;
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::Service;
+use super::{Reconnect, Service};
 
 /// Metadata keys that can carry a token; the first one counts.
 static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
@@ -49,7 +49,12 @@ impl Service {
         result: Result<T, ApiError>,
     ) -> Result<Response<T>, Status> {
         self.gateway.finished(operation, level, result.as_ref().err(), started);
-        result.map(Response::new).map_err(|error| error.status())
+        result.map(Response::new).map_err(|error| {
+            let status = error.status();
+            // A load balancer moves only new connections to a node that can serve them.
+            let is_unserved = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
+            if is_unserved && self.gateway.is_cut_off() { Reconnect::after(status) } else { status }
+        })
     }
 
     /// Ends a call that writes: its answer may contain long values as well.

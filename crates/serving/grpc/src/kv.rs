@@ -4,11 +4,11 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
     Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Get, GetResult,
-    Operation, Scan, ScanPage, SessionTag, Write,
+    Operation, Reply, Scan, ScanPage, SessionTag, Write,
 };
 use holdfast_gateway::convert;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Delete, Increment, Put};
+use holdfast_kv::command::{Compare, Delete, Increment, Put};
 use holdfast_model::{RangeId, Revision};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -150,18 +150,32 @@ impl v1::kv_server::Kv for Service {
 }
 
 impl Service {
+    fn write<'a>(
+        &'a self,
+        call: &'a Call,
+        write: Write,
+        guard: Option<Compare>,
+    ) -> Reply<'a, Answer<kv::Outcome>> {
+        match guard {
+            Some(guard) => self.gateway.write_guarded(call, write, guard, None),
+            None => self.gateway.write(call, write),
+        }
+    }
+
     async fn put_one(
         &self,
         call: &Call,
         request: v1::PutRequest,
     ) -> Result<v1::PutResponse, ApiError> {
-        let v1::PutRequest { key, value, ttl_ms, lease_id, return_previous, .. } = request;
+        let v1::PutRequest { key, value, ttl_ms, lease_id, return_previous, keep_expiry, .. } =
+            request;
         // As a step of a transaction, so that both have the same checks.
-        let put = v1::TxnPut { key, value, ttl_ms, lease_id, return_previous };
-        let put: Put = messages::txn_put(put, messages::condition(request.condition)?)?;
+        let put = v1::TxnPut { key, value, ttl_ms, lease_id, return_previous, keep_expiry };
+        let (guard, condition) = messages::guarded(request.condition)?;
+        let put: Put = messages::txn_put(put, condition)?;
         let session = messages::session(request.session)?;
         let write = Write { keyspace: request.keyspace, operation: put.into(), session };
-        let Answer { header, value } = self.gateway.write(call, write).await?;
+        let Answer { header, value } = self.write(call, write, guard).await?;
         let header = Some(convert::header(&header));
         match value {
             kv::Outcome::Applied(m) => Ok(v1::PutResponse {
@@ -187,8 +201,12 @@ impl Service {
         request: v1::DeleteRequest,
     ) -> Result<v1::DeleteResponse, ApiError> {
         let session = messages::session(request.session.clone())?;
-        let condition = messages::condition(request.condition.clone())?;
+        let (guard, condition) = messages::guarded(request.condition.clone())?;
         if request.prefix {
+            if guard.is_some() {
+                let text = "cannot combine prefix with a guard; use a transaction";
+                return Err(ApiError::Invalid(text.into()));
+            }
             if condition.is_some() || request.return_previous {
                 let text = "cannot combine prefix with a condition or return_previous";
                 return Err(ApiError::Invalid(text.into()));
@@ -198,7 +216,7 @@ impl Service {
         let v1::DeleteRequest { keyspace, key, return_previous, .. } = request;
         let delete = Delete { key, return_previous, condition };
         let write = Write { keyspace, operation: delete.into(), session };
-        let Answer { header, value } = self.gateway.write(call, write).await?;
+        let Answer { header, value } = self.write(call, write, guard).await?;
         let header = Some(convert::header(&header));
         match value {
             kv::Outcome::Applied(m) => Ok(v1::DeleteResponse {

@@ -46,6 +46,19 @@ pub(super) fn session(tag: Option<v1::SessionTag>) -> Result<Option<SessionTag>,
     Ok(Some(SessionTag { client, seq: tag.seq, watermark: tag.watermark }))
 }
 
+/// Separates the guard of a put or delete from its condition.
+pub(super) fn guarded(
+    message: Option<v1::Condition>,
+) -> Result<(Option<Compare>, Option<Condition>), ApiError> {
+    match message {
+        Some(v1::Condition { kind: Some(v1::condition::Kind::Guarded(guarded)) }) => {
+            let guard = convert::guard_from(guarded.guard.unwrap_or_default())?;
+            Ok((Some(guard), condition(guarded.condition.map(|inner| *inner))?))
+        }
+        plain => Ok((None, condition(plain)?)),
+    }
+}
+
 pub(super) fn condition(message: Option<v1::Condition>) -> Result<Option<Condition>, ApiError> {
     use v1::condition::Kind;
     let Some(message) = message else { return Ok(None) };
@@ -56,6 +69,9 @@ pub(super) fn condition(message: Option<v1::Condition>) -> Result<Option<Conditi
         )),
         Some(Kind::IfRevision(revision)) => Ok(Some(Condition::IfRevision(revision))),
         Some(Kind::IfValue(value)) => Ok(Some(Condition::IfValue(value))),
+        Some(Kind::Guarded(_)) => Err(ApiError::Invalid(
+            "a write can have only one guard, and a batch none; use a transaction".into(),
+        )),
         None => {
             Err(ApiError::Invalid("condition must set if_absent, if_revision or if_value".into()))
         }
@@ -71,11 +87,14 @@ pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
 }
 
 pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<Put, ApiError> {
-    let v1::TxnPut { key, value, ttl_ms, lease_id, return_previous } = put;
+    let v1::TxnPut { key, value, ttl_ms, lease_id, return_previous, keep_expiry } = put;
+    // Clients send this TTL so that earlier releases refuse the put.
+    let ttl_ms = ttl_ms.filter(|ttl_ms| !keep_expiry || *ttl_ms != 0);
     if ttl_ms.is_some() && lease_id != 0 {
         return Err(ApiError::Invalid("cannot combine ttl_ms with lease_id".into()));
     }
-    Ok(Put { key, value, ttl_ms: ttl(ttl_ms)?, lease: lease_id, return_previous, condition })
+    let put = Put { key, value, ttl_ms: ttl(ttl_ms)?, lease: lease_id, ..Put::default() };
+    Ok(Put { return_previous, keeps_expiry: keep_expiry, condition, ..put })
 }
 
 pub(super) fn txn(request: v1::TxnRequest) -> Result<Txn, ApiError> {
@@ -131,15 +150,14 @@ fn range_read(start: Bytes, end: Bytes, limit: u32) -> Result<RangeRead, ApiErro
 fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
     use v1::compare::{Operator, Target};
     let comparison = match Operator::try_from(message.operator) {
-        Ok(Operator::Equal) => Comparison::Equal,
-        Ok(Operator::NotEqual) => Comparison::NotEqual,
-        Ok(Operator::Less) => Comparison::Less,
-        Ok(Operator::Greater) => Comparison::Greater,
-        Ok(Operator::Unspecified) | Err(_) => {
-            let text =
-                format!("compare operator must be between 1 and 4, got {}", message.operator);
-            return Err(ApiError::Invalid(text));
-        }
+        Ok(Operator::Equal) => Ok(Comparison::Equal),
+        Ok(Operator::NotEqual) => Ok(Comparison::NotEqual),
+        Ok(Operator::Less) => Ok(Comparison::Less),
+        Ok(Operator::Greater) => Ok(Comparison::Greater),
+        Ok(Operator::Unspecified) | Err(_) => Err(ApiError::Invalid(format!(
+            "compare operator must be between 1 and 4, got {}",
+            message.operator
+        ))),
     };
     let target = match message.target {
         Some(Target::Revision(revision)) => CompareTarget::Revision(revision),
@@ -148,11 +166,15 @@ fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
         Some(Target::Value(value)) => CompareTarget::Value(value),
         Some(Target::LeaseId(lease)) => CompareTarget::Lease(lease),
         Some(Target::Exists(exists)) => CompareTarget::Exists(exists),
+        Some(Target::Guard(_)) if !message.key.is_empty() || message.operator != 0 => {
+            return Err(ApiError::Invalid("a guard cannot have a key or an operator".into()));
+        }
+        Some(Target::Guard(guard)) => return convert::guard_from(guard),
         None => return Err(ApiError::Invalid("compare has no target".into())),
     };
     let key = message.key;
     let end = Bytes::new();
-    Ok(Compare { key, end, comparison: comparison.into(), target: Some(target) })
+    Ok(Compare { key, end, comparison: comparison?.into(), target: Some(target) })
 }
 
 pub(super) fn txn_response(header: &Header, mut txn: kv::TxnOutcome) -> v1::TxnResponse {

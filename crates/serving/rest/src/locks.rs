@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderValue;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holdfast_gateway::answer_by;
@@ -14,7 +13,9 @@ use holdfast_gateway::api::{
     Answer, Lease, Lock, LockAcquire, LockKeepAlive, LockList, LockName, LockRelease, Operation,
 };
 use holdfast_kv::LockState;
+use holdfast_kv::command::owner_hash;
 use holdfast_model::LeaseId;
+use holdfast_wire::v1;
 use serde::ser::{SerializeMap, Serializer};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -32,6 +33,8 @@ const OWNER_BYTES: usize = 16;
 const OWNER_TEXT_BYTES_MAX: usize = 255;
 /// Header: the token of a lock that was granted, which a shell reads more easily than JSON.
 const FENCING_TOKEN: &str = "holdfast-fencing-token";
+/// Header: the guard of a lock that was granted.
+const GUARD: &str = "holdfast-guard";
 /// Time to live of a lock that names none, milliseconds.
 const TTL_DEFAULT_MS: u64 = 30_000;
 /// Time beyond the wait for a lock in which its answer arrives.
@@ -119,6 +122,7 @@ pub(crate) async fn acquire(mut asked: ApiRequest) -> Result<Response, Problem> 
         asked.call.deadline = answer_by(time);
     }
     let lock = lock_of(&asked, &owner)?;
+    let owner_hash = Some(v1::guard::Holder::OwnerHash(owner_hash(&lock.owner)));
     let acquire = LockAcquire { lock, ttl_ms, wait: wait.is_some(), value: holder.into() };
     let answer = asked.gateway.acquire(&asked.call, acquire).await;
     let Answer { header, value } = asked.done(Operation::Lock, None, started, answer)?;
@@ -128,9 +132,12 @@ pub(crate) async fn acquire(mut asked: ApiRequest) -> Result<Response, Problem> 
         return Err(Problem::lock_held(serde_json::to_value(seen).unwrap_or_default()));
     }
     let token = value.token;
+    let name = asked.subject.clone();
+    let guard = v1::Guard { name, fencing_token: token, holder: owner_hash }.to_string();
     let granted =
-        forms::json(&json!({ "owner": owner, "fencing_token": token, "ttl_ms": ttl_ms }))?;
-    Ok(([(FENCING_TOKEN, HeaderValue::from(token))], granted).into_response())
+        json!({ "owner": owner, "fencing_token": token, "guard": guard, "ttl_ms": ttl_ms });
+    let headers = [(FENCING_TOKEN, token.to_string()), (GUARD, guard)];
+    Ok((headers, forms::json(&granted)?).into_response())
 }
 
 /// `POST /v1/locks/{name}/renew`.

@@ -61,9 +61,14 @@ pub const ROUTES: [Route; 17] = [
         "PUT",
         "/v1/keys/{key}",
         Endpoint::WriteKey,
-        &["key", "ttl", "keep_ttl", "keyspace", "timeout"],
+        &["key", "ttl", "keep_ttl", "guard", "keyspace", "timeout"],
     ),
-    route("DELETE", "/v1/keys/{key}", Endpoint::DeleteKey, &["key", "keyspace", "timeout"]),
+    route(
+        "DELETE",
+        "/v1/keys/{key}",
+        Endpoint::DeleteKey,
+        &["key", "guard", "keyspace", "timeout"],
+    ),
     route(
         "GET",
         "/v1/keys",
@@ -86,9 +91,9 @@ pub const ROUTES: [Route; 17] = [
         "POST",
         "/v1/increment/{key}",
         Endpoint::Increment,
-        &["key", "by", "ttl", "keyspace", "timeout"],
+        &["key", "by", "ttl", "guard", "keyspace", "timeout"],
     ),
-    route("POST", "/v1/txn", Endpoint::Transaction, &["keyspace", "timeout"]),
+    route("POST", "/v1/txn", Endpoint::Transaction, &["guard", "keyspace", "timeout"]),
     route(
         "POST",
         "/v1/mget",

@@ -4,9 +4,11 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holdfast_gateway::api::{Answer, ApiError, Get, Operation, Write};
-use holdfast_kv::command::{Condition, Delete, Increment, Put};
+use holdfast_gateway::convert;
+use holdfast_kv::command::{Compare, Condition, Delete, Increment, Put};
 use holdfast_kv::{self as kv, Entry, Outcome};
 use holdfast_model::{LeaseId, RangeId, millis};
+use holdfast_wire::v1;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -260,14 +262,26 @@ async fn write_in(
     operation: impl Into<kv::Operation>,
 ) -> Result<Answer<Outcome>, Problem> {
     let started = asked.gateway.now();
-    let operation = operation.into();
-    let session = session(asked, &[key]).await?;
+    let mut operation = operation.into();
+    let mut guard = guard(asked)?;
+    let session = session(asked, &[guard.as_ref().map_or(key, |guard| &guard.key)]).await?;
+    if let kv::Operation::Txn(txn) = &mut operation {
+        txn.compares.splice(..0, guard.take());
+    }
     let write = Write { keyspace: asked.keyspace.clone(), operation, session };
-    let answer = match range {
-        Some(range) => asked.gateway.write_in_range(&asked.call, write, range).await,
-        None => asked.gateway.write(&asked.call, write).await,
+    let answer = match (guard, range) {
+        (Some(guard), _) => asked.gateway.write_guarded(&asked.call, write, guard, range).await,
+        (None, Some(range)) => asked.gateway.write_in_range(&asked.call, write, range).await,
+        (None, None) => asked.gateway.write(&asked.call, write).await,
     };
     asked.done(kind, None, started, answer)
+}
+
+/// Returns the guard that a request gives.
+fn guard(asked: &ApiRequest) -> Result<Option<Compare>, Problem> {
+    let Some(text) = asked.parameters.text("guard")? else { return Ok(None) };
+    let guard = text.parse::<v1::Guard>().map_err(|error| Problem::invalid(error.to_string()))?;
+    convert::guard_from(guard).map(Some).map_err(|error| asked.problem(&error))
 }
 
 /// Carries out a write that depends on the current entry. If another client changes the entry
@@ -284,6 +298,7 @@ async fn replace(
                     not exactly one ETag of this API";
         return Err(Problem::invalid(text));
     }
+    guard(asked)?;
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = asked.keyspace.clone();
         let key = asked.subject.clone();

@@ -69,6 +69,9 @@ pub enum ApiError {
         /// Oldest readable revision.
         oldest: u64,
     },
+    /// A resume token has revisions of another cluster. The client recovers as after a compaction.
+    #[error("the resume token belongs to another cluster; start again without it")]
+    TokenOfOtherCluster,
     /// The revision does not exist yet.
     #[error("revision is in the future: the newest revision is {newest}")]
     FutureRevision {
@@ -114,8 +117,11 @@ pub enum ApiError {
         /// The newest revision of that range.
         newest: u64,
     },
-    /// The lock is not held by this owner under this token.
-    #[error("the lock is not held by this owner with this fencing token")]
+    /// The lock is not held by this owner under this token, or a guard does not hold.
+    #[error(
+        "the lock, leadership or permit is not held by this owner with this fencing token in this \
+         keyspace"
+    )]
     LockNotHeld,
     /// The value is not a decimal 64-bit number, or the result would overflow.
     #[error("{0}")]
@@ -432,7 +438,7 @@ impl ApiError {
             Self::UnknownKeyspace(_) | Self::UnknownRange(_) => ErrorCode::UnknownKeyspace,
             Self::FailedPrecondition(_) => ErrorCode::FailedPrecondition,
             Self::AlreadyExists(_) => ErrorCode::AlreadyExists,
-            Self::Compacted { .. } => ErrorCode::Compacted,
+            Self::Compacted { .. } | Self::TokenOfOtherCluster => ErrorCode::Compacted,
             Self::FutureRevision { .. } | Self::SkipsEvents { .. } => ErrorCode::FutureRevision,
             Self::SessionExpired => ErrorCode::SessionExpired,
             Self::SessionStale { .. } => ErrorCode::SessionStale,

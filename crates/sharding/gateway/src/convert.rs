@@ -7,10 +7,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_kv as kv;
+use holdfast_kv::command::{Compare, Grant};
 use holdfast_model::{ClusterId, LeaseId, NodeId, RangeEpoch, RangeId, Revision, Term, millis};
 use holdfast_wire::v1;
 
 use crate::api::{ApiError, Header, Point, ReadLevel, Staleness};
+
+/// Converts a guard to the first compare of a transaction.
+///
+/// # Errors
+/// [`ApiError::Invalid`] if a field is missing.
+pub fn guard_from(guard: v1::Guard) -> Result<Compare, ApiError> {
+    use v1::guard::Holder::{LeaseId, OwnerHash};
+    match guard.holder {
+        Some(kind @ (OwnerHash(holder) | LeaseId(holder)))
+            if !guard.name.is_empty() && guard.fencing_token != 0 =>
+        {
+            let is_slot = matches!(kind, LeaseId(_));
+            Ok(Compare::guard(guard.name, Grant { token: guard.fencing_token, is_slot, holder }))
+        }
+        _ => Err(ApiError::Invalid("guard must have a name, a fencing token and a holder".into())),
+    }
+}
 
 /// Converts the header of an answer.
 pub fn header(header: &Header) -> v1::Header {

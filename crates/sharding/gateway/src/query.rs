@@ -263,6 +263,7 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         R::LeaseNotFound => ApiError::LeaseNotFound,
         R::LeaseExists => ApiError::AlreadyExists("the lease".into()),
         R::LeaseFull { .. }
+        | R::KeyNotFound
         | R::NotSuspended
         | R::Unsplittable(_)
         | R::StaleConfiguration { .. }

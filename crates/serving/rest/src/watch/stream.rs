@@ -84,7 +84,9 @@ pub(super) async fn answer(asked: ApiRequest, question: Question) -> Result<Resp
     let _place = asked.place()?;
     let (source, lost) = match open(&asked, &question, &question.start).await {
         Ok(source) => (source, None),
-        Err(error @ ApiError::Compacted { .. }) if matches!(question.start, Start::After(_)) => {
+        Err(error @ (ApiError::Compacted { .. } | ApiError::TokenOfOtherCluster))
+            if matches!(question.start, Start::After(_)) =>
+        {
             let source = open(&asked, &question, &Start::Now).await;
             (source.map_err(|error| asked.problem(&error))?, Some(error))
         }

@@ -9,7 +9,7 @@ const KEYS: usize = 12;
 const TXN: &str = "POST /v1/txn?keyspace=wide&timeout=60";
 
 /// Starts a node with the keyspace `wide`, whose four ranges are at different revisions.
-async fn start() -> Running {
+pub async fn start() -> Running {
     let running = Running::start().await;
     running.at_newest_version().await;
     let (name, splits) = ("wide".to_owned(), v1::Splits::Manual.into());

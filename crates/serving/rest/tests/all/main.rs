@@ -5,6 +5,7 @@ mod across_ranges;
 mod batches;
 mod bodies;
 mod declared;
+mod guarded_writes;
 mod guards;
 mod harness;
 mod keys;

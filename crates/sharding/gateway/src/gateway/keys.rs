@@ -67,6 +67,26 @@ impl Gateway {
         kv.write_in_range(call, request, range).recorded(noted, ran)
     }
 
+    /// Does the same as [`Gateway::write`], or with a `range` as [`Gateway::write_in_range`], for a
+    /// put, delete or increment that requires `guard`. The session is that of the guard's range.
+    pub fn write_guarded<'a>(
+        &'a self,
+        call: &'a Call,
+        request: Write,
+        guard: kv::command::Compare,
+        range: Option<RangeId>,
+    ) -> Reply<'a, Answer<kv::Outcome>> {
+        let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        let kv = &self.services.kv;
+        let distant = DistantLease::of(&request.keyspace, &request.operation);
+        let write = kv.write_guarded(call, request, guard, range).boxed();
+        match distant {
+            Some(distant) => kv.write_explained(call, distant, write).recorded(noted, ran),
+            None => write.recorded(noted, ran),
+        }
+    }
+
     /// Deletes by prefix; see [`crate::api::Kv::delete_prefix`].
     pub fn delete_prefix<'a>(
         &'a self,

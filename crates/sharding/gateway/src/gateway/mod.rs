@@ -160,6 +160,12 @@ impl Gateway {
         self.shared.parts.local.version()
     }
 
+    /// Whether this node is in contact with fewer than half the nodes, so that its clients would
+    /// do better at another.
+    pub fn is_cut_off(&self) -> bool {
+        self.services.router.is_cut_off()
+    }
+
     /// Whether a node of the cluster is configured to be reached under the host name `name`.
     pub fn has_name(&self, name: &str) -> bool {
         let is_name = |address: &str| name_of(address).eq_ignore_ascii_case(name);

@@ -173,7 +173,8 @@ impl<'a> Reads<'a> {
     fn of(keyspace: &'a str, txn: &Txn, reads_all_ranges: bool) -> Option<Self> {
         let (mut keys, mut intervals) = (Vec::new(), Vec::new());
         for compare in &txn.compares {
-            keys.push(compare.end.is_empty().then(|| compare.key.clone())?);
+            let is_of_key = compare.end.is_empty() && compare.grant().is_none();
+            keys.push(is_of_key.then(|| compare.key.clone())?);
         }
         for step in txn.success.iter().chain(&txn.failure) {
             match step.operation.as_ref()? {

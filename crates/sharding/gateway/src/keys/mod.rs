@@ -3,6 +3,7 @@
 mod atomic_read;
 mod distant_leases;
 mod folding;
+mod guarded;
 mod merge;
 mod pinned;
 mod read;

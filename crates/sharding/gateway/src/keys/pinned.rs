@@ -3,6 +3,7 @@
 //! Revisions start again when a keyspace is dropped and created again. Range ids never do. The
 //! child of a split continues the revisions of its parent, so conditions carry over to it.
 
+use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::{RangeId, position};
 
@@ -24,25 +25,12 @@ impl KvService {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
         self.topology.fits_kind(keyspace, &operation)?;
-        let key = key_of(&operation)?.clone();
-        self.validator.limits.key(&key)?;
-        let at = position(&key);
-        let place = Locator::Position { keyspace, position: at };
-        let continues = |now: RangeId| self.topology.continues(now, range);
-        // This node's map may lag, so only a read proves that the key is in another range.
-        if !self.topology.resolve(place).is_ok_and(|target| continues(target.range)) {
-            let read =
-                self.router.read(call, place, &ReadSpec::default(), &Query::Get(key)).await?;
-            if !continues(read.header.range) {
-                let current = match read.reply {
-                    Reply::Get(entry) => entry,
-                    Reply::GetMany(entries) => entries.into_iter().next().flatten(),
-                    other => return Err(ApiError::unexpected("get", &other)),
-                };
-                let value = kv::Outcome::ConditionFailed { current };
-                return Ok(Answer { header: read.header, value });
-            }
+        let key = key_of(&operation)?;
+        if let Some(failed) = self.fails_outside(call, keyspace, key, range).await? {
+            return Ok(failed);
         }
+        let at = position(key);
+        let continues = |now: RangeId| self.topology.continues(now, range);
         let parts = self.topology.ranges_at(keyspace, Some(at))?;
         let Some(part) = parts.into_iter().find(|part| continues(part.range)) else {
             let text = format!("range {} is not part of keyspace {keyspace:?}", range.0);
@@ -52,5 +40,31 @@ impl KvService {
         let missing = || Err(ApiError::BadResult("a command returned no result".into()));
         let (header, value) = results.pop().unwrap_or_else(missing)?;
         Ok(Answer { header, value })
+    }
+
+    /// Returns a failed condition if `key` is in a range that does not continue `range`.
+    pub(super) async fn fails_outside(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        key: &Bytes,
+        range: RangeId,
+    ) -> Result<Option<Answer<kv::Outcome>>, ApiError> {
+        self.validator.limits.key(key)?;
+        let place = Locator::Position { keyspace, position: position(key) };
+        let continues = |now: RangeId| self.topology.continues(now, range);
+        // This node's map may lag, so only a read proves that the key is in another range.
+        if self.topology.resolve(place).is_ok_and(|target| continues(target.range)) {
+            return Ok(None);
+        }
+        let query = Query::Get(key.clone());
+        let read = self.router.read(call, place, &ReadSpec::default(), &query).await?;
+        let current = match read.reply {
+            _ if continues(read.header.range) => return Ok(None),
+            Reply::Get(entry) => entry,
+            Reply::GetMany(entries) => entries.into_iter().next().flatten(),
+            other => return Err(ApiError::unexpected("get", &other)),
+        };
+        Ok(Some(Answer { header: read.header, value: kv::Outcome::ConditionFailed { current } }))
     }
 }

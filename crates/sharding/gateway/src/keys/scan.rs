@@ -20,7 +20,7 @@ use crate::api::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
-use crate::topology::{keyspace_of, position_of_prefix};
+use crate::topology::position_of_prefix;
 use crate::validation::check_options;
 use crate::watch::fingerprint_of_prefix;
 
@@ -147,7 +147,7 @@ impl Paging {
             points: listed.iter().map(|c| (c.part.range, c.pinned.unwrap_or_default())).collect(),
             now_ms: listed.iter().map(|cursor| cursor.now_ms(service.timer.now())).collect(),
             staleness: self.merge.staleness,
-            watch_token: if is_new { self.watch_token()? } else { Bytes::new() },
+            watch_token: if is_new { self.watch_token(service)? } else { Bytes::new() },
             // A token does not say whether its points are of one moment.
             snapshot: self.request.snapshot && self.request.resume_token.is_empty(),
         })
@@ -155,7 +155,7 @@ impl Paging {
 
     /// Returns the token of a watch that begins after the points of all ranges, including those
     /// without keys; empty unless the scan is of a prefix.
-    fn watch_token(&self) -> Result<Bytes, ApiError> {
+    fn watch_token(&self, service: &KvService) -> Result<Bytes, ApiError> {
         let (Scan { start, end, prefix, range, .. }, cursors) =
             (&self.request, &self.merge.cursors);
         let Some(first) = cursors.first().filter(|_| start.is_empty() && end.is_empty()) else {
@@ -163,8 +163,9 @@ impl Paging {
         };
         let reached =
             |cursor: &Cursor| (cursor.part.span, cursor.pinned.unwrap_or_default().revision);
+        let fingerprint = fingerprint_of_prefix(first.part.keyspace, prefix, *range);
         let position = WatchPosition {
-            fingerprint: fingerprint_of_prefix(first.part.keyspace, prefix, *range),
+            fingerprint: service.topology.issued(fingerprint),
             reached: cursors.iter().map(reached).collect(),
             may_split: self.has_compact_tokens,
         };
@@ -216,14 +217,9 @@ fn token_of(
     interval: &Interval,
 ) -> Result<(u64, Option<Token>), ApiError> {
     let of = |keyspace| fingerprint_of(keyspace, request, interval);
-    let fingerprint = of(keyspace_of(&service.topology.map.peek(), &request.keyspace)?.id);
-    let bytes = &request.resume_token;
-    if bytes.is_empty() {
-        return Ok((fingerprint, None));
-    }
-    let predecessors = || service.topology.predecessors(&request.keyspace).into_iter().map(of);
-    let token = Token::decode_after_replacement(bytes, Kind::Scan, fingerprint, predecessors)?;
-    Ok((fingerprint, Some(token.within(interval)?)))
+    let token = (Kind::Scan, &request.resume_token);
+    let (fingerprint, token) = service.topology.resumed(&request.keyspace, token, of)?;
+    Ok((fingerprint, token.map(|token| token.within(interval)).transpose()?))
 }
 
 fn fingerprint_of(keyspace: KeyspaceId, request: &Scan, interval: &Interval) -> u64 {

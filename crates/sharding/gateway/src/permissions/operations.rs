@@ -32,7 +32,8 @@ impl Authorizer {
     fn allow_txn(&self, call: &Call, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             let keys = keys(&compare.key, &compare.end);
-            self.allow(call, Verb::Read, keyspace, keys)?;
+            let verb = if compare.names_lock() { Verb::Lock } else { Verb::Read };
+            self.allow(call, verb, keyspace, keys)?;
         }
         for step in txn.success.iter().chain(&txn.failure) {
             match &step.operation {

@@ -19,7 +19,7 @@ use futures_util::future::pending;
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_kv::auth::{etcd_accesses, leases_of};
-use holdfast_kv::command::{Condition, EtcdAlarmAction, EtcdKeys, Txn, TxnOperation, User};
+use holdfast_kv::command::{Condition, EtcdAlarmAction, EtcdKeys, Put, Txn, TxnOperation, User};
 use holdfast_kv::{AuthAccess, AuthRefusal, AuthStore};
 use holdfast_model::limits::LEASES_LISTED_MAX;
 use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
@@ -527,7 +527,7 @@ impl Caller<'_> {
     fn operation(&self, operation: &kv::Operation) -> Result<(), ApiError> {
         use kv::Operation as O;
         match operation {
-            O::Put(put) => self.changes(&put.key, put.return_previous, put.condition.as_ref()),
+            O::Put(put) => self.puts(put),
             O::Delete(delete) => {
                 self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
             }
@@ -573,6 +573,11 @@ impl Caller<'_> {
         }
     }
 
+    /// A put that keeps the expiry has the condition that its key exists.
+    fn puts(&self, put: &Put) -> Result<(), ApiError> {
+        self.changes(&put.key, put.return_previous || put.keeps_expiry, put.condition.as_ref())
+    }
+
     fn deletes(&self, start: &Bytes, end: &Bytes, previous: bool) -> Result<(), ApiError> {
         self.writes(start, end)?;
         if previous { self.reads(start, end) } else { Ok(()) }
@@ -583,6 +588,7 @@ impl Caller<'_> {
     fn txn(&self, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             match compare.end.is_empty() {
+                _ if compare.names_lock() => self.sees_locks(EtcdKeys::One(compare.key.clone()))?,
                 true => self.reads_one(&compare.key)?,
                 false => self.reads(&compare.key, &compare.end)?,
             }
@@ -591,9 +597,7 @@ impl Caller<'_> {
         steps.filter_map(|step| step.operation.as_ref()).try_for_each(|step| match step {
             TxnOperation::Get(get) => self.reads_one(&get.key),
             TxnOperation::Range(range) => self.reads(&range.start, &range.end),
-            TxnOperation::Put(put) => {
-                self.changes(&put.key, put.return_previous, put.condition.as_ref())
-            }
+            TxnOperation::Put(put) => self.puts(put),
             TxnOperation::Delete(delete) => {
                 self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
             }

@@ -78,6 +78,13 @@ impl Leaderless {
 }
 
 impl Router {
+    /// Serves [`crate::api::Gateway::is_cut_off`].
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let (here, map) = (self.topology.local.node(), self.topology.routes());
+        let reached = map.nodes.keys().filter(|to| **to == here || self.forward.reaches(**to));
+        2 * reached.count() < map.nodes.len()
+    }
+
     /// Whether none of the voters that other nodes host can be the leader of `range`.
     pub(crate) fn is_leaderless(&self, range: &RangeDescriptor) -> bool {
         let here = self.topology.local.node();

@@ -2,8 +2,9 @@
 //!
 //! Opaque to clients. A token is bound to the request it was issued for by a fingerprint of
 //! keyspace, interval and direction. With another request it is refused, since the answer would
-//! have gaps. Points are stored per span, not per range, so that a token survives a split: every
-//! range that owns part of a span continues where the span stopped.
+//! have gaps. From cluster version 6 it is also bound to the cluster, because keyspace IDs and
+//! revisions start over in a new one. Points are stored per span, not per range, so that a token
+//! survives a split: every range that owns part of a span continues where the span stopped.
 //!
 //! Layout, little-endian:
 //! ```text
@@ -29,7 +30,7 @@ mod running;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_access::Interval;
-use holdfast_model::{Revision, Span, limits};
+use holdfast_model::{ClusterId, Revision, Span, limits};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use crate::api::Point;
@@ -137,6 +138,12 @@ pub(crate) fn fingerprint(parts: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
+/// Returns the fingerprint that `cluster` issues for a request. Only the lower half depends on the
+/// cluster, so the upper half still identifies the request.
+pub(crate) fn bound_to(cluster: ClusterId, request: u64) -> u64 {
+    request ^ ((fingerprint(&[&cluster.to_bytes()]) >> 32) | 1)
+}
+
 impl Token {
     /// Returns the point of the span that contains `position`, in a decoded token.
     pub fn point_at(&self, position: u64) -> Option<Point> {
@@ -178,37 +185,27 @@ impl Token {
         buffer.freeze()
     }
 
-    /// Decodes a token that was issued for the request with this `fingerprint`.
+    /// Decodes a token that `cluster` has issued for a request with one of `fingerprints`: the one
+    /// that it has now, and those that it had in keyspaces that may have been replaced. The
+    /// revisions of such a keyspace are compacted in its successor, so the client starts over.
     ///
     /// # Errors
-    /// [`ApiError::Malformed`] if the token was cut or changed, or belongs to another request.
-    pub fn decode(bytes: &Bytes, kind: Kind, fingerprint: u64) -> Result<Self, ApiError> {
-        let token = Self::parse(bytes).ok_or_else(|| ApiError::Malformed(DAMAGED.into()))?;
-        if token.kind != kind || token.fingerprint != fingerprint {
-            let text = "the resume token belongs to another request";
-            return Err(ApiError::Malformed(text.into()));
-        }
-        Ok(token)
-    }
-
-    /// Does the same, but also accepts the fingerprints that the request had in `predecessors`, the
-    /// keyspaces that may have been replaced. The revisions in such a token are compacted in their
-    /// successor, so the client is told to start over.
-    ///
-    /// # Errors
-    /// As [`Token::decode`].
-    pub fn decode_after_replacement<P: IntoIterator<Item = u64>>(
+    /// [`ApiError::Malformed`] if the token was cut or changed, or belongs to another request;
+    /// [`ApiError::TokenOfOtherCluster`].
+    pub fn decode(
         bytes: &Bytes,
         kind: Kind,
-        fingerprint: u64,
-        predecessors: impl FnOnce() -> P,
+        cluster: ClusterId,
+        fingerprints: impl IntoIterator<Item = u64>,
     ) -> Result<Self, ApiError> {
-        Self::decode(bytes, kind, fingerprint).or_else(|error| {
-            let token = Self::parse(bytes).filter(|token| token.kind == kind);
-            let is_older =
-                |token: &Self| predecessors().into_iter().any(|f| f == token.fingerprint);
-            token.filter(is_older).ok_or(error)
-        })
+        let token = Self::parse(bytes).ok_or_else(|| ApiError::Malformed(DAMAGED.into()))?;
+        let is_of_request = |own: &u64| token.kind == kind && (own ^ token.fingerprint) >> 32 == 0;
+        let Some(own) = fingerprints.into_iter().find(is_of_request) else {
+            let text = "the resume token belongs to another request";
+            return Err(ApiError::Malformed(text.into()));
+        };
+        let is_own = [own, bound_to(cluster, own)].contains(&token.fingerprint);
+        if is_own { Ok(token) } else { Err(ApiError::TokenOfOtherCluster) }
     }
 
     /// Returns the token if a scan of `asked` can have issued it.
@@ -291,6 +288,18 @@ fn word(bytes: &Bytes, at: usize) -> Option<u64> {
 mod tests {
     use super::*;
 
+    const CLUSTER: ClusterId = ClusterId(1);
+
+    #[test]
+    fn token_of_another_cluster_is_told_from_that_of_another_request() {
+        let request = token().fingerprint;
+        let bytes = Token { fingerprint: bound_to(CLUSTER, request), ..token() }.encode();
+        let decode = |cluster, request| Token::decode(&bytes, Kind::Scan, cluster, [request]);
+        assert!(decode(CLUSTER, request).is_ok());
+        assert_eq!(decode(ClusterId(2), request), Err(ApiError::TokenOfOtherCluster));
+        assert!(matches!(decode(CLUSTER, !request), Err(ApiError::Malformed(_))));
+    }
+
     fn token() -> Token {
         let seen = |span, revision, clock_ms| SpanPosition {
             span,
@@ -310,7 +319,7 @@ mod tests {
         let mut token = token();
         for key in [None, Some(Bytes::new()), Some(Bytes::from(vec![1; 4096]))] {
             token.last_key = key;
-            let decoded = Token::decode(&token.encode(), Kind::Scan, token.fingerprint);
+            let decoded = Token::decode(&token.encode(), Kind::Scan, CLUSTER, [token.fingerprint]);
             assert_eq!(decoded.unwrap(), token);
         }
     }
@@ -322,9 +331,9 @@ mod tests {
         for at in 0..bytes.len() {
             let mut changed = bytes.to_vec();
             changed[at] ^= 0x10;
-            let decoded = Token::decode(&changed.into(), Kind::Scan, token.fingerprint);
+            let decoded = Token::decode(&changed.into(), Kind::Scan, CLUSTER, [token.fingerprint]);
             assert!(decoded.is_err(), "byte {at}");
-            let cut = Token::decode(&bytes.slice(..at), Kind::Scan, token.fingerprint);
+            let cut = Token::decode(&bytes.slice(..at), Kind::Scan, CLUSTER, [token.fingerprint]);
             assert!(cut.is_err(), "cut at {at}");
         }
     }
@@ -334,7 +343,7 @@ mod tests {
         let mut token = token();
         for (revision, is_fine) in [(u64::MAX - 1, true), (u64::MAX, false)] {
             token.seen[1].point.revision = Revision(revision);
-            let decoded = Token::decode(&token.encode(), Kind::Scan, token.fingerprint);
+            let decoded = Token::decode(&token.encode(), Kind::Scan, CLUSTER, [token.fingerprint]);
             assert_eq!(decoded.is_ok(), is_fine, "{revision}");
         }
     }
@@ -355,8 +364,8 @@ mod tests {
         let bytes = token.encode();
         let other = fingerprint(&[b"default", b"", b"a"]);
         assert_ne!(other, token.fingerprint);
-        assert!(Token::decode(&bytes, Kind::Scan, other).is_err());
-        assert!(Token::decode(&bytes, Kind::Watch, token.fingerprint).is_err());
+        assert!(Token::decode(&bytes, Kind::Scan, CLUSTER, [other]).is_err());
+        assert!(Token::decode(&bytes, Kind::Watch, CLUSTER, [token.fingerprint]).is_err());
     }
 
     #[test]

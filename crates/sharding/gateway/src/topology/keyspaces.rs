@@ -1,5 +1,6 @@
 //! Keyspaces in the map: their kinds, and the operations that those of etcd's kind refuse.
 
+use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation};
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
@@ -7,6 +8,12 @@ use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, 
 
 use super::{Locator, Part, Subject, Topology, keyspace_of, no_range};
 use crate::api::ApiError;
+use crate::token::{Kind, Token, bound_to};
+
+/// The first cluster version with guards, and with puts that keep the expiry.
+const GUARDS_VERSION: u32 = 6;
+/// The first cluster version whose resume tokens are bound to the cluster.
+const BOUND_TOKENS_VERSION: u32 = 6;
 
 impl Topology {
     /// The name of the keyspace that a range belongs to; `None` if this node does not know it.
@@ -84,7 +91,7 @@ impl Topology {
 
     /// Returns the keyspaces whose place `keyspace` may have taken: the suspended ones, and a
     /// built-in one even if it was dropped.
-    pub(crate) fn predecessors(&self, keyspace: &str) -> Vec<KeyspaceId> {
+    fn predecessors(&self, keyspace: &str) -> Vec<KeyspaceId> {
         let map = self.map.peek();
         let built_in = match keyspace {
             "" | DEFAULT_KEYSPACE => Some(KeyspaceId(1)),
@@ -93,6 +100,31 @@ impl Topology {
         };
         let suspended = map.keyspaces.values().filter(|known| known.suspended);
         suspended.map(|known| known.id).chain(built_in).collect()
+    }
+
+    /// Decodes the resume token of a request in `keyspace`, whose fingerprint is `of` a keyspace's
+    /// ID. Also returns the fingerprint for the tokens of the response.
+    pub(crate) fn resumed(
+        &self,
+        keyspace: &str,
+        (kind, token): (Kind, &Bytes),
+        of: impl Fn(KeyspaceId) -> u64,
+    ) -> Result<(u64, Option<Token>), ApiError> {
+        let id = keyspace_of(&self.routes(), keyspace)?.id;
+        let token = (!token.is_empty()).then(|| {
+            let ids = [id].into_iter().chain(self.predecessors(keyspace));
+            let cluster = self.map.peek().cluster;
+            Token::decode(token, kind, cluster, ids.map(&of))
+        });
+        Ok((self.issued(of(id)), token.transpose()?))
+    }
+
+    /// Returns the fingerprint that tokens have for the request with this `fingerprint`.
+    pub(crate) fn issued(&self, fingerprint: u64) -> u64 {
+        match self.local.version() >= BOUND_TOKENS_VERSION {
+            true => bound_to(self.map.peek().cluster, fingerprint),
+            false => fingerprint,
+        }
     }
 
     pub(crate) fn kind_of(&self, keyspace: &str) -> Result<KeyspaceKind, ApiError> {
@@ -106,6 +138,9 @@ impl Topology {
         keyspace: &str,
         operation: &kv::Operation,
     ) -> Result<(), ApiError> {
+        if let Some(what) = newer_feature(operation) {
+            self.require_version(GUARDS_VERSION, what)?;
+        }
         if ends_by_itself(operation) {
             return self.refuse_in_etcd(keyspace, "per-key TTLs; use a lease instead");
         }
@@ -124,6 +159,18 @@ impl Topology {
             }
         }
     }
+}
+
+/// Names what an earlier release would ignore in `operation`, or could not apply.
+fn newer_feature(operation: &kv::Operation) -> Option<&'static str> {
+    let keeps = |step: &TxnOperation| matches!(step, TxnOperation::Put(put) if put.keeps_expiry);
+    let keeps_expiry = match operation {
+        kv::Operation::Txn(txn) if txn.guard().is_some() => return Some("a guarded write"),
+        kv::Operation::Txn(txn) => txn.operations().any(keeps),
+        kv::Operation::Put(put) => put.keeps_expiry,
+        _ => false,
+    };
+    keeps_expiry.then_some("a put that keeps the expiry")
 }
 
 /// Refuses a keyspace of `kind` unless that is etcd's.

@@ -42,7 +42,7 @@ use crate::limits::Limits;
 use crate::permissions::Authorizer;
 use crate::router::{Router, fan_out};
 use crate::token::{Kind, Token, fingerprint};
-use crate::topology::{Part, Topology, keyspace_of, position_of_prefix};
+use crate::topology::{Part, Topology, position_of_prefix};
 use crate::validation::Validator;
 use crate::watch_budget::WatchBudget;
 use arm::{ARM_BYTES, Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
@@ -220,17 +220,9 @@ async fn question(
         (None, true) => position_of_prefix(&request.key),
         (None, false) => Some(position(&request.key)),
     };
-    let fingerprint =
-        fingerprint_of(keyspace_of(&service.topology.routes(), keyspace)?.id, request);
-    let predecessors = || {
-        service.topology.predecessors(keyspace).into_iter().map(|id| fingerprint_of(id, request))
-    };
-    let token = match &request.resume_token {
-        token if token.is_empty() => None,
-        token => {
-            Some(Token::decode_after_replacement(token, Kind::Watch, fingerprint, predecessors)?)
-        }
-    };
+    let token = (Kind::Watch, &request.resume_token);
+    let of = |id| fingerprint_of(id, request);
+    let (fingerprint, token) = service.topology.resumed(keyspace, token, of)?;
     let parts = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
     let begin =
         |part: Part| Begin { part, from: first_revision(request.from, token.as_ref(), part.span) };
