@@ -163,6 +163,20 @@ async def test_release_follows_a_slow_grant_despite_repeated_cancellation(fake):
 
 
 @in_loop
+async def test_release_is_repeated_if_it_may_have_overtaken_the_wait(fake, monkeypatch):
+    monkeypatch.setattr(holdfast._lock, "_ARRIVAL_MAX", 60)
+    is_overtaken = threading.Event()
+    fake.faults["Lock/Acquire"].append(lambda *_: pb.LockAcquireResponse())
+    fake.faults["Lock/Acquire"].append(lambda run, _: (is_overtaken.wait(30), run())[1])
+    fake.faults["Lock/Release"].append(lambda *_: (is_overtaken.set(), pb.LockReleaseResponse())[1])
+    async with holdfast.aio.connect(fake.addresses) as db:
+        task = asyncio.create_task(db.lock("a"))
+        await until(lambda: len(fake.requests["Lock/Acquire"]) == 2)
+        task.cancel()
+        await until(lambda: len(fake.requests["Lock/Release"]) == 2)
+
+
+@in_loop
 async def test_canceled_writes_do_not_hold_back_the_watermark(fake):
     may_respond = threading.Event()
     async with holdfast.aio.connect(fake.addresses, timeout=60) as db:

@@ -14,7 +14,7 @@ from ._failure import Failure
 from ._guard import Guard
 from ._tenure import RENEWALS_PER_TTL, Keeper, Tenure
 from ._types import Data
-from .errors import Error, LockHeld, LockLost
+from .errors import Error, LockHeld, LockLost, OutcomeUnknown
 from .v1 import session_pb2 as pb
 
 # A wait with less time than this would hardly reach the queue.
@@ -23,6 +23,9 @@ _WAIT_MIN = 0.1
 _LEAVE_TIME = 0.25
 # gRPC's deadlines overflow in the year 2262, so a longer wait takes several requests.
 _WAIT_MAX = 1e9
+# A release may overtake a wait that was sent less than this before, and is then repeated.
+_ARRIVAL_MAX = 1.0
+_REPEAT_PAUSE = 0.25
 
 
 async def acquire(
@@ -48,6 +51,8 @@ class _Claim:
         # Until a grant is confirmed, 0 stands for whichever grant or place the owner has.
         self._token = 0
         self._may_hold = False
+        # The time at which a wait without a response was sent.
+        self._wait_sent = -math.inf
 
     @property
     def label(self) -> str:
@@ -62,9 +67,11 @@ class _Claim:
         try:
             return await self._acquire(deadline)
         except Failure as failure:
-            if self._may_hold:
-                await self._context.runtime.clean_up(self._abandon())
-            raise failure.report(in_doubt=self._may_hold) from None
+            if not self._may_hold:
+                raise failure.error from None
+            await self._context.runtime.clean_up(self._abandon())
+            text = f"{self.label} may have been granted, and is not renewed: {failure.error}"
+            raise OutcomeUnknown(text) from None
 
     async def renew(self, node: Connection, limit: float) -> float:
         request = pb.LockKeepAliveRequest(
@@ -99,8 +106,15 @@ class _Claim:
         return self._context.attempts(timeout, place=self.place)
 
     async def _abandon(self, _: object = None) -> None:
+        async def repeat() -> None:
+            if not await self._context.transport.closed.wait(_REPEAT_PAUSE):
+                await _tenure.abandon(self)
+
         self._token = 0
+        may_overtake = _clock.now() - self._wait_sent < _ARRIVAL_MAX
         await _tenure.abandon(self)
+        if may_overtake:
+            self._context.runtime.spawn(repeat(), "holdfast-release")
 
     async def _acquire(self, deadline: float) -> float:
         runtime = self._context.runtime
@@ -131,7 +145,10 @@ class _Claim:
 
         async def attempt(node: Connection) -> pb.LockAcquireResponse:
             limit = None if math.isinf(left) else min(attempts.left(), _WAIT_MAX)
-            return await self._ask(node, limit, wait=True)
+            self._wait_sent = _clock.now()
+            response = await self._ask(node, limit, wait=True)
+            self._wait_sent = -math.inf
+            return response
 
         return await attempts.run(attempt)
 
