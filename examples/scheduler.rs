@@ -1,21 +1,20 @@
-//! A job scheduler with leader election, watched configuration and a fenced lock.
+//! A job scheduler with leader election, watched configuration, a lock and guarded writes.
 //!
 //! `scheduler schedule NAME` adds jobs to a queue while it is the leader. `scheduler work NAME`
 //! runs them while it holds a lock. Both run until they are stopped or replaced.
-//! `docs/tutorial.md` explains the program and shows how to run it.
+//! `docs/tutorial.md` explains the program and shows how to run it. `scheduler.py` and
+//! `scheduler.go` are the same program, and can join the same election.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)]
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use holdfast_client::{Client, Compare, Entry, Error, LockGuard, Operation, Relation, Revision};
+use holdfast_client::{Client, Entry, Error, Guard, LockGuard, Operation, Revision};
 use tokio::time::sleep;
 
 const INTERVAL: &str = "{cron}/interval";
 const QUEUE: &str = "{cron}/queue/";
 const REPORT: &str = "{cron}/report";
-const QUEUE_FENCE: &str = "{cron}/fence/queue";
-const REPORT_FENCE: &str = "{cron}/fence/report";
 
 /// Time for which a leadership or a lock lasts after its last renewal.
 const TTL: Duration = Duration::from_secs(5);
@@ -31,20 +30,24 @@ async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (role, name) = (arguments.next(), arguments.next());
     let client = holdfast_examples::connect().await?;
-    match (role.as_deref(), name) {
-        (Some("schedule"), Some(name)) => schedule(&client, &name).await,
-        (Some("work"), Some(name)) => work(&client, &name).await,
+    let (name, result) = match (role.as_deref(), name.as_deref()) {
+        (Some("schedule"), Some(name)) => (name, schedule(&client, name).await),
+        (Some("work"), Some(name)) => (name, work(&client, name).await),
         _ => bail!("usage: scheduler schedule NAME | scheduler work NAME"),
+    };
+    match result {
+        Err(Error::LockNotHeld(_)) => println!("{name}: replaced, the write was rejected"),
+        result => result?,
     }
+    Ok(())
 }
 
-/// Waits to be elected, then adds jobs to the queue until the leadership is lost.
-async fn schedule(client: &Client, name: &str) -> Result<()> {
+/// Waits to be elected, then adds jobs to the queue until a write is rejected.
+async fn schedule(client: &Client, name: &str) -> Result<(), Error> {
     println!("{name}: standing by");
     let election = client.election("scheduler").ttl(TTL).patience(STANDBY_MAX);
     let leadership = election.campaign(name.to_owned()).await?;
-    let token = leadership.fencing_token();
-    println!("{name}: elected with token {token}");
+    println!("{name}: elected with token {}", leadership.fencing_token());
 
     let current = client.get(INTERVAL).send().await?;
     let next = Revision(current.origin.point.revision.0 + 1);
@@ -55,7 +58,6 @@ async fn schedule(client: &Client, name: &str) -> Result<()> {
     let mut number = 0;
     loop {
         tokio::select! {
-            () = leadership.lost() => bail!("{name} is no longer the leader"),
             batch = changes.next() => {
                 for event in batch?.events {
                     interval = parse_interval(&event.entry);
@@ -64,7 +66,7 @@ async fn schedule(client: &Client, name: &str) -> Result<()> {
             }
             () = sleep(interval) => {
                 number += 1;
-                enqueue(client, name, token, number).await?;
+                enqueue(client, name, leadership.guard(), number).await?;
             }
         }
     }
@@ -79,34 +81,28 @@ fn parse_interval(entry: &Entry) -> Duration {
 }
 
 /// Adds a job to the queue, whose keys sort in the order in which they were added.
-async fn enqueue(client: &Client, name: &str, token: u64, number: u64) -> Result<()> {
+async fn enqueue(client: &Client, name: &str, guard: Guard, number: u64) -> Result<(), Error> {
+    let key = format!("{QUEUE}{:020}-{number:020}", guard.fencing_token());
     let job = format!("{name}-{number}");
-    let put = Operation::put(format!("{QUEUE}{token:020}-{number:020}"), job.clone());
-    match write_fenced(client, QUEUE_FENCE, token, vec![put]).await {
-        Ok(true) => println!("{name}: queued job {job}"),
-        Ok(false) => bail!("{name} is no longer the leader"),
+    match client.put(key, job.clone()).guard(guard).await {
+        Ok(_) => println!("{name}: queued job {job}"),
         Err(error) if is_temporary(&error) => println!("{name}: job {job} may be skipped: {error}"),
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     }
     Ok(())
 }
 
-/// Waits for the lock, then runs jobs until a write is fenced off.
-async fn work(client: &Client, name: &str) -> Result<()> {
+/// Waits for the lock, then runs jobs until a write is rejected.
+async fn work(client: &Client, name: &str) -> Result<(), Error> {
     println!("{name}: standing by");
-    let guard = acquire(client, name).await?;
-    let token = guard.fencing_token();
-    println!("{name}: locked with token {token}");
+    let lock = acquire(client, name).await?;
+    println!("{name}: locked with token {}", lock.fencing_token());
     loop {
-        match run_job(client, name, token).await {
-            Ok(true) => {}
-            Ok(false) => break,
+        match run_job(client, name, lock.guard()).await {
             Err(error) if is_temporary(&error) => println!("{name}: retrying: {error}"),
-            Err(error) => return Err(error.into()),
+            result => result?,
         }
     }
-    println!("{name}: fenced off, token {token} is out of date");
-    Ok(())
 }
 
 /// Acquires the lock. One attempt waits until the client's deadline, so this keeps trying.
@@ -119,18 +115,15 @@ async fn acquire(client: &Client, name: &str) -> Result<LockGuard, Error> {
     }
 }
 
-/// Runs the oldest job. Returns whether its result was accepted.
-async fn run_job(client: &Client, name: &str, token: u64) -> Result<bool, Error> {
+/// Runs the oldest job, and stores its result.
+async fn run_job(client: &Client, name: &str, guard: Guard) -> Result<(), Error> {
     let entry = oldest_job(client).await?;
     let job = String::from_utf8_lossy(&entry.value).into_owned();
     sleep(JOB_TIME).await;
     let report = Operation::put(REPORT, format!("job {job} by {name}"));
-    let writes = vec![report, Operation::delete(entry.key)];
-    let accepted = write_fenced(client, REPORT_FENCE, token, writes).await?;
-    if accepted {
-        println!("{name}: finished job {job}");
-    }
-    Ok(accepted)
+    client.txn().guard(guard).then(report).then(Operation::delete(entry.key)).await?;
+    println!("{name}: finished job {job}");
+    Ok(())
 }
 
 /// Returns the first entry of the queue, and waits for one if the queue is empty.
@@ -143,23 +136,6 @@ async fn oldest_job(client: &Client) -> Result<Entry, Error> {
         }
         additions.next().await?;
     }
-}
-
-/// Applies `writes` unless `fence` holds a higher token. Returns whether they were applied.
-async fn write_fenced(
-    client: &Client,
-    fence: &'static str,
-    token: u64,
-    writes: Vec<Operation>,
-) -> Result<bool, Error> {
-    // Values are compared as bytes, so the token is padded to a fixed width.
-    let token = format!("{token:020}");
-    let is_outdated = Compare::value(fence, Relation::Greater, token.clone());
-    let mut txn = client.txn().when(is_outdated).or_else(Operation::put(fence, token));
-    for write in writes {
-        txn = txn.or_else(write);
-    }
-    Ok(!txn.await?.succeeded)
 }
 
 /// Whether the program can continue after `error`. Repeating a job is harmless here, so this

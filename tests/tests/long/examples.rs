@@ -1,13 +1,20 @@
 //! Runs every example against a cluster, together with its released versions in
 //! `tests/released/examples`: existing programs of users must continue to work.
+#![allow(clippy::print_stderr)]
 
-use anyhow::Result;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use holdfast_client::Splits;
 use holdfast_tests::torture::{Example, RELEASED_EXAMPLES, examples_run_through_splits};
 use holdfast_tests::{
-    Cluster, Options, directory, ensure_eventually, example, in_some_round, scenario,
+    Cluster, Options, Running, directory, ensure_eventually, example, in_some_round, scenario,
+    until,
 };
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::checkout::root;
 
 /// The example that fails if it is stalled for 0.8 s, because its sessions have a TTL of 2 s.
 const TIMED: &str = "session_store";
@@ -99,4 +106,111 @@ fn the_session_store_forgets_in_time() {
 #[test]
 fn the_worker_pool_never_uses_more_machines_than_there_are() {
     runs("worker_pool");
+}
+
+/// A name for a process of the scheduler, and its command line.
+type Program = (&'static str, Vec<String>);
+
+/// Runs a script in the checkout. Returns the lines of its output, or `None` if it is skipped.
+fn prepared(script: &str) -> Option<Vec<String>> {
+    let output = Command::new("bash").args(["-c", script]).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).unwrap();
+    (!text.contains("SKIPPED")).then(|| text.lines().map(str::to_owned).collect())
+}
+
+/// Returns the scheduler in each language, and a spare that replaces the last of them.
+fn schedulers() -> Option<[Program; 4]> {
+    let rust = vec![example("scheduler").display().to_string()];
+    let mut python = prepared("clients/python/check driver")?;
+    *python.last_mut()? = root().join("examples/scheduler.py").display().to_string();
+    let go = prepared(
+        r#"source tests/lib.sh; need_go; program=$target/clients/go/scheduler
+        go -C clients/go build -o "$program" ../../examples/scheduler.go; echo "$program""#,
+    )?;
+    Some([("rust", rust.clone()), ("python", python), ("go", go), ("spare", rust)])
+}
+
+fn signal(process: &Running, signal: Signal) -> Result<()> {
+    let pid = Pid::from_raw(process.pid().try_into()?).context("a process ID is positive")?;
+    Ok(kill_process(pid, signal)?)
+}
+
+/// Runs all `programs` in one `role`. Pauses the one that prints `progress` until another has
+/// replaced it, and requires that its next write is rejected. Returns the names in the order of
+/// their turns, and the spare, which is still running.
+async fn take_turns(
+    cluster: &Cluster,
+    programs: &[Program; 4],
+    role: &str,
+    progress: &str,
+) -> Result<(Vec<&'static str>, Running)> {
+    let start = |(name, words): &Program| {
+        let mut command = cluster.cli().parent(&words[0]);
+        command.args(&words[1..]).args([role, name]);
+        anyhow::Ok((*name, Running::start(command, b"")?))
+    };
+    let mut waiting = programs[..3].iter().map(start).collect::<Result<Vec<_>>>()?;
+    let mut names = Vec::new();
+    let mut paused: Option<Running> = None;
+    loop {
+        let index = until(async || {
+            let active = waiting.iter().position(|(_, process)| process.has_printed(progress));
+            active.with_context(|| format!("no {progress:?} after the turns of {names:?}"))
+        });
+        let index = index.await?;
+        let (name, active) = waiting.remove(index);
+        if let Some(mut previous) = paused {
+            signal(&previous, Signal::CONT)?;
+            ensure_eventually!(!previous.is_running(), "{role}: the last of {names:?} continues");
+            let output = previous.finish()?.expect_code(0)?.text();
+            ensure!(output.ends_with("replaced, the write was rejected\n"), "{output}");
+        }
+        names.push(name);
+        match names.len() {
+            4 => return Ok((names, active)),
+            3 => waiting.push(start(&programs[3])?),
+            _ => {}
+        }
+        signal(&active, Signal::STOP)?;
+        paused = Some(active);
+    }
+}
+
+#[test]
+fn schedulers_and_workers_in_three_languages_replace_each_other() {
+    let Some(programs) = schedulers() else {
+        eprintln!("SKIPPED: the SDK for Python or Go cannot be built on this machine");
+        return;
+    };
+    scenario(Options::nodes(3).slow_elections(), async |cluster| {
+        let client = cluster.client().await?;
+        client.put("{cron}/interval", "1").await?;
+        let mut changes = client.watch_prefix("{cron}/").no_deletes().start().await?;
+        let ((leaders, _leader), (workers, _worker)) = tokio::try_join!(
+            take_turns(cluster, &programs, "schedule", "queued job"),
+            take_turns(cluster, &programs, "work", "finished job"),
+        )?;
+        client.put("{cron}/end", "").await?;
+
+        // A stale write would make a name appear again after that of its successor.
+        let (mut queued_by, mut reported_by) = (Vec::new(), Vec::new());
+        'history: loop {
+            for event in changes.next().await?.events {
+                let value = String::from_utf8(event.entry.value.to_vec())?;
+                match &event.entry.key[..] {
+                    b"{cron}/end" => break 'history,
+                    b"{cron}/report" => {
+                        reported_by.extend(value.split(' ').nth(3).map(str::to_owned))
+                    }
+                    _ => queued_by.extend(value.split('-').next().map(str::to_owned)),
+                }
+            }
+        }
+        queued_by.dedup();
+        reported_by.dedup();
+        ensure!(queued_by == leaders, "queued by {queued_by:?}, but led by {leaders:?}");
+        ensure!(reported_by == workers, "reported by {reported_by:?}, but locked by {workers:?}");
+        Ok(())
+    });
 }
