@@ -108,7 +108,7 @@ pub(crate) struct Attempts {
     pub(crate) prefer: Prefer,
     pub(crate) limit: Limit,
     kind: Kind,
-    waits: bool,
+    pub(crate) waits: bool,
     /// Time limit of the first attempt, if another may follow.
     first: Duration,
     pub(crate) count: u32,

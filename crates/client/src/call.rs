@@ -332,6 +332,9 @@ impl Inner {
                     Next::End(ended) => return Err(ended),
                     Next::Again(pause) => pause,
                 };
+                if attempts.waits {
+                    self.cache.check_not_replaced()?;
+                }
                 if !self.rest(attempts, pause).await {
                     return Err(attempts.end_of_time().into());
                 }

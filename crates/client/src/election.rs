@@ -206,7 +206,10 @@ impl Leaders {
                 Ok(()) => {}
                 // Skips leaders that history no longer contains, and reads the current state.
                 Err(Error::Compacted { .. } | Error::FutureRevision { .. }) => self.watch = None,
-                Err(error) if error.is_retryable() => self.watch = None,
+                Err(error) if error.is_retryable() => {
+                    self.watch = None;
+                    self.election.client.inner.cache.check_not_replaced()?;
+                }
                 Err(error) => return Err(self.election.keys()?.explain(error)),
             }
         }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_model::limits::TTL_MAX;
 use holdfast_model::{millis, position};
 use holdfast_runtime::sleep;
 use holdfast_wire::v1;
@@ -25,6 +26,8 @@ use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed};
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
 const BEAT_MIN: Duration = Duration::from_millis(100);
+/// Time after which a request that a release has overtaken is assumed to have arrived.
+const OVERTAKEN_PAUSE: Duration = Duration::from_millis(500);
 /// Time limit of a release in the background.
 const RELEASE_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -43,7 +46,7 @@ impl Client {
         let read = self.read_options();
         let name = name.into();
         let value = Bytes::new();
-        Lock { client: self.clone(), name, ttl: TTL_DEFAULT, value, read }
+        Lock { client: self.clone(), name, ttl: TTL_DEFAULT, patience: None, value, read }
     }
 }
 
@@ -54,6 +57,7 @@ pub struct Lock {
     client: Client,
     name: Bytes,
     ttl: Duration,
+    patience: Option<Duration>,
     value: Bytes,
     read: v1::ReadOptions,
 }
@@ -102,7 +106,14 @@ impl Lock {
         self
     }
 
-    /// Acquires the lock, waiting for it until the deadline.
+    /// Sets how long [`Lock::acquire`] waits, which may exceed 60 s. The default is the deadline.
+    /// The wait fails earlier if the cluster is unavailable for minutes.
+    pub fn patience(mut self, patience: Duration) -> Self {
+        self.patience = Some(patience);
+        self
+    }
+
+    /// Acquires the lock, waiting for it until the deadline or for its [`Lock::patience`].
     ///
     /// The lock is renewed in the background until the guard is released or dropped. A client that
     /// stops waiting leaves the queue.
@@ -113,6 +124,7 @@ impl Lock {
     ///   background, or expires after its TTL.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let limit = self.limit()?;
+        let limit = self.patience.map_or(limit, |patience| Limit::after(patience.min(TTL_MAX)));
         let mut claim = Claim::new(&self);
         loop {
             if let Ok(grant) = claim.ask(&self, true, limit).await? {
@@ -228,7 +240,8 @@ impl Party {
         Ok(asked + Duration::from_millis(answer.ttl_ms))
     }
 
-    async fn release(&self, token: u64, limit: Limit) -> Result<(), Error> {
+    /// Returns whether the party had a grant or a place in the queue.
+    async fn release(&self, token: u64, limit: Limit) -> Result<bool, Error> {
         let request = v1::LockReleaseRequest {
             keyspace: self.client.wire_keyspace(),
             name: self.name.clone(),
@@ -237,7 +250,14 @@ impl Party {
         };
         let plan = self.plan(limit, false);
         let answer = self.client.inner.call(&method::LOCK_RELEASE, &request, plan).await;
-        answer.map(|_| ()).map_err(|ended| ended.error)
+        answer.map(|answer| answer.released).map_err(|ended| ended.error)
+    }
+
+    /// Gives up whatever the party has, if that is possible soon. Returns whether it had something.
+    async fn withdraw(&self) -> bool {
+        let released = self.release(0, Limit::after(RELEASE_PATIENCE)).await;
+        released.inspect_err(|error| tracing::debug!(%error, "a lock was left to its TTL"))
+            == Ok(true)
     }
 
     /// Renews the lock until it is lost or must be assumed lost, and returns the reason.
@@ -269,6 +289,8 @@ impl Party {
 struct Claim {
     party: Party,
     is_open: bool,
+    /// Whether its last request for the lock has no response, and so may still arrive.
+    is_asking: bool,
 }
 
 impl Claim {
@@ -280,7 +302,7 @@ impl Claim {
             owner: Bytes::copy_from_slice(&owner),
             ttl: lock.ttl,
         };
-        Self { party, is_open: false }
+        Self { party, is_open: false, is_asking: false }
     }
 
     async fn ask(
@@ -299,9 +321,10 @@ impl Claim {
             value: lock.value.clone(),
         };
         let asked = party.now();
-        self.is_open = true;
+        (self.is_open, self.is_asking) = (true, true);
         let plan = party.plan(limit, wait);
         let answer = party.client.inner.call(&method::LOCK_ACQUIRE, &request, plan).await;
+        self.is_asking = answer.is_err();
         match answer {
             Ok(answer) if answer.acquired => Ok(Ok(Grant { token: answer.fencing_token, asked })),
             Ok(answer) => Ok(Err(answer.state.map(LockState::from).unwrap_or_default())),
@@ -335,11 +358,14 @@ impl Drop for Claim {
         if !self.is_open {
             return;
         }
-        let party = self.party.clone();
+        let (party, is_asking) = (self.party.clone(), self.is_asking);
         self.party.client.inner.clean_up(async move {
-            let limit = Limit::after(RELEASE_PATIENCE);
-            if let Err(error) = party.release(0, limit).await {
-                tracing::debug!(%error, "a lock was left to its TTL");
+            if !party.withdraw().await && is_asking {
+                // Usually the request was just canceled, so `Client::close` does not wait for this.
+                party.client.inner.clone().spawn(async move {
+                    sleep(OVERTAKEN_PAUSE).await;
+                    party.withdraw().await;
+                });
             }
         });
     }

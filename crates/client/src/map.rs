@@ -354,6 +354,24 @@ impl MapCache {
         self.pool.rotation(&self.routes.load().nodes)
     }
 
+    /// Checks that the cluster may still exist, for waits that would otherwise never end.
+    ///
+    /// # Errors
+    /// [`Error::FailedPrecondition`] if all endpoints lead to another cluster, and no node is left
+    /// at its advertised address.
+    pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
+        let routes = self.routes();
+        let is_gone = |at: &Peer| at.connection.is_foreign() || at.connection.is_unreachable();
+        if self.pool.seeds.iter().all(|seed| seed.is_foreign()) && routes.nodes.iter().all(is_gone)
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "all endpoints lead to another cluster than {}; a new client can use that one",
+                routes.map.cluster
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the connections that are worth asking for the map, the most promising first. Probes
     /// those that are left out or passed over, so that they get their turn once they respond.
     fn sources(&self) -> Vec<Arc<Connection>> {

@@ -435,7 +435,15 @@ impl Connection {
         let verifies = path != CLUSTER_MAP.path || self.token.is_set();
         let sender = self.sender(&self.calls, verifies).await?;
         let token = self.token.header().map_err(Failure::NotSent)?;
-        let answer = self.send(sender, self.request(path, request(), token, patience)).await;
+        let request = self.request(path, request(), token.clone(), patience);
+        let answer = self.send(sender, request).await;
+        // The token was replaced meanwhile, as during a long wait for a lock: retry with that.
+        if let Err(Failure::Status(status)) = &answer
+            && status.code() == Code::Unauthenticated
+            && self.token.header().map_err(Failure::NotSent)? != token
+        {
+            return Err(Failure::NotSent(status.message().to_owned()));
+        }
         // A proxy may send each request of one connection to another node.
         if let Err(Failure::Status(status)) = &answer
             && let Some(found) = cluster_id::of_refusal(status)

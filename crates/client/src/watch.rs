@@ -321,6 +321,7 @@ impl Watch {
     ///   in the same way.
     /// * [`Error::TooLarge`] if a server of an older version sent a revision that exceeds the
     ///   maximum message size.
+    /// * [`Error::FailedPrecondition`] if another cluster has taken over all addresses.
     /// * Other errors if the request is rejected.
     pub async fn next(&mut self) -> Result<WatchBatch, Error> {
         loop {
@@ -338,6 +339,8 @@ impl Watch {
                         Some(_) => tracing::info!(%reason, "resuming a watch"),
                         None => tracing::debug!(%reason, "an attempt to resume a watch failed"),
                     }
+                    let exists = self.client.inner.cache.check_not_replaced();
+                    exists.inspect_err(|_| self.is_done = true)?;
                 }
                 Err(end) => {
                     self.is_done = true;

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use futures_util::stream::{self, AbortHandle, BoxStream};
 use futures_util::{Stream, StreamExt};
 use holdfast_client::{
-    Client, Error, Guard, KeepAlive, Leadership, Lease, LockGuard, Permit, WatchBatch,
+    Client, Error, Guard, Holder, KeepAlive, Leadership, Lease, LockGuard, LockState, Permit,
+    WatchBatch,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -119,17 +120,16 @@ pub async fn inspect(client: &Client, request: &Value) -> Outcome {
     match request["op"].as_str().unwrap_or_default() {
         "inspect" => {
             let state = client.lock(name).inspect().await?;
-            let (token, value) = (state.fencing_token, text(&state.value));
-            Ok(
-                json!({"held": state.held, "token": token, "value": value, "waiters": state.waiters}),
-            )
+            let LockState { held, fencing_token, value, waiters, .. } = state;
+            let value = text(&value);
+            Ok(json!({"held": held, "token": fencing_token, "value": value, "waiters": waiters}))
         }
         "leader" => Ok(leader(client.election(name).leader().await?)),
         _ => {
             let state = client.semaphore(name, permits(request)).inspect().await?;
-            let holders = state.holders.iter().map(
-                |one| json!({"slot": one.slot, "token": one.fencing_token, "value": text(&one.value)}),
-            );
+            let holders = state.holders.iter().map(|Holder { slot, fencing_token, value }| {
+                json!({"slot": slot, "token": fencing_token, "value": text(value)})
+            });
             Ok(json!({"holders": holders.collect::<Value>(), "waiters": state.waiters}))
         }
     }

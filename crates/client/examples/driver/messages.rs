@@ -91,9 +91,8 @@ pub fn outcome_of(outcome: Outcome) -> Value {
         Ok(value) => return json!({"ok": value}),
         Err(error) => error,
     };
-    json!({"error": {
-        "code": code_of(&error), "message": error.to_string(), "outcome_unknown": error.is_unknown(),
-    }})
+    let (code, message, unknown) = (code_of(&error), error.to_string(), error.is_unknown());
+    json!({"error": {"code": code, "message": message, "outcome_unknown": unknown}})
 }
 
 /// Returns the name of the variant in capitals, such as `LOCK_NOT_HELD`.

@@ -9,7 +9,7 @@ use holdfast_wire::v1::{self, ErrorCode};
 use parking_lot::Mutex;
 
 use crate::mock::{Call, Cluster, Reply, refusal, unknown};
-use crate::simulated::until;
+use crate::simulated::{drive, until};
 
 fn released(cluster: &Cluster) -> Vec<Bytes> {
     let released = cluster.asked(|call| match call {
@@ -89,6 +89,41 @@ async fn a_waiter_that_goes_away_leaves_the_queue() {
     assert!(waiting.is_err());
     let owner = until(|| released(&cluster).pop()).await;
     assert_eq!(owner, owners(&cluster)[0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_patient_waiter_stays_in_the_queue_beyond_every_deadline() {
+    let cluster = Cluster::start(|_, _, _| Reply::Silence).await;
+    let waiting = cluster.client().await.lock("l").patience(Duration::MAX).acquire();
+    assert!(holdfast_runtime::timeout(Duration::from_secs(120), waiting).await.is_err());
+    assert_eq!(owners(&cluster).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_that_may_have_overtaken_its_request_is_repeated() {
+    let cluster = Cluster::start(|_, call, _| match call {
+        Call::Acquire(_) => Reply::Silence,
+        Call::Release(_) => Reply::Release(<_>::default()),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    drive(&mut Box::pin(client.lock("l").acquire()), || !owners(&cluster).is_empty()).await;
+    holdfast_runtime::sleep(Duration::from_secs(60)).await;
+    assert_eq!(released(&cluster), [owners(&cluster), owners(&cluster)].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_whose_request_was_dropped_is_revoked() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    let client = cluster.client().await;
+    let count = |is: fn(&Call) -> bool| cluster.asked(|call| is(call).then_some(())).len();
+    let mut request = client.grant_lease("k", Duration::from_secs(600)).into_future();
+    drive(&mut request, || count(|call| matches!(call, Call::Open(_))) > 0).await;
+    drop(request);
+    client.close().await;
+    assert_eq!(count(|call| matches!(call, Call::Grant(_))), 1);
+    assert_eq!(count(|call| matches!(call, Call::Revoke(_))), 1);
 }
 
 #[tokio::test(start_paused = true)]

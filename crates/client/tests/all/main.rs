@@ -1,11 +1,13 @@
 //! Tests of the SDK against mock nodes whose answers each test defines.
 #![allow(clippy::unwrap_used)]
 
+mod balancers;
 mod batches;
 mod clusters;
 mod coordination;
 mod detours;
 mod encryption;
+mod guards;
 mod keyspaces;
 mod mock;
 mod retries;
@@ -14,4 +16,6 @@ mod simulated;
 mod sleepers;
 mod splits;
 mod streams;
+mod tokens;
 mod transactions;
+mod updates;

@@ -58,6 +58,7 @@ pub enum Reply {
     Txn(v1::TxnResponse),
     BatchWrite(v1::BatchWriteResponse),
     Acquire(v1::LockAcquireResponse),
+    Release(v1::LockReleaseResponse),
     LeaseAlive(v1::LeaseKeepAliveResponse),
     Pages(Vec<Result<v1::ScanResponse, Status>>),
     /// As `Pages`, after a delay.
@@ -336,7 +337,7 @@ fn serve_sessions_and_locks(node: &mut Node<Member>) {
     });
     scripted!(node, "Lock/Release", Release, |_| {
         v1::LockReleaseResponse { header: None, released: true }
-    });
+    }, Reply::Release(released) => One(released));
     scripted!(node, "Lease/Grant", Grant, |grant| {
         let lease_id = LeaseId::new(position(&grant.key), 1).0;
         v1::LeaseGrantResponse { lease_id, ttl_ms: grant.ttl_ms, ..<_>::default() }

@@ -155,6 +155,43 @@ async fn a_watch_goes_on_from_its_token_without_gap_or_repetition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_grouped_watch_returns_one_revision_at_a_time_with_a_token_that_skips_none() {
+    let cluster = Cluster::start(|_, _, _| {
+        let mut joined = put("a", 41, "after-43").unwrap();
+        for (key, revision) in [("b", 41), ("c", 42), ("d", 43), ("e", 43)] {
+            joined.events.extend(put(key, revision, "").unwrap().events);
+        }
+        Reply::Watched(vec![created("start"), Ok(joined)])
+    })
+    .await;
+    let mut watch = cluster.client().await.watch_prefix("").grouped().start().await.unwrap();
+    for (revision, keys, token) in [(41, "ab", "start"), (42, "c", "start"), (43, "de", "after-43")]
+    {
+        let batch = watch.next().await.unwrap();
+        let found: Vec<u8> = batch.events.into_iter().flat_map(|event| event.entry.key).collect();
+        assert_eq!((batch.revision, &found[..]), (Revision(revision), keys.as_bytes()));
+        assert_eq!([&batch.resume_token, watch.resume_token()], [token; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_whose_token_expires_is_resumed_until_a_node_refuses_that() {
+    let cluster = Cluster::start(|_, _, before| {
+        let expired = || Err(holdfast_mock::status(ErrorCode::Unauthenticated, "expired"));
+        match before {
+            0 => Reply::Watched(vec![created("start"), expired()]),
+            1 => Reply::Watched(vec![created("start"), put("a", 41, "after-41"), expired()]),
+            _ => refusal(ErrorCode::Unauthenticated, 0),
+        }
+    })
+    .await;
+    let mut watch = cluster.client().await.watch("a").start().await.unwrap();
+    assert_eq!(watch.next().await.unwrap().resume_token, "after-41");
+    assert!(matches!(watch.next().await, Err(Error::Unauthenticated(_))));
+    assert_eq!(watches(&cluster).len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_watch_that_breaks_before_its_first_event_misses_nothing() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Watch(_), 0) => Reply::Watched(vec![created(""), broken()]),
