@@ -6,7 +6,9 @@ use std::io::Read as _;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holdfast_client::{Client, Entry, PutAnswer, ReadLevel, Staleness};
+use holdfast_client::{
+    Client, Delete, Entry, Guard, Increment, Put, PutAnswer, ReadLevel, Staleness,
+};
 use holdfast_model::limits::VALUE_BYTES_MAX;
 use holdfast_model::{RangeId, Revision, millis, position};
 use serde_json::{Value, json};
@@ -115,13 +117,13 @@ fn describe_current(current: Option<&Entry>) -> String {
     }
 }
 
-/// Runs a command on single keys.
+/// Runs a command on single keys. Its write requires `guard`, if there is one.
 ///
 /// # Errors
 /// Those of the SDK.
-pub async fn run(cli: &Cli, client: &Client) -> Result<Exit> {
+pub async fn run(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Exit> {
     match &cli.command {
-        Command::Put { key, value, ttl, if_absent, if_revision, if_value } => {
+        Command::Put { key, value, ttl, keep_expiry, if_absent, if_revision, if_value, .. } => {
             let mut put = client.put(key.clone(), value_of(value)?);
             if let Some(ttl) = ttl {
                 put = put.ttl(*ttl);
@@ -133,31 +135,34 @@ pub async fn run(cli: &Cli, client: &Client) -> Result<Exit> {
             } else if let Some(value) = if_value {
                 put = put.if_value(value.clone());
             }
-            written(cli, &put.send().await?)
+            write(cli, put, *keep_expiry, guard).await
         }
-        Command::Cas { key, expected, new } => {
+        Command::Cas { key, expected, new, keep_expiry, .. } => {
             let cas = client.cas(key.clone(), expected.clone(), value_of(new)?);
-            written(cli, &cas.send().await?)
+            write(cli, cas, *keep_expiry, guard).await
         }
         Command::Get { key, escaped, read, revision } => {
             get(cli, client, (key, *escaped), read, *revision).await
         }
-        Command::Del { key, prefix, all, atomic, escaped, if_revision } => {
+        Command::Del { key, prefix, all, atomic, escaped, if_revision, .. } => {
             let prefix = prefix.as_ref().map(|text| output::given(text, *escaped)).transpose()?;
             match prefix_of(prefix, *all)? {
                 Some(_) if cli.keyspace.is_empty() => Err(refused(
                     "the keyspace name is empty, perhaps because a shell variable is unset; \
                      specify the keyspace, even if it is `default`",
                 )),
-                Some(prefix) => deleted(cli, delete_prefix(cli, client, prefix, *atomic).await?),
+                Some(prefix) => {
+                    deleted(cli, delete_prefix(cli, client, prefix, *atomic, guard).await?)
+                }
                 None => {
                     let key = key.as_deref().unwrap_or_default();
-                    delete(cli, client, (key, *escaped), *if_revision).await
+                    delete(cli, client, (key, *escaped), *if_revision, guard).await
                 }
             }
         }
-        Command::Incr { key, by } => {
-            let answer = client.increment(key.clone(), *by).send().await?;
+        Command::Incr { key, by, .. } => {
+            let increment = client.increment(key.clone(), *by);
+            let answer = guard.into_iter().fold(increment, Increment::guard).await?;
             match cli.output {
                 Output::Json => output::line(
                     &json!({"value": answer.value, "revision": answer.revision.0}).to_string(),
@@ -195,6 +200,11 @@ pub fn input(what: &str, bytes_max: usize) -> Result<Vec<u8>> {
         }
         false => Ok(bytes),
     }
+}
+
+async fn write(cli: &Cli, put: Put, keep_expiry: bool, guard: Option<&Guard>) -> Result<Exit> {
+    let put = if keep_expiry { put.keep_expiry() } else { put };
+    written(cli, &guard.into_iter().fold(put, Put::guard).await?)
 }
 
 fn written(cli: &Cli, answer: &PutAnswer) -> Result<Exit> {
@@ -295,12 +305,13 @@ async fn delete(
     client: &Client,
     (key, escaped): (&str, bool),
     if_revision: Option<u64>,
+    guard: Option<&Guard>,
 ) -> Result<Exit> {
     let mut delete = client.delete(output::given(key, escaped)?);
     if let Some(revision) = if_revision {
         delete = delete.if_revision(Revision(revision));
     }
-    let answer = delete.send().await?;
+    let answer = guard.into_iter().fold(delete, Delete::guard).await?;
     if !answer.applied {
         let current = answer.current.as_ref();
         let document = json!({"applied": false, "deleted": 0, "current": current.map(entry_json)});

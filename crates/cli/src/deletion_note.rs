@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_backup::undelete::current_points;
-use holdfast_client::{Client, ReadPoint};
+use holdfast_client::{Client, DeletePrefix, Guard, ReadPoint};
 use holdfast_model::{ClusterId, ClusterMap, KeyspaceId, millis};
 use holdfast_terminal::files::state_directory;
 use serde::{Deserialize, Serialize};
@@ -139,8 +139,15 @@ pub fn wall() -> Duration {
 ///
 /// # Errors
 /// Those of the deletion. A note that cannot be written does not prevent it.
-pub async fn delete_prefix(cli: &Cli, client: &Client, prefix: Bytes, atomic: bool) -> Result<u64> {
-    let mut delete = client.delete_prefix(prefix.clone());
+pub async fn delete_prefix(
+    cli: &Cli,
+    client: &Client,
+    prefix: Bytes,
+    atomic: bool,
+    guard: Option<&Guard>,
+) -> Result<u64> {
+    let mut delete =
+        guard.into_iter().fold(client.delete_prefix(prefix.clone()), DeletePrefix::guard);
     if atomic {
         delete = delete.atomic();
     }

@@ -18,6 +18,7 @@ mod confirm;
 mod data;
 mod deletion_note;
 mod etcd;
+mod guarded;
 mod hot;
 mod keyspace;
 mod local;
@@ -48,7 +49,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use holdfast_admin::{self as admin, cert, network};
 use holdfast_bench::Target;
 use holdfast_bench::args::BenchArgs;
-use holdfast_client::{Client, Error};
+use holdfast_client::{Client, Error, Guard};
 use holdfast_terminal::{exit, man, output};
 
 use crate::args::{Cli, Command, Output};
@@ -151,11 +152,11 @@ fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     if matches!(&cli.command, Command::Inspect(arguments) if arguments.json) {
         cli.output = Output::Json;
     }
-    if let Command::Decr { key, by } = &cli.command {
+    if let Command::Decr { key, by, guard } = &cli.command {
         let by = by
             .checked_neg()
             .ok_or_else(|| refused(format!("cannot subtract {by}: the amount is out of range")))?;
-        cli.command = Command::Incr { key: key.clone(), by };
+        cli.command = Command::Incr { key: key.clone(), by, guard: *guard };
     }
     Ok(())
 }
@@ -243,8 +244,10 @@ async fn run(cli: &Cli) -> Result<Exit> {
             Ok(Exit::Done)
         }
         _ => {
+            let guard = guarded::required(cli)?;
             let client = session::client(cli)?;
-            let exit = with_client(cli, &client).await;
+            let exit = with_client(cli, &client, guard.as_ref()).await;
+            let exit = exit.map_err(|error| guarded::explain(&client, guard.as_ref(), error));
             // Release what the command dropped, for example a place in a queue.
             client.close().await;
             exit
@@ -261,14 +264,14 @@ async fn bench(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
     holdfast_bench::run(&target, cli.output, arguments, interrupt).await
 }
 
-async fn with_client(cli: &Cli, client: &Client) -> Result<Exit> {
+async fn with_client(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Exit> {
     match &cli.command {
         Command::Mget { keys, atomic, escaped, read } => {
             several::get(cli, client, keys, *atomic, *escaped, read).await
         }
         Command::Mset { pairs } => several::set(cli, client, pairs).await,
         Command::Undelete(arguments) => undelete::run(cli, client, arguments).await,
-        Command::Txn => several::transact(cli, client).await,
+        Command::Txn { .. } => several::transact(cli, client, guard).await,
         Command::Scan(arguments) => streams::scan(cli, client, arguments).await,
         Command::Watch { prefix, from, after, limit } => {
             streams::watch(cli, client, prefix, *from, after.as_deref(), *limit).await
@@ -287,6 +290,6 @@ async fn with_client(cli: &Cli, client: &Client) -> Result<Exit> {
         Command::Elect { name, value, ttl } => {
             lock::elect(client, name, value, *ttl, cli.patience, cli.output).await
         }
-        _ => data::run(cli, client).await,
+        _ => data::run(cli, client, guard).await,
     }
 }

@@ -103,6 +103,7 @@ fn step(words: &[&str]) -> Result<Operation, String> {
     let own = str::to_owned;
     Ok(match *words {
         ["put", key, value] => Operation::put(own(key), own(value)),
+        ["put", key, value, "keep-expiry"] => Operation::put(own(key), own(value)).keep_expiry(),
         ["del", key] => Operation::delete(own(key)),
         ["get", key] => Operation::get(own(key)),
         ["incr", key] => Operation::increment(own(key), 1),
@@ -124,10 +125,12 @@ fn step(words: &[&str]) -> Result<Operation, String> {
         ["del-prefix", prefix] => Operation::delete_prefix(own(prefix)),
         ["del-range", start, end] => Operation::delete_range(own(start), own(end)),
         _ => {
-            return Err("invalid operation; expected put KEY VALUE, del KEY, get KEY, \
+            return Err(
+                "invalid operation; expected put KEY VALUE [keep-expiry], del KEY, get KEY, \
                  incr KEY [BY], get-prefix PREFIX [LIMIT], get-range START END [LIMIT], \
                  del-prefix PREFIX or del-range START END"
-                .into());
+                    .into(),
+            );
         }
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
-use holdfast_client::{BatchAnswer, Client, Compare, Error, Relation, TxnDetails};
+use holdfast_client::{BatchAnswer, Client, Compare, Error, Guard, Relation, Txn, TxnDetails};
 use holdfast_model::Revision;
 use serde_json::{Map, Value, json};
 
@@ -200,11 +200,11 @@ fn compare(key: String, test: Test) -> Compare {
 ///
 /// # Errors
 /// A script that cannot be parsed, and errors of the SDK.
-pub async fn transact(cli: &Cli, client: &Client) -> Result<Exit> {
+pub async fn transact(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Exit> {
     let text = String::from_utf8(input("script", SCRIPT_BYTES_MAX)?);
     let text = text.map_err(|error| refused(format!("the script is not UTF-8: {error}")))?;
     let script = script::parse(&text).map_err(refused)?;
-    let mut txn = client.txn();
+    let mut txn = guard.into_iter().fold(client.txn(), Txn::guard);
     for (key, test) in script.compares {
         txn = txn.when(compare(key, test));
     }

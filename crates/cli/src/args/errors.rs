@@ -20,7 +20,7 @@ fn lenient(command: clap::Command) -> clap::Command {
 }
 
 /// Returns an error of the grammar that says what is accepted, if `error` of `line` is about a
-/// value and does not.
+/// value or a guard and does not.
 pub fn explained(
     error: &clap::Error,
     line: impl IntoIterator<Item = OsString>,
@@ -28,8 +28,13 @@ pub fn explained(
     if error.kind() != ErrorKind::UnknownArgument {
         return explained_number(error);
     }
-    // `-5s` is no number to clap, but an option that does not exist.
     let argument = error.get(ContextKind::InvalidArg)?.to_string();
+    if argument == "--guarded" {
+        let message = "--guarded must follow put, del, cas, incr, decr or txn; to guard several \
+                       writes, use `holdfast txn --guarded`\n";
+        return Some(clap::Error::raw(error.kind(), message).with_cmd(&grammar()));
+    }
+    // `-5s` is no number to clap, but an option that does not exist.
     let digits = argument.strip_prefix('-')?;
     if !digits.starts_with(|c: char| c.is_ascii_digit()) {
         return None;

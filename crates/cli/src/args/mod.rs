@@ -153,6 +153,15 @@ pub struct ReadArgs {
     pub max_staleness: Option<Duration>,
 }
 
+/// The option of writes that can require a lock.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct GuardArgs {
+    /// Write only while the lock of the enclosing `holdfast lock` (HOLDFAST_GUARD) is held; exit
+    /// with code 3 if it was lost.
+    #[arg(long)]
+    pub guarded: bool,
+}
+
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -169,6 +178,9 @@ pub enum Command {
         /// Expire the key after this duration, from 1s to ten years.
         #[arg(long, value_parser = duration)]
         ttl: Option<Duration>,
+        /// Keep the TTL or lease of the key, which must exist. By default, a write removes them.
+        #[arg(long, conflicts_with_all = ["ttl", "if_absent"])]
+        keep_expiry: bool,
         /// Write only if the key does not exist.
         #[arg(long, conflicts_with_all = ["if_revision", "if_value"])]
         if_absent: bool,
@@ -178,6 +190,9 @@ pub enum Command {
         /// Write only if the key has this value.
         #[arg(long, value_name = "V")]
         if_value: Option<String>,
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
     },
     /// Read a key.
     ///
@@ -210,7 +225,7 @@ pub enum Command {
         #[arg(long, conflicts_with_all = ["key", "if_revision"])]
         all: bool,
         /// With --prefix or --all, delete the keys in one transaction. If there are more than
-        /// 100,000, none is deleted.
+        /// 100,000, none is deleted. --guarded implies this.
         #[arg(long, conflicts_with = "key")]
         atomic: bool,
         /// Interpret escapes in the key or prefix (`\xe9`, `\n`, `\\`), as printed by
@@ -220,6 +235,9 @@ pub enum Command {
         /// Delete only if the key was last modified at this revision.
         #[arg(long, value_name = "N", conflicts_with = "prefix")]
         if_revision: Option<u64>,
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
     },
     /// Put back keys that were deleted by mistake.
     ///
@@ -239,6 +257,12 @@ pub enum Command {
         expected: String,
         /// Value to write; `-` reads it from standard input.
         new: String,
+        /// Keep the TTL or lease of the key. By default, a write removes them.
+        #[arg(long)]
+        keep_expiry: bool,
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
     },
     /// Atomically increment an integer value.
     Incr {
@@ -247,6 +271,9 @@ pub enum Command {
         /// Amount to add.
         #[arg(default_value_t = 1)]
         by: i64,
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
     },
     /// Atomically decrement an integer value.
     Decr {
@@ -255,6 +282,9 @@ pub enum Command {
         /// Amount to subtract.
         #[arg(default_value_t = 1)]
         by: i64,
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
     },
     /// Read several keys.
     Mget {
@@ -315,17 +345,26 @@ pub enum Command {
     /// Conditions: `if KEY = VALUE`, `if KEY != VALUE`, `if KEY exists`, `if KEY missing`,
     /// `if KEY revision = N`, `if KEY version = N`.
     ///
-    /// Operations: `put KEY VALUE`, `del KEY`, `get KEY`, `incr KEY [BY]`,
+    /// Operations: `put KEY VALUE [keep-expiry]`, `del KEY`, `get KEY`, `incr KEY [BY]`,
     /// `get-prefix PREFIX [LIMIT]`, `get-range START END [LIMIT]`, `del-prefix PREFIX`,
     /// `del-range START END`. END is exclusive, and LIMIT is at most 1000, which is the default.
     ///
     /// Words are separated by whitespace. Put a word in double quotes to include whitespace or the
     /// escapes `\"`, `\\`, `\n` and `\t`.
-    Txn,
+    Txn {
+        /// The option that guards the write.
+        #[command(flatten)]
+        guard: GuardArgs,
+    },
     /// Run a command while holding a lock or a semaphore permit.
     ///
     /// The command receives the fencing token in HOLDFAST_FENCING_TOKEN and, with --permits, its
     /// slot (0 to N - 1) in HOLDFAST_SLOT. Signals sent to `holdfast lock` are forwarded to it.
+    ///
+    /// It also receives HOLDFAST_GUARD, with which `put`, `del`, `cas`, `incr`, `decr` and `txn`
+    /// accept --guarded: the cluster then applies the write only while the lock is held. The write
+    /// must use the lock's keyspace, which is in HOLDFAST_GUARD_KEYSPACE. Under nested locks, it
+    /// requires the innermost one.
     ///
     /// Processes that the command leaves running are terminated before the lock is released. If the
     /// lock is lost, the command and all its processes are killed.
@@ -453,6 +492,19 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it has `--guarded`.
+    pub fn is_guarded(&self) -> bool {
+        match self {
+            Self::Put { guard, .. }
+            | Self::Del { guard, .. }
+            | Self::Cas { guard, .. }
+            | Self::Incr { guard, .. }
+            | Self::Decr { guard, .. }
+            | Self::Txn { guard } => guard.guarded,
+            _ => false,
+        }
+    }
+
     /// Whether it waits for others to finish, however many calls that takes.
     fn waits(&self) -> bool {
         matches!(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use holdfast_client::{Client, Error, LockGuard, Permit};
+use holdfast_client::{Client, Error, Guard, LockGuard, Permit};
 use holdfast_model::limits::{REQUEST_DEADLINE_MAX, TTL_MAX};
 use rustix::process::{Pid, Signal, getpid, set_child_subreaper};
 use serde_json::{Map, Value, json};
@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use crate::args::Output;
 use crate::data::bytes_json;
 use crate::exit::{self, Exit, failure, refused, unavailable};
-use crate::output;
+use crate::{guarded, output};
 
 mod family;
 mod keeper;
@@ -57,10 +57,10 @@ enum Held {
 }
 
 impl Held {
-    fn token(&self) -> u64 {
+    fn guard(&self) -> Guard {
         match self {
-            Self::Lock(guard) => guard.fencing_token(),
-            Self::Permit(permit) => permit.fencing_token(),
+            Self::Lock(lock) => lock.guard(),
+            Self::Permit(permit) => permit.guard(),
         }
     }
 
@@ -194,7 +194,7 @@ pub async fn run(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
         }
         Err(error) => return Err(error.into()),
     };
-    let ended = match Guarded::start(args, &held) {
+    let ended = match Guarded::start(args, &held, client.keyspace_name()) {
         Ok(command) => command.attend(args, &held, &mut signals).await,
         Err(error) => Err(error),
     };
@@ -234,7 +234,7 @@ struct Guarded {
 }
 
 impl Guarded {
-    fn start(args: LockArgs<'_>, held: &Held) -> io::Result<Self> {
+    fn start(args: LockArgs<'_>, held: &Held, keyspace: &str) -> io::Result<Self> {
         // This process adopts the children of a killed keeper.
         set_child_subreaper(Some(getpid()))?;
         let (pipe, beats) = io::pipe()?;
@@ -244,7 +244,9 @@ impl Guarded {
         command.arg(pipe.as_raw_fd().to_string()).arg(trust.as_millis().to_string());
         // The keeper reads the command itself from the end of this process's arguments.
         command.arg(args.command.len().to_string()).process_group(0);
-        command.env("HOLDFAST_FENCING_TOKEN", held.token().to_string());
+        let guard = held.guard();
+        command.env("HOLDFAST_FENCING_TOKEN", guard.fencing_token().to_string());
+        command.env(guarded::GUARD, guard.to_string()).env(guarded::KEYSPACE, keyspace);
         if let Held::Permit(permit) = held {
             command.env("HOLDFAST_SLOT", permit.slot().to_string());
         }

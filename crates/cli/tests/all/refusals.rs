@@ -115,3 +115,22 @@ fn no_file_is_loaded_if_one_of_them_cannot_be() {
         );
     }
 }
+
+#[test]
+fn a_guarded_write_is_refused_without_a_valid_guard() {
+    for line in ["put k v", "del k", "del --prefix p", "cas k a b", "incr k", "decr k", "txn"] {
+        let line: Vec<&str> = line.split(' ').chain(["--guarded"]).collect();
+        assert!(refusal(&line).contains("HOLDFAST_GUARD, which is not set"), "{line:?}");
+    }
+    let (free, _held) = refusing();
+    let mut put = holdfast(&free, &["put", "k", "v", "--guarded"]);
+    let output = put.env("HOLDFAST_GUARD", "42").output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(stderr(&output).contains("HOLDFAST_GUARD is \"42\""), "{output:?}");
+}
+
+#[test]
+fn options_that_a_write_cannot_honor_are_refused() {
+    assert!(refusal(&["mset", "a=1", "--guarded"]).contains("use `holdfast txn --guarded`"));
+    assert!(refusal(&["put", "k", "v", "--keep-expiry", "--ttl", "5s"]).contains("--ttl"));
+}

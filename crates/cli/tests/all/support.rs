@@ -38,7 +38,7 @@ pub fn script(endpoints: &str, directory: &Path, text: &str) -> Output {
 /// Returns a command that does not depend on the settings of the user who runs the tests.
 fn isolated(program: &str, endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
-    for name in ["CA", "CERT", "KEY", "TOKEN", "KEYSPACE", "OUTPUT"] {
+    for name in ["CA", "CERT", "KEY", "TOKEN", "KEYSPACE", "OUTPUT", "GUARD"] {
         command.env_remove(format!("HOLDFAST_{name}"));
     }
     for name in ["XDG_CONFIG_HOME", "XDG_STATE_HOME"] {
