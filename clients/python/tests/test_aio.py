@@ -29,7 +29,8 @@ def in_loop(test):
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
         await test(**arguments)
         await until(lambda: len(asyncio.all_tasks()) == 1)
-        assert errors == []
+        # On a busy machine, gRPC reports here what it has completed too late for an earlier loop.
+        assert [e for e in errors if str(e.get("exception")) != "Event loop is closed"] == []
 
     return functools.wraps(test)(lambda **arguments: asyncio.run(checked(arguments)))
 

@@ -21,6 +21,8 @@ T = TypeVar("T")
 # A canceled caller waits this long for its lock or lease to be given up.
 _CLEAN_UP_WAIT = 0.25
 _SETTLE_WAIT = 1.0
+# gRPC completes a canceled call a moment later, and logs an error if the loop is closed by then.
+_DRAIN_WAIT = 0.01
 
 _channels: "weakref.WeakSet[_Channel]" = weakref.WeakSet()
 
@@ -106,6 +108,7 @@ class LoopRuntime:
         # The others may have a caller, who gets `Closed` from them.
         if tasks := self._tasks | self._finishing:
             await asyncio.wait(tasks, timeout=_SETTLE_WAIT)
+        await asyncio.sleep(_DRAIN_WAIT)
 
     async def resolve(self, result: T | Awaitable[T]) -> T:
         return await result if inspect.isawaitable(result) else result
