@@ -27,8 +27,8 @@ import grpc
 from google.protobuf.message import Message
 
 from . import Client, connect
-from .v1 import cluster_pb2 as cluster
 from .errors import Invalid
+from .v1 import cluster_pb2 as cluster
 
 __all__ = ["Keyspace", "Server", "ServerError"]
 

@@ -95,6 +95,13 @@ class Site:
         until(lambda: len(seen()) != WORKERS and f"only {list(seen())} saw version {version}")
         return seen()
 
+    def request(self, server, lock, ttl, timeout):
+        client = http.client.HTTPConnection("127.0.0.1", self.ports[server], timeout=PATIENCE)
+        with contextlib.closing(client):
+            client.request("POST", f"/count?lock={lock}&ttl={ttl}&timeout={timeout}")
+            response = client.getresponse()
+            self.responses.append((server, response.status, response.read()))
+
     @contextlib.contextmanager
     def load(self, lock, ttl):
         """Sends concurrent requests. Most have a timeout that is too short to get the lock."""
@@ -103,13 +110,7 @@ class Site:
         def send(server):
             while not stop.wait(0.02):
                 timeout = random.choice([0.001, 0.01, 0.1, 5]) * random.uniform(1, 5)
-                client = http.client.HTTPConnection(
-                    "127.0.0.1", self.ports[server], timeout=PATIENCE
-                )
-                with contextlib.closing(client):
-                    client.request("POST", f"/count?lock={lock}&ttl={ttl}&timeout={timeout}")
-                    response = client.getresponse()
-                    self.responses.append((server, response.status, response.read()))
+                self.request(server, lock, ttl, timeout)
 
         with ThreadPoolExecutor(len(SERVERS) * CLIENTS_PER_SERVER) as pool:
             clients = [pool.submit(send, server) for server in [*SERVERS] * CLIENTS_PER_SERVER]
@@ -159,6 +160,9 @@ def leaks(before, after):
 def exercise(site, cluster):
     idle = site.configure()
     # If a canceled request left this lock behind, it would outlast the test.
+    for step in range(40):
+        site.request("uvicorn", "long", ttl=3600, timeout=0.0002 * 1.15**step)
+    site.wait_until_free("long")
     with site.load("long", ttl=3600):
         site.wait_for_progress(15)
     site.wait_until_free("long")
