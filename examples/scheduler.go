@@ -107,7 +107,7 @@ func enqueue(ctx context.Context, db *holdfast.Client, name string, guard holdfa
 
 // work waits for the lock, then runs jobs until a write is rejected.
 func work(ctx context.Context, db *holdfast.Client, name string) error {
-	lock, err := db.Lock(ctx, "report", ttl)
+	lock, err := db.LockWithValue(ctx, "report", ttl, []byte(name))
 	if err != nil {
 		return err
 	}

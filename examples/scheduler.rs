@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use holdfast_client::{Client, Entry, Error, Guard, LockGuard, Operation, Revision};
+use holdfast_client::{Client, Entry, Error, Guard, Operation, Revision};
 use tokio::time::sleep;
 
 const INTERVAL: &str = "{cron}/interval";
@@ -18,7 +18,7 @@ const REPORT: &str = "{cron}/report";
 
 /// Time for which a leadership or a lock lasts after its last renewal.
 const TTL: Duration = Duration::from_secs(5);
-/// Maximum time that a standby scheduler waits to be elected before it exits.
+/// Maximum time that a standby process waits for its turn before it exits.
 const STANDBY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Time between two jobs if the configuration is missing or invalid.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
@@ -95,22 +95,13 @@ async fn enqueue(client: &Client, name: &str, guard: Guard, number: u64) -> Resu
 /// Waits for the lock, then runs jobs until a write is rejected.
 async fn work(client: &Client, name: &str) -> Result<(), Error> {
     println!("{name}: standing by");
-    let lock = acquire(client, name).await?;
+    let lock = client.lock("report").ttl(TTL).patience(STANDBY_MAX);
+    let lock = lock.value(name.to_owned()).acquire().await?;
     println!("{name}: locked with token {}", lock.fencing_token());
     loop {
         match run_job(client, name, lock.guard()).await {
             Err(error) if is_temporary(&error) => println!("{name}: retrying: {error}"),
             result => result?,
-        }
-    }
-}
-
-/// Acquires the lock. One attempt waits until the client's deadline, so this keeps trying.
-async fn acquire(client: &Client, name: &str) -> Result<LockGuard, Error> {
-    loop {
-        match client.lock("report").ttl(TTL).value(name.to_owned()).acquire().await {
-            Err(error) if is_temporary(&error) => {}
-            result => return result,
         }
     }
 }
