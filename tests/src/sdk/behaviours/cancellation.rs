@@ -2,7 +2,7 @@
 //!
 //! All TTLs are long, so only the SDK can have cleaned up.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{join, try_join_all};
@@ -18,6 +18,10 @@ use crate::sdk::grant::{Grant, LONG_TTL};
 
 /// Number of waits that are canceled together, so that a leak of one task for each is clear.
 const WAITS: usize = 3;
+/// Number of tasks that may remain: a replaced connection stays open for its last stream.
+const RETIRED_TASKS_MAX: usize = WAITS - 1;
+/// Latency of a write from which an SDK, which cleans up for a limited time, may fail to do so.
+const STALL: Duration = Duration::from_secs(1);
 /// Number of races for each kind of grant.
 const RACES: u32 = 12;
 /// Timeout of a request that is meant to expire.
@@ -31,7 +35,33 @@ async fn leaves_no_task(program: &Program, work: impl AsyncFn() -> Result<()>) -
     work().await?;
     let baseline = baseline(program).await?;
     work().await?;
-    program.tasks_return_to(baseline).await
+    tasks_return_to(program, baseline).await
+}
+
+async fn tasks_return_to(program: &Program, baseline: usize) -> Result<()> {
+    soon(async || {
+        let tasks = program.tasks().await?;
+        ensure!(tasks <= baseline + RETIRED_TASKS_MAX, "{tasks} tasks are left, not {baseline}");
+        Ok(())
+    })
+    .await
+}
+
+/// Runs `work`. Its failure is [`Late`] only if the cluster has stalled meanwhile, because more
+/// rounds would hide a race.
+async fn unless_stalled(case: &Case<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
+    let mut latency_max = Duration::ZERO;
+    let probe = async {
+        loop {
+            let began = Instant::now();
+            // A failure takes long too.
+            let _ = case.client().put(case.key("probe"), "").await;
+            sleep(SETTLE).await;
+            latency_max = latency_max.max(began.elapsed() - SETTLE);
+        }
+    };
+    let result = tokio::select! { result = work => result, () = probe => Ok(()) };
+    if latency_max < STALL { result } else { result.context(Late("the cluster has stalled")) }
 }
 
 async fn baseline(program: &Program) -> Result<usize> {
@@ -51,7 +81,8 @@ async fn for_all_grants(
         case.parties_become(grant, 0).await?;
         program.release(program.open(request).await?.0).await
     };
-    leaves_no_task(&program, async || try_join_all(Grant::ALL.map(&one)).await.map(drop)).await
+    let all = async || try_join_all(Grant::ALL.map(&one)).await.map(drop);
+    unless_stalled(case, leaves_no_task(&program, all)).await
 }
 
 pub(super) async fn canceled_wait_leaves_nothing(case: &Case<'_>) -> Result<()> {
@@ -95,7 +126,13 @@ pub(super) async fn cancellation_that_races_with_the_grant_leaves_nothing(
             }
             let wait = program.send(request.clone());
             if release.is_some() {
-                case.parties_become(grant, 2).await?;
+                // The request of an abandoned thread may have arrived too.
+                soon(async || {
+                    let parties = grant.parties(case.client(), &case.name(grant)).await?;
+                    ensure!(parties > 1, "race {race}: the request is not queued");
+                    Ok(())
+                })
+                .await?;
             }
             let abort = async {
                 sleep(Duration::from_millis(1 << (race / 2))).await;
@@ -117,7 +154,7 @@ pub(super) async fn cancellation_that_races_with_the_grant_leaves_nothing(
 
 pub(super) async fn canceled_release_still_releases(case: &Case<'_>) -> Result<()> {
     let program = case.own().await?;
-    leaves_no_task(&program, async || {
+    let work = async || {
         let open = Grant::ALL.map(|it| program.open(it.request(&case.name(it), LONG_TTL)));
         let held = try_join_all(open).await?;
         program.balancer.set_requests(Rule { cut: true, ..Rule::default() });
@@ -131,12 +168,11 @@ pub(super) async fn canceled_release_still_releases(case: &Case<'_>) -> Result<(
         }
         program.balancer.set_requests(Rule::default());
         for grant in Grant::ALL {
-            // An SDK tries for a limited time.
-            case.parties_become(grant, 0).await.context(Late("it was not released"))?;
+            case.parties_become(grant, 0).await?;
         }
         Ok(())
-    })
-    .await
+    };
+    unless_stalled(case, leaves_no_task(&program, work)).await
 }
 
 pub(super) async fn canceled_watch_or_observer_leaves_nothing(case: &Case<'_>) -> Result<()> {
@@ -174,25 +210,24 @@ pub(super) async fn request_without_quorum_can_be_canceled_or_expire(
     let program = case.own().await?;
     let key = &case.key("key");
     let requests = [get(key), increment(key), update(key, "0")];
-    try_join_all(requests.iter().map(|request| program.ok(request.clone()))).await?;
-    let version =
-        async || Ok::<_, anyhow::Error>(case.entry(key).await?.unwrap_or_default().version);
-    let (mut version_max, baseline) = (version().await?, baseline(&program).await?);
+    let requests = || requests.iter().cycle().take(requests.len() * WAITS).cloned();
+    try_join_all(requests().map(|request| program.ok(request))).await?;
+    let before = case.entry(key).await?.unwrap_or_default().version;
+    let baseline = baseline(&program).await?;
     case.reach(Phase::During).await;
-    let expiring = requests.iter().map(|it| with(it.clone(), "timeout_ms", TIMEOUT_MS));
-    let canceled: Vec<_> = requests.iter().map(|request| program.send(request.clone())).collect();
-    let mut failures = try_join_all(expiring.map(|request| program.fails(request))).await?;
+    let canceled: Vec<_> = requests().map(|request| program.send(request)).collect();
+    let expiring = requests().map(|it| program.fails(with(it, "timeout_ms", TIMEOUT_MS)));
+    let mut failures = try_join_all(expiring).await?;
     for pending in canceled {
         program.abort(&pending).await?;
         failures.push(failure(pending).await?);
     }
-    let is_write = requests.iter().map(|request| request["op"] != "get").cycle();
-    version_max +=
-        failures.iter().zip(is_write).filter(|(it, is)| it.outcome_unknown && *is).count() as u64;
     case.reach(Phase::After).await;
-    soon(async || program.ok(put(&case.key("other"), "1")).await).await?;
-    program.tasks_return_to(baseline).await?;
-    let version = version().await?;
-    ensure!(version <= version_max, "a write that failed definitely was applied: {failures:?}");
+    program.ok(put(&case.key("other"), "1")).await?;
+    tasks_return_to(&program, baseline).await?;
+    let applied = case.entry(key).await?.unwrap_or_default().version - before;
+    let writes = failures.iter().zip(requests().cycle()).filter(|(_, it)| it["op"] != "get");
+    let unknown = writes.filter(|(failure, _)| failure.outcome_unknown).count();
+    ensure!(applied <= unknown as u64, "a write that failed definitely was applied: {failures:?}");
     Ok(())
 }

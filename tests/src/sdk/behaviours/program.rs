@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::case::soon;
 use super::scene::Stage;
 use crate::link::Balancer;
 use crate::sdk::driver::{Driver, Pending};
@@ -90,16 +89,6 @@ impl Program {
 
     pub async fn tasks(&self) -> Result<usize> {
         Ok(self.ok(json!({"op": "tasks"})).await?.tasks)
-    }
-
-    /// Waits until there are at most `baseline` tasks.
-    pub async fn tasks_return_to(&self, baseline: usize) -> Result<()> {
-        soon(async || {
-            let tasks = self.tasks().await?;
-            ensure!(tasks <= baseline, "{tasks} tasks are left, instead of {baseline}");
-            Ok(())
-        })
-        .await
     }
 
     /// Makes the driver close its client, and waits until it exits.

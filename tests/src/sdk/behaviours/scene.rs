@@ -107,6 +107,8 @@ impl Stage {
     pub async fn enter(&self, phase: Phase, cluster: &mut Cluster) -> Result<()> {
         let is_during = phase == Phase::During;
         match (self.scene, phase, &self.certificates) {
+            // The status of its node would need a token.
+            (Scene::RenewedToken, Phase::Before, _) => drop(self.client.get("ready").await?),
             (_, Phase::Before, _) => cluster.healthy().await?,
             (Scene::NoQuorum, ..) => (1..=2).for_each(|node| cluster.cut_off(node, is_during)),
             (Scene::CutOffNode, ..) => cluster.cut_off(1, is_during),
