@@ -109,6 +109,14 @@ def test_lock_and_lease_outlive_their_ttl_and_the_waiter_follows(db):
         assert db.get("{l}key").lease_id == lease.id
 
 
+def test_lease_with_keys_needs_no_reference(either, name):
+    key = f"{{{name}}}key"
+    either.put(key, "v", lease=either.lease(key, ttl=30))
+    with either.watch(key) as watch:
+        assert watch.poll(timeout=1) is None
+    assert either.get(key).value == b"v"
+
+
 def test_lease_that_ends_elsewhere_is_reported_as_lost(cluster, db):
     lease = db.lease("{gone}", ttl=30)
     with holdfast.connect(cluster.addresses, timeout=30) as other, other.channel() as channel:

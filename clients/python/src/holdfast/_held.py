@@ -26,6 +26,8 @@ class BaseLease(Held):
 
     @property
     def id(self) -> int:
+        """The ID. Once it was used, the lease is renewed even if this object is unreachable."""
+        self._tenure.is_shared = True
         return self._id
 
 

@@ -182,9 +182,11 @@ class Tenure:
 
     def __init__(self, keeper: Keeper) -> None:
         self.keeper = keeper
+        self.is_shared = False
+        """Whether the program can use the grant without this reference, as a lease by its ID."""
 
     def __del__(self) -> None:
-        if self.keeper.remaining():
+        if not self.is_shared and self.keeper.remaining():
             self.keeper.is_dropped = True
             text = f"{self.keeper.grant.label} became unreachable while it was held"
             warnings.warn(text, ResourceWarning, stacklevel=2)
