@@ -172,10 +172,10 @@ class Server:
         if self._process.poll() is not None:
             raise self._error("holdfastd is not running")
         with grpc.insecure_channel(self.endpoints, [("grpc.enable_http_proxy", 0)]) as channel:
+            stub: grpc.UnaryUnaryMultiCallable[bytes, bytes]
+            stub = channel.unary_unary(f"/holdfast.v1.Cluster/{method}")
             try:
-                channel.unary_unary(f"/holdfast.v1.Cluster/{method}")(
-                    request.SerializeToString(), timeout=_TIMEOUT
-                )
+                stub(request.SerializeToString(), timeout=_TIMEOUT)
             except grpc.RpcError as error:
                 raise self._error(f"{method} failed: {error.details()}") from None
 
