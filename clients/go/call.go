@@ -184,6 +184,7 @@ func (k *call) exchange(limit time.Duration, method string, request any, reply r
 	if err != nil {
 		return fromStatus(err, announced.trailer, k.endpoint.address, announced.peer.Addr != nil)
 	}
+	k.endpoint.forgetShortTimeouts()
 	return k.client.config.identity.admit(reply.GetHeader().GetClusterId(), k.endpoint.address)
 }
 
@@ -192,6 +193,10 @@ func (k *call) blame(failure *Error) {
 	// A request that runs out of time says something about the node, unlike a wait.
 	isCaller := k.ctx.Err() == context.Canceled || k.isEndless && k.ctx.Err() != nil
 	if isCaller || !failure.transient || failure.kind == ErrOverloaded || k.life.Err() != nil {
+		return
+	}
+	isCutShort := k.deadline.Sub(k.sentAt) < minPatience && time.Until(k.deadline) < minAttempt
+	if isCutShort && k.endpoint.excusesShortTimeout() {
 		return
 	}
 	k.client.avoid(k.endpoint)
@@ -250,6 +255,7 @@ func (k *call) backOff(failure *Error) *Error {
 	case <-k.ctx.Done():
 	case <-k.life.Done():
 	}
+	k.client.pick().awaitCandidate(k.ctx, min(maxPause, time.Until(k.deadline)/2))
 	e := k.ended(time.Now())
 	if e == nil {
 		k.client.config.logger.DebugContext(k.ctx, "holdfast: retrying", "endpoint", k.endpoint.address, "error", failure)

@@ -23,7 +23,6 @@ const (
 // A connection is one gRPC channel of an endpoint, whose mutex guards the fields that are not atomic.
 type connection struct {
 	*grpc.ClientConn
-	dialedAt time.Time
 	// users counts the requests in flight, and streams those that are watches, scans or waits for a lock.
 	users, streams int
 	// isRetired says that the connection gets no further requests, and closes after the last one.
@@ -51,7 +50,7 @@ func (e *endpoint) monitor(c *connection) {
 	case c.quietTicks == deadTicks:
 		go e.config.logger.Warn("holdfast: closing a connection on which the node does not respond", "endpoint", e.address)
 		if c == e.main.Load() {
-			e.replace()
+			e.replace(true)
 		}
 		c.isRetired = true
 		go c.Close()

@@ -30,11 +30,6 @@ const (
 	// maxStreams is the number of streams on one connection. A node allows twice as many, which leaves
 	// the rest to other requests, such as the renewals of locks.
 	maxStreams = 2048
-	// A connection is not replaced before it has a minimum age, which grows while connections keep
-	// failing, and starts over after one has lasted for stableAge.
-	firstRedialAge = 500 * time.Millisecond
-	maxRedialAge   = 2 * time.Second
-	stableAge      = 10 * time.Second
 )
 
 // An endpoint has the connections to one address. Behind a load balancer, each may lead to another node.
@@ -46,13 +41,19 @@ type endpoint struct {
 	options []grpc.DialOption
 	// suspectUntil is a time on the clock of sinceStart.
 	suspectUntil atomic.Int64
+	// shortTimeoutAt is when attempts with short deadlines began to time out, on the same clock, or 0.
+	shortTimeoutAt atomic.Int64
 	// main gets all new requests, except streams that exceed maxStreams.
 	main atomic.Pointer[connection]
 	// mutex guards changes of main, the fields below, and the connections.
 	mutex       sync.Mutex
 	connections []*connection
-	redialAge   time.Duration
-	isClosed    bool
+	// candidate is being dialed to replace main, or is nil.
+	candidate *candidate
+	// dialedAt is when main or a candidate was last dialed, and swappedAt when main last changed.
+	dialedAt, swappedAt time.Time
+	redialAge           time.Duration
+	isClosed            bool
 }
 
 func dial(address string, config *config, extra ...grpc.DialOption) (*endpoint, error) {
@@ -61,7 +62,7 @@ func dial(address string, config *config, extra ...grpc.DialOption) (*endpoint, 
 		return nil, invalid("the endpoint %q must have the form host:port", address)
 	}
 	reconnect := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
-	e := &endpoint{index: -1, address: address, config: config, redialAge: firstRedialAge}
+	e := &endpoint{index: -1, address: address, config: config, dialedAt: time.Now(), redialAge: firstRedialAge}
 	e.options = append([]grpc.DialOption{
 		grpc.WithPerRPCCredentials(&config.identity),
 		grpc.WithStaticStreamWindowSize(streamWindowBytes),
@@ -96,7 +97,7 @@ func dialOnce(address string, config *config) (*endpoint, error) {
 
 // connect adds a connection. It does not wait, and fails only if the address is malformed.
 func (e *endpoint) connect() (_ *connection, err error) {
-	c := &connection{dialedAt: time.Now()}
+	c := &connection{}
 	transport := grpc.WithTransportCredentials(&handshaker{insecure.NewCredentials(), e.config, &c.hasHeard})
 	// With passthrough, the name is resolved again for every connection.
 	if c.ClientConn, err = grpc.NewClient("passthrough:///"+e.address, append(slices.Clip(e.options), transport)...); err != nil {
@@ -143,39 +144,6 @@ func (e *endpoint) closeIfUnused(c *connection) {
 		// Closing can wait for the network, which the holder of the mutex must not.
 		go c.Close()
 	}
-}
-
-// redial replaces the connections after the failure of a request that was sent at sentAt, unless they
-// are too young. It reports whether it did.
-func (e *endpoint) redial(sentAt time.Time) bool {
-	e.mutex.Lock()
-	defer e.mutex.Unlock()
-	old := e.main.Load()
-	age, limit := time.Since(old.dialedAt), maxRedialAge
-	if e.isClosed || age < e.redialAge || old.dialedAt.After(sentAt) {
-		return false
-	}
-	if old.GetState() == connectivity.Connecting {
-		// A slow handshake must be able to finish eventually.
-		limit = connectTimeout
-	}
-	if e.redialAge = min(e.redialAge*3/2, limit); age >= stableAge {
-		e.redialAge = firstRedialAge
-	}
-	e.replace()
-	return true
-}
-
-// replace gives new requests a new connection. Those in flight keep theirs. The mutex must be held.
-func (e *endpoint) replace() {
-	fresh, err := e.connect()
-	if err != nil {
-		return
-	}
-	for _, c := range e.connections {
-		c.isRetired = c != fresh
-	}
-	e.closeIfUnused(e.main.Swap(fresh))
 }
 
 // close also ends the requests in flight.

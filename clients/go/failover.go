@@ -41,3 +41,18 @@ func (c *Client) redial(sentAt time.Time, cause *Error) {
 		}
 	}
 }
+
+// excusesShortTimeout reports whether an attempt that had very little time may have failed by chance. If
+// that keeps happening, it is blamed, so that a program with only short deadlines leaves a stalled node.
+func (e *endpoint) excusesShortTimeout() bool {
+	now := sinceStart()
+	e.shortTimeoutAt.CompareAndSwap(0, int64(now))
+	return now-time.Duration(e.shortTimeoutAt.Load()) < minPatience
+}
+
+// forgetShortTimeouts follows a success. It keeps recent ones, because a stalled node may serve some requests.
+func (e *endpoint) forgetShortTimeouts() {
+	if at := e.shortTimeoutAt.Load(); at != 0 && sinceStart()-time.Duration(at) > suspectPeriod {
+		e.shortTimeoutAt.CompareAndSwap(at, 0)
+	}
+}

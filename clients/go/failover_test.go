@@ -24,7 +24,10 @@ type balancer struct {
 	target   atomic.Value
 	accepted atomic.Int32
 	// The connections up to number frozen pass no more bytes.
-	frozen  atomic.Int32
+	frozen atomic.Int32
+	// While isFull is set, new connections are closed and counted in refused.
+	isFull  atomic.Bool
+	refused atomic.Int32
 	sockets record[net.Conn]
 }
 
@@ -36,7 +39,10 @@ func balance(t *testing.T, target string) *balancer {
 	go func() {
 		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
 			b.sockets.add(client)
-			if node, err := net.Dial("tcp", b.target.Load().(string)); err == nil {
+			if b.isFull.Load() {
+				client.Close()
+				b.refused.Add(1)
+			} else if node, err := net.Dial("tcp", b.target.Load().(string)); err == nil {
 				number := b.accepted.Add(1)
 				go b.pass(number, client, node)
 				go b.pass(number, node, client)
@@ -95,6 +101,48 @@ func TestRedialLeavesACutOffNodeAndSparesOtherRequests(t *testing.T) {
 	close(moved)
 	equal(t, len(must(w.Next(within(t, defaultTimeout)))), 1)
 	equal(t, watches.Load(), 1)
+}
+
+func TestConnectionIsKeptUntilANewOneWorks(t *testing.T) {
+	t.Parallel()
+	b := balance(t, fake(t, map[string]handler{methodGet: cutOff, methodDelete: replying(&pb.DeleteResponse{})}))
+	c, read := connect(t, b.address, WithTimeout(maxTimeout)), make(chan error, 1)
+	must(c.DeletePrefix(t.Context(), "p"))
+	b.isFull.Store(true)
+	go func() { read <- failure(c.Get(t.Context(), "k")) }()
+	eventually(t, func() bool { return b.refused.Load() > 1 })
+	equal(t, failure(c.DeletePrefix(within(t, defaultTimeout), "p")), nil)
+
+	b.target.Store(fake(t, map[string]handler{methodGet: replying(&pb.GetResponse{})}))
+	b.isFull.Store(false)
+	is(t, <-read, ErrNotFound)
+}
+
+func TestOneShortDeadlineIsNotBlamedOnTheNode(t *testing.T) {
+	t.Parallel()
+	c := connect(t, fake(t, map[string]handler{methodGet: hang}))
+	is(t, failure(c.Get(within(t, minPatience/2), "k")), context.DeadlineExceeded)
+	equal(t, c.endpoints[0].suspectUntil.Load(), 0)
+}
+
+func TestShortDeadlinesLeaveAStalledOrFrozenNode(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []time.Duration{minPatience / 2, 500 * time.Millisecond} {
+		for _, isFrozen := range []bool{false, true} {
+			b := balance(t, fake(t, map[string]handler{methodGet: hang, methodDelete: replying(&pb.DeleteResponse{})}))
+			c, healthy := connect(t, b.address), fake(t, map[string]handler{methodGet: replying(&pb.GetResponse{Found: true})})
+			must(c.DeletePrefix(t.Context(), "p"))
+			if b.target.Store(healthy); isFrozen {
+				b.freeze(healthy)
+			}
+			// Calls are counted, because after enough of them gRPC's pings would end a frozen connection.
+			for left := 5 * time.Second / limit; failure(c.Get(within(t, limit), "k")) != nil; left-- {
+				equal(t, left > 0, true)
+				// A stalled node still serves some requests.
+				_, _ = c.DeletePrefix(within(t, minAttempt), "p")
+			}
+		}
+	}
 }
 
 func TestRedialsAreBounded(t *testing.T) {
