@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "holdfast.example/holdfast/holdfastpb"
+	"holdfast.example/holdfast/holdfastpb/authpb"
 )
 
 func testStubs(t *testing.T, _ *cluster, c *Client) {
@@ -56,15 +57,28 @@ func TestTokenFunctionIsAskedForEachAttempt(t *testing.T) {
 		if n == 1 {
 			return "", errors.New("not yet")
 		}
-		return fmt.Sprint("token-", n), failure(pb.NewAuthClient(c.Conn()).Login(ctx, &pb.LoginRequest{}))
+		return fmt.Sprint("token-", n), failure(authpb.NewAuthClient(c.Conn()).Login(ctx, &authpb.LoginRequest{}))
 	}
-	address := fake(t, map[string]handler{methodDelete: note, pb.Auth_Login_FullMethodName: note})
+	address := fake(t, map[string]handler{methodDelete: note, authpb.Auth_Login_FullMethodName: note})
 	c = connect(t, address, WithTokenFunc(token), AllowTokenWithoutTLS())
 	// A prefix delete is repeated only if it has certainly not been sent.
 	must(c.DeletePrefix(t.Context(), "p"))
 	must(c.DeletePrefix(t.Context(), "p"))
 	equal(t, strings.Join(seen.all(), ","), ",token-2,,token-3")
 	is(t, failure(Connect(address, WithTokenFunc(token))), ErrInvalid)
+}
+
+func TestTokenFunctionCanLogInDuringAProbe(t *testing.T) {
+	node := member(t, "first", false, new(atomic.Int32))
+	var c *Client
+	c = connect(t, node, AllowTokenWithoutTLS(), WithTokenFunc(func(ctx context.Context) (string, error) {
+		return "token", failure(pb.NewKvClient(c.Conn()).Get(ctx, &pb.GetRequest{}))
+	}))
+	must(c.Get(t.Context(), "k"))
+	sent, err := c.config.identity.GetRequestMetadata(context.WithValue(t.Context(), inquiring{}, true))
+	equal(t, err, nil)
+	equal(t, sent[clusterKey], noCluster)
+	equal(t, sent["authorization"], "token")
 }
 
 func TestWatchContinuesWithANewToken(t *testing.T) {

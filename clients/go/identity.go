@@ -55,8 +55,8 @@ func (i *identity) GetRequestMetadata(ctx context.Context, _ ...string) (map[str
 	if i.token == nil || ctx.Value(anonymous{}) != nil {
 		return metadata, nil
 	}
-	// The function may log in through this client.
-	token, err := i.token(anonymously(ctx))
+	// The function may log in through this client, which is no inquiry even if this request is one.
+	token, err := i.token(anonymously(context.WithValue(ctx, inquiring{}, nil)))
 	if err == nil {
 		err = checkToken(token)
 	}

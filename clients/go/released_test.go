@@ -28,6 +28,12 @@ func TestReleased(t *testing.T) {
 			}
 		}
 	})
+	// A program panics if it links two copies of one file. With 0.2.0, it could generate auth.proto itself.
+	t.Run("a program can have its own stubs of the Auth service", func(t *testing.T) {
+		linked := runIn(t, ".", "go", "list", "-deps", "-f={{.GoFiles}}", ".", "./holdfasttest")
+		equal(t, strings.Contains(linked, "kv.pb.go"), true)
+		equal(t, strings.Contains(linked, "auth.pb.go"), false)
+	})
 	t.Run("its examples run with the current SDK", func(t *testing.T) {
 		runExamples(t, startCluster(t), filepath.Join(released, "README.md"))
 	})

@@ -2,6 +2,7 @@ package holdfastpb
 
 import (
 	"bytes"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,14 +17,15 @@ func TestGeneratedCodeMatchesProto(t *testing.T) {
 	if output, err := exec.Command("../generate", directory).CombinedOutput(); err != nil {
 		t.Fatalf("generate: %v\n%s", err, output)
 	}
-	files, err := os.ReadDir(directory)
-	if err != nil || len(files) == 0 {
-		t.Fatalf("nothing was generated: %v", err)
+	files, _ := fs.Glob(os.DirFS(directory), "*.go")
+	nested, _ := fs.Glob(os.DirFS(directory), "*/*.go")
+	if len(files) == 0 || len(nested) == 0 {
+		t.Fatalf("too little was generated: %v, %v", files, nested)
 	}
-	for _, file := range files {
-		fresh, _ := os.ReadFile(filepath.Join(directory, file.Name()))
-		if committed, err := os.ReadFile(file.Name()); err != nil || !bytes.Equal(committed, fresh) {
-			t.Errorf("%s is out of date; run clients/go/generate", file.Name())
+	for _, file := range append(files, nested...) {
+		fresh, _ := os.ReadFile(filepath.Join(directory, file))
+		if committed, err := os.ReadFile(file); err != nil || !bytes.Equal(committed, fresh) {
+			t.Errorf("%s is out of date; run clients/go/generate", file)
 		}
 	}
 }

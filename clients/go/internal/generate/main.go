@@ -28,6 +28,15 @@ var names = []string{
 	"holdfast/v1/recovery.proto",
 }
 
+// The parameters of the plugins. A program may have its own stubs of auth.proto, which imports nothing,
+// so neither that file nor one that imports it may be in the package that the SDK links.
+const (
+	root       = "holdfast.example/holdfast/holdfastpb"
+	parameters = "module=" + root +
+		",Mholdfast/v1/auth.proto=" + root + "/authpb;authpb" +
+		",Mholdfast/v1/recovery.proto=" + root + "/recoverypb;recoverypb"
+)
+
 func main() {
 	if len(os.Args) != 3 {
 		log.Fatal("usage: generate PROTO_DIRECTORY OUTPUT_DIRECTORY")
@@ -44,7 +53,7 @@ func generate(source, output string) error {
 	if err != nil {
 		return err
 	}
-	request := &pluginpb.CodeGeneratorRequest{FileToGenerate: names}
+	request := &pluginpb.CodeGeneratorRequest{FileToGenerate: names, Parameter: proto.String(parameters)}
 	for _, file := range files {
 		request.ProtoFile = append(request.ProtoFile, protodesc.ToFileDescriptorProto(file))
 	}
@@ -83,7 +92,10 @@ func write(response *pluginpb.CodeGeneratorResponse, output string) error {
 		return errors.New(response.GetError())
 	}
 	for _, file := range response.File {
-		path := filepath.Join(output, filepath.Base(file.GetName()))
+		path := filepath.Join(output, file.GetName())
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			return err
+		}
 		if err := os.WriteFile(path, []byte(file.GetContent()), 0o644); err != nil {
 			return err
 		}

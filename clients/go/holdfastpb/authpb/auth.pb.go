@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/auth.proto
 
-package holdfastpb
+package authpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: holdfast/v1/recovery.proto
 
-package holdfastpb
+package recoverypb
 
 import (
 	context "context"

@@ -4,11 +4,13 @@
 // 	protoc        (unknown)
 // source: holdfast/v1/recovery.proto
 
-package holdfastpb
+package recoverypb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	holdfastpb "holdfast.example/holdfast/holdfastpb"
+	authpb "holdfast.example/holdfast/holdfastpb/authpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -370,7 +372,7 @@ func (x *BackedUpSpan) GetCutId() uint64 {
 
 type BackedUpKeyspace struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace       *Keyspace              `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Keyspace       *holdfastpb.Keyspace   `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
 	SystemRevision uint64                 `protobuf:"varint,2,opt,name=system_revision,json=systemRevision,proto3" json:"system_revision,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -406,7 +408,7 @@ func (*BackedUpKeyspace) Descriptor() ([]byte, []int) {
 	return file_holdfast_v1_recovery_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *BackedUpKeyspace) GetKeyspace() *Keyspace {
+func (x *BackedUpKeyspace) GetKeyspace() *holdfastpb.Keyspace {
 	if x != nil {
 		return x.Keyspace
 	}
@@ -777,7 +779,7 @@ type RecoverResponse struct {
 	Worse         bool                   `protobuf:"varint,1,opt,name=worse,proto3" json:"worse,omitempty"`
 	Plan          *RecoveryPlan          `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
 	Warnings      []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Login         *LoginResponse         `protobuf:"bytes,4,opt,name=login,proto3" json:"login,omitempty"`
+	Login         *authpb.LoginResponse  `protobuf:"bytes,4,opt,name=login,proto3" json:"login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -833,7 +835,7 @@ func (x *RecoverResponse) GetWarnings() []string {
 	return nil
 }
 
-func (x *RecoverResponse) GetLogin() *LoginResponse {
+func (x *RecoverResponse) GetLogin() *authpb.LoginResponse {
 	if x != nil {
 		return x.Login
 	}
@@ -943,20 +945,20 @@ func file_holdfast_v1_recovery_proto_rawDescGZIP() []byte {
 var file_holdfast_v1_recovery_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_holdfast_v1_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_holdfast_v1_recovery_proto_goTypes = []any{
-	(BackupComparison)(0),       // 0: holdfast.v1.BackupComparison
-	(RecoveryAction)(0),         // 1: holdfast.v1.RecoveryAction
-	(WithoutSurvivor)(0),        // 2: holdfast.v1.WithoutSurvivor
-	(*PlanRecoveryRequest)(nil), // 3: holdfast.v1.PlanRecoveryRequest
-	(*RecoveryBackups)(nil),     // 4: holdfast.v1.RecoveryBackups
-	(*BackedUpSpan)(nil),        // 5: holdfast.v1.BackedUpSpan
-	(*BackedUpKeyspace)(nil),    // 6: holdfast.v1.BackedUpKeyspace
-	(*RecoveryPlan)(nil),        // 7: holdfast.v1.RecoveryPlan
-	(*RangeRecovery)(nil),       // 8: holdfast.v1.RangeRecovery
-	(*Survivor)(nil),            // 9: holdfast.v1.Survivor
-	(*RecoverRequest)(nil),      // 10: holdfast.v1.RecoverRequest
-	(*RecoverResponse)(nil),     // 11: holdfast.v1.RecoverResponse
-	(*Keyspace)(nil),            // 12: holdfast.v1.Keyspace
-	(*LoginResponse)(nil),       // 13: holdfast.v1.LoginResponse
+	(BackupComparison)(0),        // 0: holdfast.v1.BackupComparison
+	(RecoveryAction)(0),          // 1: holdfast.v1.RecoveryAction
+	(WithoutSurvivor)(0),         // 2: holdfast.v1.WithoutSurvivor
+	(*PlanRecoveryRequest)(nil),  // 3: holdfast.v1.PlanRecoveryRequest
+	(*RecoveryBackups)(nil),      // 4: holdfast.v1.RecoveryBackups
+	(*BackedUpSpan)(nil),         // 5: holdfast.v1.BackedUpSpan
+	(*BackedUpKeyspace)(nil),     // 6: holdfast.v1.BackedUpKeyspace
+	(*RecoveryPlan)(nil),         // 7: holdfast.v1.RecoveryPlan
+	(*RangeRecovery)(nil),        // 8: holdfast.v1.RangeRecovery
+	(*Survivor)(nil),             // 9: holdfast.v1.Survivor
+	(*RecoverRequest)(nil),       // 10: holdfast.v1.RecoverRequest
+	(*RecoverResponse)(nil),      // 11: holdfast.v1.RecoverResponse
+	(*holdfastpb.Keyspace)(nil),  // 12: holdfast.v1.Keyspace
+	(*authpb.LoginResponse)(nil), // 13: holdfast.v1.LoginResponse
 }
 var file_holdfast_v1_recovery_proto_depIdxs = []int32{
 	4,  // 0: holdfast.v1.PlanRecoveryRequest.backups:type_name -> holdfast.v1.RecoveryBackups
@@ -988,8 +990,6 @@ func file_holdfast_v1_recovery_proto_init() {
 	if File_holdfast_v1_recovery_proto != nil {
 		return
 	}
-	file_holdfast_v1_auth_proto_init()
-	file_holdfast_v1_cluster_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
