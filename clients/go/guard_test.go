@@ -133,3 +133,17 @@ func testUpdate(t *testing.T, c *Client) {
 	is(t, failure(c.Update(t.Context(), "u", func([]byte) ([]byte, error) { return nil, refusal })), refusal)
 	equal(t, string(must(c.Get(t.Context(), "u")).Value), "xxxxxxxx")
 }
+
+func TestGuardDoesNotCountAsAnOperation(t *testing.T) {
+	c := connect(t, fake(t, map[string]handler{methodTxn: func(_ int, s grpc.ServerStream) error {
+		return refuse(pb.ErrorCode_ERROR_CODE_LOCK_NOT_HELD)
+	}}))
+	for writes, want := range map[int]error{maxTxnOps: ErrLockLost, maxTxnOps + 1: ErrTooLarge} {
+		is(t, c.TransactGuarded(t.Context(), must(ParseGuard("lock.42.00000000deadbeef.6a6f62")), func(tx *Transaction) error {
+			for i := range writes {
+				tx.Put(fmt.Sprint(i), nil)
+			}
+			return nil
+		}), want)
+	}
+}
