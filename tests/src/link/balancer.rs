@@ -20,7 +20,7 @@ pub(crate) struct Balancer {
 }
 
 struct Rotation {
-    /// The nodes that get connections, the next one first; never empty.
+    /// The nodes that get connections, the next one first.
     nodes: VecDeque<usize>,
     connections: usize,
 }
@@ -33,17 +33,16 @@ impl Balancer {
         let (nodes, shared) = (endpoints.len(), rotation.clone());
         let pick = move || {
             let mut rotation = locked(&shared);
-            let node = rotation.nodes[0];
-            rotation.nodes.rotate_left(1);
             rotation.connections += 1;
-            (node, endpoints[node - 1].clone())
+            let node = rotation.nodes.pop_front()?;
+            rotation.nodes.push_back(node);
+            Some((node, endpoints[node - 1].clone()))
         };
         Ok(Self { address: links.relay_to(CLIENT, pick).await?, links, nodes, rotation })
     }
 
-    /// Sends new connections to `nodes` in turn.
+    /// Sends new connections to `nodes` in turn. Without a node, they are closed.
     pub fn route(&self, nodes: &[usize]) {
-        assert!(!nodes.is_empty(), "a balancer needs a node");
         locked(&self.rotation).nodes = nodes.iter().copied().collect();
     }
 

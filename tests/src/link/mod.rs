@@ -136,14 +136,15 @@ impl Links {
     /// Starts a proxy that forwards the connections of the client `from` to `inside`, an address of
     /// node `to`. Returns the address of the proxy, which no other client may use.
     pub(crate) async fn relay(&self, from: usize, to: usize, inside: String) -> Result<String> {
-        self.relay_to(from, move || (to, inside.clone())).await
+        self.relay_to(from, move || Some((to, inside.clone()))).await
     }
 
-    /// Like [`Links::relay`], but `pick` returns the node and its address for each connection.
+    /// Like [`Links::relay`], but `pick` returns the node and its address for each connection, or
+    /// `None` to close it.
     async fn relay_to(
         &self,
         from: usize,
-        pick: impl Fn() -> (usize, String) + Send + 'static,
+        pick: impl Fn() -> Option<(usize, String)> + Send + 'static,
     ) -> Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (links, address) = (self.clone(), listener.local_addr()?.to_string());
@@ -153,7 +154,7 @@ impl Links {
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
                 let links = links.clone();
-                let (to, inside) = pick();
+                let Some((to, inside)) = pick() else { continue };
                 if connections.len() < CONNECTIONS_MAX {
                     connections
                         .spawn(async move { links.connect(from, to, stream, &inside).await });

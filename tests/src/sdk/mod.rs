@@ -50,7 +50,7 @@ pub(crate) use pair::Pair;
 
 /// The directory of this crate.
 const TESTS: &str = env!("CARGO_MANIFEST_DIR");
-/// Replaces the directory `clients`, to test another version of the SDKs for Python and Go.
+/// Names a directory that replaces `clients`, to test other versions of the SDKs.
 const CLIENTS_VARIABLE: &str = "HOLDFAST_TEST_CLIENTS";
 
 /// The language of an SDK.

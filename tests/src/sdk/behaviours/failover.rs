@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::case::{Case, Late};
 use super::program::{get, increment, put, watch_prefix, with};
 use super::scene::Phase;
+use crate::link::Rule;
 use crate::sdk::grant::Grant;
 
 /// The TTL with which a lock or lease must survive.
@@ -24,6 +25,8 @@ const HEALTHY: &[usize] = &[2, 3];
 const ALL: &[usize] = &[1, 2, 3];
 /// Number of writes before the fault, and again during it.
 const WRITES: usize = 5;
+/// Timeout of a request that expires on a working connection, whose responses take longer.
+const HASTY_MS: u64 = 100;
 /// Number and timeout of requests that fail together.
 const FAILING: usize = 16;
 const FAILING_MS: u64 = 4_000;
@@ -54,6 +57,21 @@ pub(super) async fn lock_survives_behind_a_balancer(case: &Case<'_>) -> Result<(
     let state = case.client().lock(case.key("lock")).inspect().await?;
     ensure!(state.held && state.fencing_token == lock.token, Late("the lock has expired"));
     program.release(handle).await
+}
+
+pub(super) async fn lock_survives_if_only_new_connections_fail(case: &Case<'_>) -> Result<()> {
+    let program = case.own().await?;
+    let (handle, _) = program.open(Grant::Lock.request(&case.key("lock"), TTL)).await?;
+    program.balancer.route(&[]);
+    let delay = Duration::from_millis(3 * HASTY_MS);
+    program.balancer.set_responses(Rule { delay, ..Rule::default() });
+    for _ in 0..WRITES {
+        program.fails(with(get(&case.key("key")), "timeout_ms", HASTY_MS)).await?;
+    }
+    program.balancer.set_responses(Rule::default());
+    sleep(BEYOND_TTL).await;
+    ensure!(program.on(handle, "held").await?, Late("the lock is lost"));
+    Ok(())
 }
 
 pub(super) async fn lease_survives_behind_a_balancer(case: &Case<'_>) -> Result<()> {

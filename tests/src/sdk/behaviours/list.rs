@@ -53,6 +53,7 @@ pub(super) const LIST: &[Behaviour] = list![
         cancellation::cancellation_that_races_with_the_grant_leaves_nothing,
         cancellation::canceled_release_still_releases,
         cancellation::canceled_watch_or_observer_leaves_nothing,
+        failover::lock_survives_if_only_new_connections_fail,
         lifecycle::close_releases_sessions,
         lifecycle::lost_lock_is_logged,
     ],

@@ -1,4 +1,4 @@
-//! The behaviours that every SDK must have: one [list](list), checked through the drivers.
+//! The behaviours that every SDK must have: the list in `list.rs`, checked through the drivers.
 //!
 //! A *case* is one behaviour of one SDK. All cases of a [`Scene`] run at once on one cluster, and
 //! wait for each other at its phases, so that each fault is injected once.
