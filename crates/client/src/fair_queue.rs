@@ -31,7 +31,7 @@ use crate::attempts::as_unknown;
 use crate::client::Client;
 use crate::error::Error;
 use crate::guard::Guard;
-use crate::lease::{GIVE_UP_MAX, KeepAlive, Lease};
+use crate::lease::{KeepAlive, Lease};
 use crate::operation::{Compare, Operation};
 use crate::pauses::Pauses;
 use crate::streams::shared_position;
@@ -47,6 +47,8 @@ const PARTIES_MAX: usize = 2_000;
 const NAME_BYTES_MAX: usize = 200;
 /// Longest value of a party; the same as for a lock.
 const VALUE_BYTES_MAX: usize = 1_024;
+/// Time after which a party may try again to join a full queue.
+const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a party that stops waiting tries to revoke its lease before it returns.
 const GIVE_UP_MIN: Duration = Duration::from_millis(250);
 /// Pauses between attempts at a queue or an election; after a success the next follows at once.
@@ -190,7 +192,7 @@ impl View {
         }
         if rank >= PARTIES_MAX {
             let message = format!("the queue has reached its limit of {PARTIES_MAX} clients");
-            return Err(Error::Overloaded { message, retry_after: GIVE_UP_MAX });
+            return Err(Error::Overloaded { message, retry_after: FULL_PAUSE });
         }
         let holders: BTreeSet<_> = self.slots.values().filter_map(|slot| slot.lease).collect();
         // The parties whose turn it is take the free slots in order, so that they do not collide.

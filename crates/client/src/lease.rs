@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select;
 use holdfast_model::{LeaseId, millis, position};
-use holdfast_runtime::{BoxFuture, timeout};
+use holdfast_runtime::BoxFuture;
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
@@ -16,10 +16,8 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{awaitable, with_deadline};
-use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed};
+use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed, time_to_give_back};
 
-/// Time for which a lease that has no holder is revoked in the background; then the TTL ends it.
-pub(crate) const GIVE_UP_MAX: Duration = Duration::from_secs(2);
 /// Pause after a failed renewal.
 const BEAT_MIN: Duration = Duration::from_millis(200);
 
@@ -129,7 +127,7 @@ impl Drop for PendingGrant {
     fn drop(&mut self) {
         let Some(request) = self.request.take() else { return };
         self.client.inner.clean_up(async move {
-            if let Ok(Ok(lease)) = timeout(GIVE_UP_MAX, request).await {
+            if let Ok(lease) = request.await {
                 lease.give_up().await;
             }
         });
@@ -319,9 +317,10 @@ impl Lease {
         self.revoke_within(patience).await
     }
 
-    /// Revokes the lease of a holder that is gone, if that is possible soon.
+    /// Revokes the lease of a holder that is gone.
     pub(crate) async fn give_up(self) {
-        if let Err(error) = self.revoke_within(GIVE_UP_MAX).await {
+        let patience = time_to_give_back(self.ttl);
+        if let Err(error) = self.revoke_within(patience).await {
             tracing::debug!(%error, "a lease was left to its TTL");
         }
     }

@@ -20,7 +20,7 @@ use crate::guard::Guard;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
 use crate::read::{fit_points, prefer};
-use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed};
+use crate::tenure::{BEATS_PER_TTL, Renewed, Tenure, not_renewed, time_to_give_back};
 
 /// TTL of a lock that does not set one.
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -28,8 +28,6 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 const BEAT_MIN: Duration = Duration::from_millis(100);
 /// Time after which a request that a release has overtaken is assumed to have arrived.
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(500);
-/// Time limit of a release in the background.
-const RELEASE_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Returns a handle for the lock `name`, which must be 1 to 255 bytes long.
@@ -253,9 +251,9 @@ impl Party {
         answer.map(|answer| answer.released).map_err(|ended| ended.error)
     }
 
-    /// Gives up whatever the party has, if that is possible soon. Returns whether it had something.
+    /// Gives up whatever the party has. Returns whether it had something.
     async fn withdraw(&self) -> bool {
-        let released = self.release(0, Limit::after(RELEASE_PATIENCE)).await;
+        let released = self.release(0, Limit::after(time_to_give_back(self.ttl))).await;
         released.inspect_err(|error| tracing::debug!(%error, "a lock was left to its TTL"))
             == Ok(true)
     }

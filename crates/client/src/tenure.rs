@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::Clock;
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_runtime::sleep;
 use tokio::sync::watch;
 
@@ -15,8 +16,16 @@ use crate::error::Error;
 
 /// A lock or lease is renewed after this fraction of its remaining time.
 pub(crate) const BEATS_PER_TTL: u32 = 3;
+/// Shortest time limit for giving back a lock or lease in the background.
+const GIVE_BACK_MIN: Duration = Duration::from_secs(2);
 /// Longest interval between two readings of the clock.
 const LOOK: Duration = Duration::from_secs(1);
+
+/// Returns how long a dropped lock or lease is given back in the background. Until that succeeds
+/// or its `ttl` has passed, it blocks others.
+pub(crate) fn time_to_give_back(ttl: Duration) -> Duration {
+    ttl.clamp(GIVE_BACK_MIN, REQUEST_DEADLINE_MAX)
+}
 
 /// Returns the reason for the loss of a tenure whose time has passed.
 pub(crate) fn not_renewed() -> Error {

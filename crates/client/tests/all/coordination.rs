@@ -114,6 +114,25 @@ async fn a_release_that_may_have_overtaken_its_request_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_was_dropped_is_given_back_although_the_cluster_is_slow_for_seconds() {
+    let slow = Deadline::after(Duration::from_secs(10));
+    let cluster = Cluster::start(move |_, call, _| match call {
+        Call::Release(_) | Call::Revoke(_) if !slow.has_passed() => Reply::Silence,
+        _ => Reply::Usual,
+    })
+    .await;
+    let (client, ttl) = (cluster.client().await, Duration::from_secs(600));
+    drop(client.lock("l").ttl(ttl).acquire().await.unwrap());
+    let mut candidate = Box::pin(async { client.election("e").ttl(ttl).campaign("").await });
+    drive(&mut candidate, || !cluster.puts().is_empty()).await;
+    drop(candidate);
+    slow.wait().await;
+    cluster.log.lock().clear();
+    until(|| released(&cluster).pop()).await;
+    until(|| cluster.asked(|call| matches!(call, Call::Revoke(_)).then_some(())).pop()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lease_whose_request_was_dropped_is_revoked() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await;
