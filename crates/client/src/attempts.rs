@@ -408,6 +408,13 @@ impl Attempts {
         asked.redial(*self.dial.get_or_insert_with(|| asked.dial(Traffic::Calls)));
     }
 
+    /// Waits briefly if the connection of the last attempt is being replaced.
+    pub(crate) async fn wait_for_redial(&self) {
+        if let Some((avoided, dial)) = self.avoided.as_ref().zip(self.dial) {
+            Box::pin(avoided.wait_for_redial(dial, self.limit.deadline)).await;
+        }
+    }
+
     /// Forgets earlier failures, because the call or stream works again.
     pub(crate) fn recovered(&mut self) {
         (self.count, self.timeouts, self.hinted) = (0, 0, false);

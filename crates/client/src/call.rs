@@ -333,7 +333,9 @@ impl Inner {
                     Next::Again(pause) => pause,
                 };
                 if attempts.waits {
-                    self.cache.check_not_replaced()?;
+                    self.cache
+                        .check_not_replaced()
+                        .map_err(|end| attempts.end_without_range(end))?;
                 }
                 if !self.rest(attempts, pause).await {
                     return Err(attempts.end_of_time().into());

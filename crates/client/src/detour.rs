@@ -29,6 +29,7 @@ impl Inner {
         attempts: &mut Attempts,
         traffic: Traffic,
     ) -> Arc<Connection> {
+        attempts.wait_for_redial().await;
         let routed = match chosen.is_doubtful() {
             true => self.detour(chosen, range, attempts, traffic).await,
             false => chosen,

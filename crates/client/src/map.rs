@@ -362,7 +362,8 @@ impl MapCache {
     pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
         let routes = self.routes();
         let is_gone = |at: &Peer| at.connection.is_foreign() || at.connection.is_unreachable();
-        if self.pool.seeds.iter().all(|seed| seed.is_foreign()) && routes.nodes.iter().all(is_gone)
+        if self.pool.seeds.iter().all(|seed| seed.is_taken_over())
+            && routes.nodes.iter().all(is_gone)
         {
             return Err(Error::FailedPrecondition(format!(
                 "all endpoints lead to another cluster than {}; a new client can use that one",
@@ -575,11 +576,8 @@ impl MapCache {
     ) -> Result<(), Error> {
         let patience = deadline.remaining().min(MAP_PATIENCE);
         // Nodes that advertise the same address, such as a load balancer's, get only one vote.
-        let addresses: BTreeMap<&str, &Connection> = routes
-            .nodes
-            .iter()
-            .map(|peer| (peer.connection.address(), &*peer.connection))
-            .collect();
+        let addresses: BTreeMap<&str, &Arc<Connection>> =
+            routes.nodes.iter().map(|peer| (peer.connection.address(), &peer.connection)).collect();
         let mut asked = FuturesUnordered::new();
         for connection in addresses.into_values() {
             asked.push(self.ask(connection, patience));
@@ -623,14 +621,18 @@ impl MapCache {
         deadline.limit(self.refreshing.lock()).await.map_err(late)
     }
 
-    async fn ask(&self, connection: &Connection, patience: Duration) -> Result<ClusterMap, Error> {
+    async fn ask(
+        &self,
+        connection: &Arc<Connection>,
+        patience: Duration,
+    ) -> Result<ClusterMap, Error> {
         self.ask_with(method::CLUSTER_MAP.path, connection, patience).await
     }
 
     async fn ask_with(
         &self,
         path: &'static str,
-        connection: &Connection,
+        connection: &Arc<Connection>,
         patience: Duration,
     ) -> Result<ClusterMap, Error> {
         let dial = connection.dial(Traffic::Calls);

@@ -57,7 +57,11 @@ const SLEPT_MAX: Duration = Duration::from_secs(30);
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// After a failed connect, calls fail at once for this long instead of connecting again.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// A connection is not replaced in search of a better node before it is this old.
+/// An address counts as taken over once only another cluster has answered there for this long.
+const TAKEN_OVER_AFTER: Duration = Duration::from_secs(2);
+/// Longest time for which a retry waits for the replacement of the connection that has failed.
+const REDIAL_WAIT_MAX: Duration = Duration::from_millis(250);
+/// Shortest time between two connections that are made in search of a better node.
 const REDIAL_AGE_MIN: Duration = Duration::from_millis(250);
 /// Steps of a probe, each within the connect timeout: connecting, and two requests.
 const PROBE_STEPS: u32 = 3;
@@ -148,6 +152,8 @@ struct Line {
     open: ArcSwapOption<Open>,
     /// The number of connections that were given up in search of a better node.
     redials: AtomicU64,
+    /// Held while a replacement is tried; contains the time at which the last try ended.
+    redialing: Arc<Mutex<Option<Duration>>>,
     /// Held while connecting; contains the time and the reason of the last failed connect.
     connecting: Mutex<Option<(Duration, String)>>,
 }
@@ -155,13 +161,19 @@ struct Line {
 impl Line {
     fn new(window_bytes: u32) -> Self {
         let (open, redials) = (ArcSwapOption::empty(), AtomicU64::new(0));
-        Self { window_bytes, open, redials, connecting: Mutex::new(None) }
+        Self {
+            window_bytes,
+            open,
+            redials,
+            redialing: Arc::default(),
+            connecting: Mutex::new(None),
+        }
     }
 
-    /// Gives up `open` unless it has been replaced, and returns whether it did. Requests in flight
+    /// Replaces `open` unless that has happened, and returns whether it did. Requests in flight
     /// keep it.
-    fn give_up(&self, open: &Arc<Open>) -> bool {
-        let before = self.open.compare_and_swap(open, None);
+    fn replace(&self, open: &Arc<Open>, next: Option<Arc<Open>>) -> bool {
+        let before = self.open.compare_and_swap(open, next);
         let is_current = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, open));
         self.redials.fetch_add(u64::from(is_current), Ordering::Relaxed);
         is_current
@@ -204,6 +216,8 @@ pub(crate) struct Connection {
     suspect_until_ms: AtomicU64,
     /// The same for a node of another cluster.
     foreign_until_ms: AtomicU64,
+    /// The first value of `foreign_until_ms` since the client's own cluster last answered.
+    foreign_first_ms: AtomicU64,
     /// Whether the user has given this address, which is then used without a probe.
     is_endpoint: AtomicBool,
     /// Whether exactly one node advertises this address, so that it is not a load balancer's.
@@ -236,6 +250,7 @@ impl Connection {
             streams: Line::new(STREAMS_WINDOW_BYTES),
             suspect_until_ms: AtomicU64::new(0),
             foreign_until_ms: AtomicU64::new(0),
+            foreign_first_ms: AtomicU64::new(0),
             is_endpoint: AtomicBool::new(false),
             is_of_one_node: AtomicBool::new(false),
             reachability: Reachability::default(),
@@ -302,7 +317,7 @@ impl Connection {
             let open =
                 line.open.load_full().ok_or_else(|| "the connection was closed".to_owned())?;
             // A connection that was accepted and never served would stay open forever.
-            self.verify(&open).await.inspect_err(|_| _ = line.give_up(&open))?;
+            self.verify(&open).await.inspect_err(|_| _ = line.replace(&open, None))?;
             Ok::<_, String>(open.is_verified.load(Ordering::Relaxed))
         };
         verified.await.unwrap_or_else(|why| {
@@ -322,18 +337,56 @@ impl Connection {
         Dial { traffic, redials: self.line(traffic).redials.load(Ordering::Relaxed) }
     }
 
-    /// Gives up the connection `failed`, if a load balancer may lead a new one to a better node.
+    /// Replaces the connection `failed`, if a load balancer may lead a new one to a better node.
     /// Its other requests fail later, and must not cost the client that new connection.
-    pub(crate) fn redial(&self, failed: Dial) {
+    ///
+    /// The old one stays in use until the new one works: it may be healthy, while an expired
+    /// certificate or a full balancer prevents new ones.
+    pub(crate) fn redial(self: &Arc<Self>, failed: Dial) {
         let line = self.line(failed.traffic);
-        if !self.is_of_one_node()
-            && line.redials.load(Ordering::Relaxed) == failed.redials
-            && let Some(open) = line.open.load_full()
-            && open.made + REDIAL_AGE_MIN <= self.environment.clock.monotonic()
-            && line.give_up(&open)
-        {
-            tracing::info!(address = self.address, "connecting again, to reach another node");
+        if self.is_of_one_node() || line.redials.load(Ordering::Relaxed) != failed.redials {
+            return;
         }
+        let Some(old) = line.open.load_full() else { return };
+        let Ok(mut tried) = line.redialing.clone().try_lock_owned() else { return };
+        let last = old.made.max(tried.unwrap_or_default());
+        if self.environment.clock.monotonic() < last + REDIAL_AGE_MIN {
+            return;
+        }
+        // Before the cluster is known, nothing depends on the connection.
+        let Some(home) = self.home.cluster() else {
+            line.replace(&old, None);
+            return;
+        };
+        let this = self.clone();
+        spawn(async move {
+            let (line, address) = (this.line(failed.traffic), this.address());
+            match this.open_in(line, home).await {
+                Ok(new) if line.replace(&old, Some(new.clone())) => {
+                    tracing::info!(address, "connected again, to reach another node");
+                }
+                Ok(_) => {}
+                Err(reason) => tracing::debug!(address, reason, "cannot connect again"),
+            }
+            *tried = Some(this.environment.clock.monotonic());
+        });
+    }
+
+    /// Returns a new connection for `line`, unless it leads to another cluster than `home`.
+    async fn open_in(&self, line: &Line, home: ClusterId) -> Result<Arc<Open>, String> {
+        let open = self.open(line).await?;
+        match self.ask_for_cluster(&open, false).await.map_err(|failure| failure.to_string())? {
+            Some(found) if found != home => return Err(cluster_id::mismatch(found, home)),
+            found => open.is_verified.store(found.is_some(), Ordering::Relaxed),
+        }
+        Ok(open)
+    }
+
+    /// Waits briefly for the result of [`Connection::redial`].
+    pub(crate) async fn wait_for_redial(&self, failed: Dial, deadline: Deadline) {
+        let patience = REDIAL_WAIT_MAX.min(deadline.remaining() / 4);
+        // One that takes longer continues, and benefits later attempts.
+        let _ = timeout(patience, self.line(failed.traffic).redialing.lock()).await;
     }
 
     /// Whether the node failed a moment ago. Reads the clock only if its last call failed.
@@ -344,6 +397,14 @@ impl Connection {
     /// Whether a node of another cluster has answered at this address a short time ago.
     pub(crate) fn is_foreign(&self) -> bool {
         self.is_before(&self.foreign_until_ms)
+    }
+
+    /// Whether every connection for some time has led to another cluster. A single one may be a
+    /// stray backend of a load balancer.
+    pub(crate) fn is_taken_over(&self) -> bool {
+        let first = self.foreign_first_ms.load(Ordering::Relaxed);
+        let last = self.foreign_until_ms.load(Ordering::Relaxed);
+        self.is_foreign() && last >= first + millis(TAKEN_OVER_AFTER)
     }
 
     fn is_before(&self, until_ms: &AtomicU64) -> bool {
@@ -359,6 +420,9 @@ impl Connection {
             return Ok(());
         };
         let until = self.environment.clock.monotonic() + FOREIGN_PERIOD;
+        if !self.is_foreign() {
+            self.foreign_first_ms.store(millis(until), Ordering::Relaxed);
+        }
         let before = self.foreign_until_ms.swap(millis(until), Ordering::Relaxed);
         self.reachability.doubt();
         self.reconnect();
@@ -541,7 +605,11 @@ impl Connection {
             let connected = async {
                 let open = match line.open.load_full().filter(|open| open.is_usable(now)) {
                     Some(open) => open,
-                    None => self.open(line).await?,
+                    None => {
+                        let open = self.open(line).await?;
+                        line.open.store(Some(open.clone()));
+                        open
+                    }
                 };
                 if verifies {
                     self.verify(&open).await?;
@@ -559,9 +627,7 @@ impl Connection {
         let late = |Elapsed| Err(format!("no connection within {:?}", self.connect_timeout));
         let made = timeout(self.connect_timeout, self.handshake(line.window_bytes)).await;
         let sender = made.unwrap_or_else(late).map_err(|why| format!("{}: {why}", self.address))?;
-        let open = Arc::new(Open::new(sender, self.environment.clock.monotonic()));
-        line.open.store(Some(open.clone()));
-        Ok(open)
+        Ok(Arc::new(Open::new(sender, self.environment.clock.monotonic())))
     }
 
     /// Checks that the node belongs to the client's cluster, if it says. Cost: one round trip, or

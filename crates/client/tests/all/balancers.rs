@@ -79,6 +79,7 @@ async fn a_request_without_time_for_a_retry_moves_the_next_to_another_node() {
     let (client, _) = after_failure(&["balancer:1"], || Reply::Silence).await;
     let get = client.get("k").deadline(Duration::from_millis(100));
     assert!(get.clone().await.is_err());
+    sleep(Duration::from_millis(100)).await;
     assert_eq!(get.await, Ok(None));
 }
 
@@ -106,10 +107,7 @@ async fn waits_fail_once_the_only_address_leads_to_another_cluster() {
     .await;
     let new = Cluster::start(|_, _, _| Reply::Usual).await;
     new.map.lock().cluster = ClusterId(8);
-    let nodes = vec![old.endpoints[0].clone(), new.endpoints[0].clone()];
-    let balancer = Arc::new(Balancer { nodes, has_failed: <_>::default(), dials: <_>::default() });
-    let environment = Environment { net: balancer.clone(), ..environment(MemoryNet) };
-    let client = Client::builder(["balancer:1"]).environment(environment).connect().await.unwrap();
+    let (client, balancer) = with_other_backend(&old, &new.endpoints[0]).await;
     let mut watch = client.watch("k").start().await.unwrap();
     let mut leaders = client.election("e").observe();
     let lock = client.lock("l").patience(Duration::MAX).acquire();
@@ -120,8 +118,48 @@ async fn waits_fail_once_the_only_address_leads_to_another_cluster() {
     };
     let all = async { tokio::join!(watch.next(), leaders.next(), lock, replace) };
     let (watched, observed, locked, ()) = timeout(Duration::from_secs(30), all).await.unwrap();
-    for error in [watched.unwrap_err(), observed.unwrap_err(), locked.unwrap_err()] {
+    for error in [watched.unwrap_err(), observed.unwrap_err()] {
         assert!(matches!(error, Error::FailedPrecondition(_)), "{error}");
     }
+    assert!(locked.unwrap_err().is_unknown(), "its place may be left in the old cluster");
     assert_eq!(*new.log.lock(), []);
+}
+
+/// Returns a client of `cluster` whose connections lead to `other` while the balancer has failed.
+async fn with_other_backend(cluster: &Cluster, other: &str) -> (Client, Arc<Balancer>) {
+    let nodes = vec![cluster.endpoints[0].clone(), other.to_owned()];
+    let balancer = Arc::new(Balancer { nodes, has_failed: <_>::default(), dials: <_>::default() });
+    let environment = Environment { net: balancer.clone(), ..environment(MemoryNet) };
+    (Client::builder(["balancer:1"]).environment(environment).connect().await.unwrap(), balancer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_stays_in_use_while_no_other_can_be_made() {
+    let cluster = Cluster::start(|_, call, before| match (call, before) {
+        (Call::LockAlive(_), 0) => cut_off(),
+        _ => Reply::Usual,
+    })
+    .await;
+    let (client, balancer) = with_other_backend(&cluster, "closed:1").await;
+    let lock = client.lock("l").acquire().await.unwrap();
+    balancer.has_failed.store(true, SeqCst);
+    sleep(Duration::from_secs(30)).await;
+    assert!(!lock.is_lost() && balancer.dials.load(SeqCst) > 0, "{balancer:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_survives_a_short_contact_with_another_cluster() {
+    let own = Cluster::start(|_, _, _| Reply::Usual).await;
+    let stray = Cluster::start(|_, _, _| Reply::Usual).await;
+    stray.map.lock().cluster = ClusterId(8);
+    let (client, balancer) = with_other_backend(&own, &stray.endpoints[0]).await;
+    // The first watch opens a connection, and finding another cluster there closes all.
+    balancer.has_failed.store(true, SeqCst);
+    assert!(client.watch("k").deadline(Duration::from_millis(100)).start().await.is_err());
+    let repair = async {
+        sleep(Duration::from_secs(1)).await;
+        balancer.has_failed.store(false, SeqCst);
+    };
+    let (locked, ()) = tokio::join!(client.lock("l").acquire(), repair);
+    assert_eq!(locked.unwrap().fencing_token(), 9);
 }
