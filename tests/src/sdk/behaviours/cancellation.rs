@@ -2,14 +2,14 @@
 //!
 //! All TTLs are long, so only the SDK can have cleaned up.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{join, try_join_all};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::case::{Case, Late, soon};
+use super::case::{Case, soon};
 use super::program::{Program, failure, get, increment, put, update, watch_prefix, with};
 use super::scene::Phase;
 use crate::link::Rule;
@@ -20,8 +20,6 @@ use crate::sdk::grant::{Grant, LONG_TTL};
 const WAITS: usize = 3;
 /// Number of tasks that may remain: a replaced connection stays open for its last stream.
 const RETIRED_TASKS_MAX: usize = WAITS - 1;
-/// Latency of a write from which an SDK, which cleans up for a limited time, may fail to do so.
-const STALL: Duration = Duration::from_secs(1);
 /// Number of races for each kind of grant.
 const RACES: u32 = 12;
 /// Timeout of a request that is meant to expire.
@@ -47,23 +45,6 @@ async fn tasks_return_to(program: &Program, baseline: usize) -> Result<()> {
     .await
 }
 
-/// Runs `work`. Its failure is [`Late`] only if the cluster has stalled meanwhile, because more
-/// rounds would hide a race.
-async fn unless_stalled(case: &Case<'_>, work: impl Future<Output = Result<()>>) -> Result<()> {
-    let mut latency_max = Duration::ZERO;
-    let probe = async {
-        loop {
-            let began = Instant::now();
-            // A failure takes long too.
-            let _ = case.client().put(case.key("probe"), "").await;
-            sleep(SETTLE).await;
-            latency_max = latency_max.max(began.elapsed() - SETTLE);
-        }
-    };
-    let result = tokio::select! { result = work => result, () = probe => Ok(()) };
-    if latency_max < STALL { result } else { result.context(Late("the cluster has stalled")) }
-}
-
 async fn baseline(program: &Program) -> Result<usize> {
     sleep(SETTLE).await;
     program.tasks().await
@@ -82,7 +63,7 @@ async fn for_all_grants(
         program.release(program.open(request).await?.0).await
     };
     let all = async || try_join_all(Grant::ALL.map(&one)).await.map(drop);
-    unless_stalled(case, leaves_no_task(&program, all)).await
+    case.unless_stalled(leaves_no_task(&program, all)).await
 }
 
 pub(super) async fn canceled_wait_leaves_nothing(case: &Case<'_>) -> Result<()> {
@@ -172,7 +153,7 @@ pub(super) async fn canceled_release_still_releases(case: &Case<'_>) -> Result<(
         }
         Ok(())
     };
-    unless_stalled(case, leaves_no_task(&program, work)).await
+    case.unless_stalled(leaves_no_task(&program, work)).await
 }
 
 pub(super) async fn canceled_watch_or_observer_leaves_nothing(case: &Case<'_>) -> Result<()> {

@@ -24,6 +24,8 @@ const STARTS_MAX: usize = 2;
 /// Bounds of the pause between two attempts of [`soon`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Latency of a write from which an SDK may miss a renewal, or give up cleaning up.
+const STALL: Duration = Duration::from_secs(1);
 
 /// The error of a claim about timers. A stall of the machine causes it once, but a defect in every
 /// round, so the case runs again.
@@ -141,6 +143,23 @@ impl<'a> Case<'a> {
     pub async fn reach(&self, phase: Phase) {
         self.awaited.send_replace(Some(phase));
         let _ = self.round.phase.subscribe().wait_for(|entered| *entered >= Some(phase)).await;
+    }
+
+    /// Runs `work`. Its failure is [`Late`] only if the cluster has stalled meanwhile, because
+    /// more rounds would hide an intermittent defect.
+    pub async fn unless_stalled(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
+        let mut latency_max = Duration::ZERO;
+        let probe = async {
+            loop {
+                let began = Instant::now();
+                // A failure takes long too.
+                let _ = self.client().put(self.key("probe"), "").await;
+                sleep(PAUSE_MAX).await;
+                latency_max = latency_max.max(began.elapsed() - PAUSE_MAX);
+            }
+        };
+        let result = tokio::select! { result = work => result, () = probe => Ok(()) };
+        if latency_max < STALL { result } else { result.context(Late("the cluster has stalled")) }
     }
 
     /// Returns the driver that the cases of this SDK share.

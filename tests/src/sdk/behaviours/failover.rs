@@ -69,9 +69,12 @@ pub(super) async fn lock_survives_if_only_new_connections_fail(case: &Case<'_>) 
         program.fails(with(get(&case.key("key")), "timeout_ms", HASTY_MS)).await?;
     }
     program.balancer.set_responses(Rule::default());
-    sleep(BEYOND_TTL).await;
-    ensure!(program.on(handle, "held").await?, Late("the lock is lost"));
-    Ok(())
+    case.unless_stalled(async {
+        sleep(BEYOND_TTL).await;
+        ensure!(program.on(handle, "held").await?, "the lock is lost");
+        Ok(())
+    })
+    .await
 }
 
 pub(super) async fn lease_survives_behind_a_balancer(case: &Case<'_>) -> Result<()> {
