@@ -231,3 +231,55 @@ async def test_concurrent_reads_of_a_transaction_show_one_moment(connect, name):
         for _ in range(20):
             (a, b), _ = await asyncio.gather(db.transact(read), db.txn(success=steps))
             assert a == b
+
+
+@in_loop
+async def test_late_read_does_not_hide_the_unknown_outcome_of_a_commit(connect, name, monkeypatch):
+    async def txn(context, compares, steps, *rest, txn=holdfast._writes.txn):
+        if steps == [holdfast.Get(b"late")]:
+            await is_committed.wait()
+        response = await txn(context, compares, steps, *rest)
+        if isinstance(steps[0], holdfast.Increment) and not is_committed.is_set():
+            is_committed.set()
+            await asyncio.gather(*reads, return_exceptions=True)
+            raise holdfast.OutcomeUnknown("no response")
+        return response
+
+    async def count(tx):
+        await tx.increment(name)
+        if not reads:
+            reads.append(asyncio.create_task(tx.get("late")))
+            await asyncio.sleep(0)
+
+    reads, is_committed = [], asyncio.Event()
+    monkeypatch.setattr(holdfast._writes, "txn", txn)
+    async with connect() as db:
+        with pytest.raises(holdfast.OutcomeUnknown):
+            await db.transact(count)
+        assert (await db.get(name)).value == b"1"
+    assert isinstance(reads[0].exception(), holdfast.Closed)
+
+
+@in_loop
+async def test_handles_are_refused_on_another_loop_and_stay_usable(connect, name):
+    async with connect() as db, db.lock(name) as lock, db.watch(name) as watch:
+        for use in (lambda: watch.poll(0), lock.lost.wait, lock.release):
+            with pytest.raises(holdfast.Closed, match="event loop that created them"):
+                await asyncio.to_thread(asyncio.run, asyncio.wait_for(use(), 5))
+        await db.put(name, "", guard=lock)
+        await anext(watch)
+        lock.check()
+
+
+@in_loop
+async def test_write_is_not_sent_after_the_token_function_has_used_up_its_time(fake, monkeypatch):
+    def block():
+        if fake.requests["Session/Open"]:
+            monkeypatch.setattr(holdfast._clock, "now", lambda now=holdfast._clock.now: now() + 60)
+        return "token"
+
+    options = {"token": block, "allow_token_without_tls": True}
+    async with holdfast.aio.connect(fake.addresses, **options) as db:
+        with pytest.raises(holdfast.Deadline):
+            await db.increment("a")
+    assert not fake.executed

@@ -1,5 +1,6 @@
 """Connections are replaced when they fail, and get the current credentials."""
 
+import asyncio
 import itertools
 import threading
 import time
@@ -73,6 +74,38 @@ def test_token_function_is_asked_again_after_a_refusal_or_an_error(fake, flavor)
             db.batch_get(["a"])
     sent = [metadata["authorization"] for _, metadata in fake.callers]
     assert sent == ["Bearer old", "Bearer new", "Bearer new"]
+
+
+def test_hung_token_function_stops_no_request_renewal_or_close(fake, flavor):
+    def token():
+        calls.append(None)
+        if len(calls) > 1:
+            assert is_over.wait(30)
+            calls.clear()
+        return "first"
+
+    calls, is_over = [], threading.Event()
+    function = token if flavor == "sync" else lambda: asyncio.to_thread(token)
+    with bridge.connect(flavor, fake.addresses, token=function, allow_token_without_tls=True) as db:
+        db.increment("a")
+        with db.lock("a", ttl=6):
+            until(lambda: fake.requests["Lock/KeepAlive"])
+    is_hung = len(calls) > 1
+    is_over.set()
+    assert is_hung and fake.requests["Session/Close"]
+    assert {metadata["authorization"] for _, metadata in fake.callers} == {"Bearer first"}
+
+
+def test_first_token_is_awaited_until_the_timeout(fake, flavor):
+    is_over = threading.Event()
+    token = (lambda: is_over.wait(30)) if flavor == "sync" else asyncio.Event().wait
+    with (
+        bridge.connect(flavor, fake.addresses, token=token, allow_token_without_tls=True) as db,
+        pytest.raises(holdfast.Error, match=r"in time|timeout"),
+    ):
+        db.increment("a", timeout=0.3)
+    is_over.set()
+    assert not fake.requests
 
 
 def test_scan_pins_the_cluster(fake, client):

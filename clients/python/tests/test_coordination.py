@@ -7,7 +7,8 @@ from cluster import until
 from fake import lose_response, refuse
 
 import holdfast
-from holdfast import Compare, Guard, Holder, Leader, Put
+from holdfast import Compare, Guard, Holder, Leader, Put, _clock, _lease, _watch
+from holdfast._context import Context
 
 HOLDS = {
     "lock": lambda db, name: db.lock(name),
@@ -124,3 +125,42 @@ def test_leadership_is_lost_with_its_key(either, name):
     with pytest.raises(holdfast.LockLost), either.election(name, ttl=3).campaign("") as leadership:
         either.delete(leadership.guard.name)
         assert leadership.lost.wait(30)
+
+
+def test_requests_during_a_wait_end_with_it(either, db, name, monkeypatch):
+    def attempts(context, timeout, *rest, attempts=Context.attempts, **options):
+        if context.transport is not db._scope.context().transport:
+            timeouts.append(context.timeout if timeout is None else timeout)
+        return attempts(context, timeout, *rest, **options)
+
+    def start(*arguments, start=_watch.start):
+        holder.release()
+        monkeypatch.setattr(Context, "attempts", attempts)
+        return start(*arguments)
+
+    timeouts, holder = [], db.election(name).campaign("a")
+    monkeypatch.setattr(_watch, "start", start)
+    with either.election(name).campaign("b", wait=25):
+        assert len(timeouts) >= 3 and max(timeouts) <= 25
+
+
+@pytest.mark.parametrize(
+    ("failure", "error"),
+    [(holdfast.Deadline, holdfast.LockHeld), (holdfast.Unavailable, holdfast.Unavailable)],
+)
+def test_party_does_not_join_again_after_its_wait(either, db, name, monkeypatch, failure, error):
+    async def start(*_):
+        monkeypatch.setattr(_clock, "now", lambda now=_clock.now: now() + 20)
+        raise failure("no response")
+
+    def grant(*arguments, grant=_lease.grant):
+        grants.append(arguments)
+        return grant(*arguments)
+
+    with db.election(name, ttl=600).campaign("a"):
+        grants = []
+        monkeypatch.setattr(_watch, "start", start)
+        monkeypatch.setattr(_lease, "grant", grant)
+        with pytest.raises(error):
+            either.election(name, ttl=600).campaign("b", wait=20)
+    assert len(grants) == 1

@@ -38,6 +38,12 @@ def test_both_flavors_have_the_same_names_and_parameters():
         assert describe(getattr(holdfast.aio, name)) == describe(getattr(holdfast, name)), name
 
 
+def test_synchronous_methods_do_not_look_async_to_mocks():
+    for kind in (holdfast.Client, holdfast.Transaction):
+        for name, method in inspect.getmembers(kind, inspect.isfunction):
+            assert not inspect.iscoroutinefunction(inspect.unwrap(method)), name
+
+
 def test_guard_has_one_text_form():
     assert (GUARD.name, GUARD.token, GUARD.holder) == (b"job", 42, 0xDEADBEEF)
     assert str(GUARD) == "lock.42.00000000deadbeef.6a6f62"

@@ -72,6 +72,15 @@ db = holdfast.connect(sys.argv[1])
 atexit.register(db.close)
 db.batch_write([holdfast.Increment("a"), holdfast.Increment("b")])
 """
+FINALIZER = """
+class Store:
+    def __del__(self):
+        self.db.close()
+
+store = Store()
+store.db = holdfast.connect(sys.argv[1])
+store.watch = store.db.watch("a")
+"""
 
 
 def run(program, address):
@@ -101,3 +110,7 @@ def test_greenlets_that_wait_do_not_stop_the_renewals(cluster):
 def test_sessions_are_closed_while_the_interpreter_exits(fake):
     run(EXIT, fake.addresses[0])
     assert len(fake.requests["Session/Close"]) == 2
+
+
+def test_finalizer_closes_a_client_with_a_watch_after_its_threads_have_stopped(cluster):
+    run(FINALIZER, cluster.addresses[0])

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from . import _clock, _log
 from ._connection import Connection, Endpoint
-from ._failure import Failure
+from ._failure import Failure, is_interruption
 from ._transport import Transport
 from .errors import Deadline, Overloaded, WrongCluster
 
@@ -42,8 +42,12 @@ class Attempts:
         leader: Endpoint | None = None,
         *,
         is_urgent: bool = False,
+        is_wait: bool = False,
     ) -> None:
-        """`leader` gets the attempts until one fails, and the endpoints get the others."""
+        """`leader` gets the attempts until one fails, and the endpoints get the others.
+
+        With `is_wait`, a healthy node may take any time to respond.
+        """
         transport.check_usable()
         self.deadline = _clock.now() + timeout
         self.may_have_run = False
@@ -54,6 +58,7 @@ class Attempts:
         self._patience = min(timeout / 3, _URGENT_ATTEMPT_MAX if is_urgent else _ATTEMPT_MAX)
         self._patience += request_bytes / _BYTES_PER_SECOND
         self._round = max(len(transport.endpoints), _URGENT_NODES_MIN if is_urgent else 1)
+        self._is_wait = is_wait
         self._pause = _PAUSE_MIN
         self._failed = 0
         self._timed_out = 0
@@ -92,16 +97,36 @@ class Attempts:
                 self._leader = None
 
     async def _try(self, endpoint: Endpoint, attempt: Callable[[Connection], Awaitable[T]]) -> T:
+        begun = _clock.now()
         node = endpoint.acquire()
         try:
             if not self._leader and not node.is_responsive:
                 await node.probe(min(self.limit(), endpoint.patience))
-            return await attempt(node)
+            result = await attempt(node)
+            node.reset_silence()
+            return result
         except Failure as failure:
+            node.reset_silence()
             self._transport.blame(node, failure)
+            raise
+        except BaseException as error:
+            if is_interruption(error) and not self._is_wait:
+                self._note_interruption(node, begun)
             raise
         finally:
             node.release()
+
+    def _note_interruption(self, node: Connection, begun: float) -> None:
+        """Leaves a silent node even if the program's own timeouts end every attempt early."""
+        if node.add_silence(begun) < self._patience:
+            return
+        _log.events.debug("attempts at %s were canceled without a response", node.endpoint.address)
+        node.reset_silence()
+        self._transport.distrust(node.endpoint)
+        if not self._leader:
+            node.is_stalled |= not node.is_responsive
+            self._transport.avoid(node.endpoint)
+        self._transport.blame(node, Failure(Deadline("no response in time"), is_transient=True))
 
     async def _recover(self, endpoint: Endpoint, failure: Failure) -> None:
         """Prepares the next attempt, or raises if there is none."""

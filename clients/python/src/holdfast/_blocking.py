@@ -12,19 +12,23 @@ import threading
 import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from types import TracebackType
 from typing import Any, TypeVar, cast
 
 import grpc
 
 from . import _clock
-from ._failure import Failure
+from ._failure import Failure, is_interruption
 from ._runtime import PARALLEL_MAX, Metadata, Options, Work, run
 from .errors import Invalid
 
 T = TypeVar("T")
 
 _CLEAN_UP_WAIT = 1.0
+# Enough for closing the sessions.
+_SHUT_DOWN_WAIT = 1.25
 _CANCEL_TIMEOUT = 1.0
+_REENTRANT_LOCK = type(threading.RLock())
 _STATES = {state.value[0]: state for state in grpc.ChannelConnectivity}
 
 # If a request is in flight during a fork, gRPC can crash in the child. The application cannot know
@@ -50,7 +54,7 @@ class BlockingRuntime:
         return _Channel(open_channel(target, credentials, options))
 
     def spawn(self, work: Work[None], name: str) -> None:
-        threading.Thread(target=run, args=(work,), name=name, daemon=True).start()
+        _start(threading.Thread(target=run, args=(work,), name=name, daemon=True))
 
     async def gather(self, works: Sequence[Callable[[], Work[object]]]) -> None:
         started = []
@@ -69,7 +73,7 @@ class BlockingRuntime:
         try:
             return await work
         except BaseException as error:
-            if undo is not None and not isinstance(error, Exception):
+            if undo is not None and is_interruption(error):
                 await self.clean_up(undo(None))
             raise
 
@@ -83,7 +87,7 @@ class BlockingRuntime:
         thread = threading.Thread(target=clean, name="holdfast-release", daemon=True)
         self._cleaners.add(thread)
         try:
-            thread.start()
+            _start(thread)
         except RuntimeError:
             # No thread starts while the interpreter exits.
             clean()
@@ -96,8 +100,24 @@ class BlockingRuntime:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(max(deadline - _clock.now(), 0))
 
-    async def join(self) -> None:
-        """The threads notice by themselves, and a signal handler must not wait for them."""
+    async def shut_down(self, work: Work[None]) -> None:
+        # A signal handler or a finalizer may have interrupted this thread while it holds a lock
+        # that `work` needs. Then `work` finishes after this returns.
+        thread = threading.Thread(target=run, args=(work,), name="holdfast-close", daemon=True)
+        wait = _SHUT_DOWN_WAIT + (_CLEAN_UP_WAIT if self._cleaners else 0)
+        try:
+            _start(thread)
+        except RuntimeError:
+            if sys.is_finalizing():
+                # gRPC would wait for threads that have been stopped.
+                work.close()
+            else:
+                await work
+        else:
+            thread.join(wait)
+
+    def check_caller(self) -> None:
+        """Any thread may."""
 
     async def resolve(self, result: T | Awaitable[T]) -> T:
         if inspect.iscoroutine(result):
@@ -168,7 +188,8 @@ class _Channel:
         # The public way to ask costs a polling thread for each channel, and lags. Should this one
         # disappear, requests go to the endpoints, which is the safe mistake.
         try:
-            return _STATES[self._channel._channel.check_connectivity_state(False)]  # type: ignore[attr-defined]
+            with _Unlocking():
+                return _STATES[self._channel._channel.check_connectivity_state(False)]  # type: ignore[attr-defined]
         except (AttributeError, ValueError):
             return None
 
@@ -178,7 +199,8 @@ class _Channel:
         try:
             stub: grpc.UnaryUnaryMultiCallable[bytes, bytes] = self._stub(path)
             if not self._has_gevent:
-                return stub(request, timeout=timeout, metadata=metadata)
+                with _Unlocking():
+                    return stub(request, timeout=timeout, metadata=metadata)
             # A plain call occupies one of gevent's ten threads, so waiters would starve renewals.
             future = stub.future(request, timeout=timeout, metadata=metadata)
             try:
@@ -208,7 +230,7 @@ class _Channel:
                     finished.set()
 
         # gRPC awaits the response in a thread, and none starts while the interpreter exits.
-        with contextlib.suppress(RuntimeError, ValueError):
+        with contextlib.suppress(RuntimeError, ValueError), _Unlocking():
             future = self._stub(path).future(request, timeout=timeout, metadata=metadata)
             _in_background[future] = threading.Event()
             future.add_done_callback(finish)
@@ -218,7 +240,9 @@ class _Channel:
     ) -> "_Stream":
         try:
             stub: grpc.UnaryStreamMultiCallable[bytes, bytes] = self._channel.unary_stream(path)
-            return _Stream(stub(request, metadata=metadata), on_end)
+            with _Unlocking():
+                call = stub(request, metadata=metadata)
+            return _Stream(call, on_end)
         except ValueError:
             raise Failure.transient("the connection was closed") from None
 
@@ -236,7 +260,11 @@ class _Stream:
         self._received: queue.SimpleQueue[bytes | Failure] = queue.SimpleQueue()
         self._call = call
         self._on_end = on_end
-        threading.Thread(target=self._read, name="holdfast-stream", daemon=True).start()
+        try:
+            _start(threading.Thread(target=self._read, name="holdfast-stream", daemon=True))
+        except BaseException:
+            self.close()
+            raise
 
     async def poll(self, timeout: float) -> bytes | None:
         try:
@@ -252,7 +280,8 @@ class _Stream:
         if os.getpid() == self._pid and not self._is_closed:
             self._is_closed = True
             self._wanted.put(None)
-            self._call.cancel()
+            with _Unlocking():
+                self._call.cancel()
 
     def _read(self) -> None:
         end = Failure.transient("the stream was closed")
@@ -268,6 +297,37 @@ class _Stream:
             self._received.put(end)
             self.close()
             self._on_end()
+
+
+class _Unlocking:
+    """Releases a lock of gRPC that the exception of a signal handler has left locked.
+
+    gRPC locks with conditions and generators, whose `__enter__` and `__exit__` are Python code. A
+    signal that arrives during its native code is handled right there. This thread could go on,
+    because the locks are reentrant, but every other one would wait forever, and so would renewals.
+    """
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, __: object, traceback: TracebackType | None) -> None:
+        while traceback is not None:
+            frame, traceback = traceback.tb_frame, traceback.tb_next
+            if frame.f_code.co_name in ("__enter__", "__exit__"):
+                manager = frame.f_locals.get("self")
+                if inspect.isgenerator(generator := getattr(manager, "gen", None)):
+                    generator.close()
+                # It refuses unless this thread is its owner.
+                if isinstance(lock := getattr(manager, "_lock", None), _REENTRANT_LOCK):
+                    with contextlib.suppress(RuntimeError):
+                        lock.release()
+
+
+def _start(thread: threading.Thread) -> None:
+    """Raises `RuntimeError` if the interpreter exits, where Python before 3.12 would hang."""
+    if sys.is_finalizing():
+        raise RuntimeError("cannot start a thread while the interpreter exits")
+    thread.start()
 
 
 def _failure(rpc: Any) -> Failure:

@@ -45,7 +45,7 @@ class Credentials(
         self._transport = transport
 
     def _intercept(self, proceed: Any, details: Any, request: Any) -> Any:
-        metadata = run(_merge(self._transport, details.metadata))
+        metadata = run(_merge(self._transport, details))
         kept = _Details(*(getattr(details, name, None) for name in _Details._fields))  # type: ignore[arg-type]
         return proceed(kept._replace(metadata=metadata), request)
 
@@ -57,7 +57,7 @@ def async_credentials(transport: Transport) -> list[Any]:
     """`grpc.aio` uses an interceptor for only one kind of method, so there are four."""
 
     async def intercept(_: object, proceed: Any, details: Any, request: Any) -> Any:
-        metadata = grpc.aio.Metadata(*await _merge(transport, details.metadata))
+        metadata = grpc.aio.Metadata(*await _merge(transport, details))
         return await proceed(details._replace(metadata=metadata), request)
 
     kinds = {
@@ -69,12 +69,12 @@ def async_credentials(transport: Transport) -> list[Any]:
     return [type("Credentials", (kind,), {name: intercept})() for name, kind in kinds.items()]
 
 
-async def _merge(transport: Transport, given: Any) -> list[tuple[str, Any]]:
+async def _merge(transport: Transport, details: Any) -> list[tuple[str, Any]]:
     """The metadata of the call takes precedence."""
     try:
-        own = await transport.metadata()
+        own = await transport.tokens.get(details.timeout) + transport.pin
     except Failure as failure:
         raise failure.error from None
-    merged = list(given or ())
+    merged = list(details.metadata or ())
     names = {name for name, _ in merged}
     return merged + [pair for pair in own if pair[0] not in names]

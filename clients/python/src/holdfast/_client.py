@@ -56,7 +56,8 @@ def connect(
         key: A PEM file with the private key of `cert`.
         server_name: The name to expect in the nodes' certificates, instead of the endpoint's host.
         token: An API key or token, or a function that returns the current one, which is called
-            for each request. Sending it requires TLS.
+            in the background for each request. While it is slow, requests use its last result.
+            Sending a token requires TLS.
         allow_token_without_tls: Allows sending the token without TLS.
         endpoints_only: Never connects to other addresses, such as those that leaders advertise.
     """

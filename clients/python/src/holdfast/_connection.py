@@ -112,6 +112,9 @@ class Connection:
         """Whether its last probe has timed out."""
         self.has_failed = False
         self._was_ready = False
+        # The time that interrupted attempts have waited in vain, and the end of the last count.
+        self._silence = 0.0
+        self._counted = self.dialed
         self._transport = transport
         self._pems = self.read_pems()
         self.channel = transport.runtime.dial(
@@ -131,6 +134,16 @@ class Connection:
             return False
         is_failing = state == grpc.ChannelConnectivity.TRANSIENT_FAILURE
         return self._was_ready or (is_failing and self._has_new_pems())
+
+    def add_silence(self, since: float) -> float:
+        """Counts a wait that was interrupted, and returns the total. Overlaps count once."""
+        now = _clock.now()
+        self._silence += max(now - max(since, self._counted), 0)
+        self._counted = now
+        return self._silence
+
+    def reset_silence(self) -> None:
+        self._silence, self._counted = 0.0, _clock.now()
 
     def release(self) -> None:
         with self._transport.mutex:
@@ -160,21 +173,27 @@ class Connection:
         self, method: str, request: Message, response: type[R], timeout: float | None
     ) -> R:
         transport, endpoint = self._transport, self.endpoint
-        metadata = await transport.metadata()
+        deadline = None if timeout is None else _clock.now() + timeout
+        metadata = await transport.metadata(timeout)
+        # The token function may have blocked the event loop.
+        if (timeout := _left(deadline)) == 0:
+            raise Failure(Deadline("the timeout has passed"), is_transient=True)
         if not endpoint.is_listed and not (transport.trusts(endpoint) and self._was_ready):
             raise Failure.transient("the connection was lost")
         try:
             path, data = f"/holdfast.v1.{method}", request.SerializeToString()
             received = _parse(response, await self.channel.call(path, data, timeout, metadata))
         except Failure as failure:
-            await self.review(failure, metadata)
+            await self.review(failure, metadata, _left(deadline))
             raise
         transport.learn(request.keyspace, received.header, endpoint)  # type: ignore[attr-defined]
         return received
 
-    async def stream(self, method: str, request: Message, response: type[R]) -> Responses[R]:
-        """Sends one request. A watch continues although no more requests can follow."""
-        metadata = await self._transport.metadata()
+    async def stream(
+        self, method: str, request: Message, response: type[R], limit: float
+    ) -> Responses[R]:
+        """Sends one request within `limit`. A watch continues although no more can follow."""
+        metadata = await self._transport.metadata(limit)
         path, data = f"/holdfast.v1.{method}", request.SerializeToString()
         with self._transport.mutex:
             self.users += 1
@@ -185,16 +204,17 @@ class Connection:
             raise
         return Responses(self._transport, self, stream, response, metadata)
 
-    async def review(self, failure: Failure, sent: Metadata) -> None:
+    async def review(self, failure: Failure, sent: Metadata, limit: float | None) -> None:
         """Makes a refusal of the credentials transient if they have been renewed since."""
         if not isinstance(failure.error, Unauthenticated):
             return
         if self._has_new_pems():
             self.endpoint.drop(self)
             failure.is_transient = True
-        elif callable(self._transport.config.token):
+        elif callable(self._transport.config.token) and not self._transport.closed.is_set():
             try:
-                failure.is_transient |= (await self._transport.metadata())[0] != sent[0]
+                token = await self._transport.tokens.get(limit, accepts_last=False)
+                failure.is_transient |= token[0] != sent[0]
             except Failure:
                 failure.is_transient = True
 
@@ -226,6 +246,7 @@ class Responses(Generic[R]):
 
     async def poll(self, timeout: float) -> R | None:
         """Returns the next message, or None after `timeout`."""
+        deadline = _clock.now() + timeout
         try:
             if (data := await self._stream.poll(timeout)) is None:
                 return None
@@ -233,7 +254,7 @@ class Responses(Generic[R]):
             if getattr(message, "canceled", False) and message.HasField("cancel_error"):
                 raise Failure.from_info(message.cancel_error)
         except Failure as failure:
-            await self.node.review(failure, self._sent)
+            await self.node.review(failure, self._sent, _left(deadline))
             raise
         if getattr(message, "canceled", False):
             raise Failure.transient("the node canceled the watch")
@@ -247,6 +268,10 @@ class Responses(Generic[R]):
 
     def close(self) -> None:
         self._stream.close()
+
+
+def _left(deadline: float | None) -> float | None:
+    return None if deadline is None else max(deadline - _clock.now(), 0)
 
 
 def _parse(kind: type[R], data: bytes) -> R:

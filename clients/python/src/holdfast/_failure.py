@@ -117,6 +117,11 @@ class Failure(Exception):
         return errors.OutcomeUnknown(f"the write may or may not have been applied: {self.error}")
 
 
+def is_interruption(error: BaseException) -> bool:
+    """Whether `error` came from outside: a cancellation, or whatever a signal handler raises."""
+    return not isinstance(error, Failure | errors.Error | GeneratorExit)
+
+
 def _error(info: common.ErrorInfo) -> errors.Error:
     if info.code == common.ERROR_CODE_TOO_LARGE:
         return errors.TooLarge(info.message, info.bound)

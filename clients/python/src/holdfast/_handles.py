@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import math
 import threading
 from collections.abc import Callable, Iterator
@@ -35,6 +36,9 @@ def blocking(method: Callable[Concatenate[Any, P], Work[T]]) -> Callable[Concate
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._core, *args, **kwargs))
 
+    # `unittest.mock` follows `__wrapped__`, and would take the method for an async one.
+    del call.__wrapped__
+    vars(call)["__signature__"] = inspect.signature(method)
     return call
 
 

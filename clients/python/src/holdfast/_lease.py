@@ -50,7 +50,16 @@ async def acquire(
 ) -> tuple[Tenure, int]:
     place = b"" if key is None else limits.key(key)
     lease, expires = await grant(context, place, limits.ttl_ms(ttl), timeout)
-    return Tenure(Keeper(context, lease, expires)), lease.place
+    return Tenure(await keep(context, lease, expires)), lease.place
+
+
+async def keep(context: Context, lease: LeaseGrant, expires: float) -> Keeper:
+    """Starts the renewals, or revokes the lease if that is interrupted."""
+    try:
+        return Keeper(context, lease, expires)
+    except BaseException:
+        await context.runtime.clean_up(_tenure.abandon(lease))
+        raise
 
 
 async def grant(

@@ -10,7 +10,7 @@ from . import _limits as limits
 from ._attempts import Attempts
 from ._connection import Connection
 from ._context import Context
-from ._failure import Failure
+from ._failure import Failure, is_interruption
 from ._guard import Guard
 from ._tenure import RENEWALS_PER_TTL, Keeper, Tenure
 from ._types import Data
@@ -23,7 +23,7 @@ _WAIT_MIN = 0.1
 _LEAVE_TIME = 0.25
 # gRPC's deadlines overflow in the year 2262, so a longer wait takes several requests.
 _WAIT_MAX = 1e9
-# A release may overtake a wait that was sent less than this before, and is then repeated.
+# A release may overtake a request that was sent less than this before, and is then repeated.
 _ARRIVAL_MAX = 1.0
 _REPEAT_PAUSE = 0.25
 
@@ -33,8 +33,7 @@ async def acquire(
 ) -> tuple[Tenure, Guard]:
     value = limits.data("lock value", value, limits.LOCK_VALUE_BYTES_MAX)
     claim = _Claim(context, limits.lock_name(name), limits.ttl_ms(ttl), value)
-    expires = await claim.acquire(_clock.now() + limits.wait("wait", wait))
-    return Tenure(Keeper(context, claim, expires)), claim.guard()
+    return await claim.acquire(_clock.now() + limits.wait("wait", wait)), claim.guard()
 
 
 class _Claim:
@@ -51,8 +50,8 @@ class _Claim:
         # Until a grant is confirmed, 0 stands for whichever grant or place the owner has.
         self._token = 0
         self._may_hold = False
-        # The time at which a wait without a response was sent.
-        self._wait_sent = -math.inf
+        # The time at which a request without a response was sent.
+        self._asked = -math.inf
 
     @property
     def label(self) -> str:
@@ -62,8 +61,7 @@ class _Claim:
     def guard(self) -> Guard:
         return Guard("lock", self._token, xxhash.xxh3_64_intdigest(self._owner), self.place)
 
-    async def acquire(self, deadline: float) -> float:
-        """Returns the time until which the lock is certainly held."""
+    async def acquire(self, deadline: float) -> Tenure:
         try:
             return await self._acquire(deadline)
         except Failure as failure:
@@ -111,12 +109,12 @@ class _Claim:
                 await _tenure.abandon(self)
 
         self._token = 0
-        may_overtake = _clock.now() - self._wait_sent < _ARRIVAL_MAX
+        may_overtake = _clock.now() - self._asked < _ARRIVAL_MAX
         await _tenure.abandon(self)
         if may_overtake:
             self._context.runtime.spawn(repeat(), "holdfast-release")
 
-    async def _acquire(self, deadline: float) -> float:
+    async def _acquire(self, deadline: float) -> Tenure:
         runtime = self._context.runtime
         # A grant may stem from any attempt, so its TTL is counted from before the first one.
         sent = _clock.now()
@@ -128,27 +126,26 @@ class _Claim:
         try:
             while True:
                 if response.acquired and (expires := await self._confirm(response, sent)):
-                    return expires
+                    return Tenure(Keeper(self._context, self, expires))
                 if (left := deadline - _clock.now()) < _WAIT_MIN:
                     raise LockHeld(f"{self.label} is held by another client")
                 runtime.announce_wait(self.label)
                 response = await self._wait(left)
         except BaseException as error:
-            if not isinstance(error, Failure | Error | GeneratorExit):
+            if is_interruption(error):
                 await runtime.clean_up(self._abandon())
             raise
 
     async def _wait(self, left: float) -> pb.LockAcquireResponse:
         """Waits in the queue. Keep-alive pings detect a node that stops responding meanwhile."""
         leader = self._context.leader(self.place)
-        attempts = Attempts(self._context.transport, left + _LEAVE_TIME, leader=leader)
+        attempts = Attempts(
+            self._context.transport, left + _LEAVE_TIME, leader=leader, is_wait=True
+        )
 
         async def attempt(node: Connection) -> pb.LockAcquireResponse:
             limit = None if math.isinf(left) else min(attempts.left(), _WAIT_MAX)
-            self._wait_sent = _clock.now()
-            response = await self._ask(node, limit, wait=True)
-            self._wait_sent = -math.inf
-            return response
+            return await self._ask(node, limit, wait=True)
 
         return await attempts.run(attempt)
 
@@ -163,12 +160,13 @@ class _Claim:
             wait=wait,
             value=self._value,
         )
+        self._asked = _clock.now()
         try:
             response = await node.call("Lock/Acquire", request, pb.LockAcquireResponse, limit)
         except Failure as failure:
             self._may_hold |= failure.may_have_run
             raise
-        self._may_hold = response.acquired
+        self._may_hold, self._asked = response.acquired, -math.inf
         return response
 
     async def _confirm(self, granted: pb.LockAcquireResponse, sent: float) -> float | None:

@@ -132,7 +132,7 @@ class _Write(Generic[T]):
     outcome: T | Error | None = None
 
 
-class _SessionGone(Exception):
+class _SessionGone(Error):
     """The session has expired, or its keyspace was dropped."""
 
 

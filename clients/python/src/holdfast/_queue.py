@@ -59,6 +59,8 @@ _PAUSE_MAX = 0.5
 # The longest time without events before the queue is read again, unless the TTL is longer.
 _QUIET_MAX = 600.0
 _LEASE_CHECK_INTERVAL = 1.0
+# The time for a request near the end of a wait.
+_REQUEST_MIN = 0.5
 _PLACE = re.compile(rb"places/([0-9a-fA-F]{1,16})")
 _SLOT = re.compile(rb"slots/([0-9]{1,9})")
 _COUNT = re.compile(rb"[0-9]{1,9}")
@@ -168,28 +170,47 @@ async def acquire(
     context: Context, keys: Keys, slots: int, ttl_ms: int, value: Data, wait: float | None
 ) -> tuple[Tenure, Guard]:
     value = limits.data("value", value, limits.LOCK_VALUE_BYTES_MAX)
-    deadline = _clock.now() + limits.wait("wait", wait)
-    # Like the first request for a lock, the first look at the queue is not part of the wait.
-    patience = max(deadline, _clock.now() + context.timeout)
+    waiting = _Wait(limits.wait("wait", wait), context.timeout)
     pause = _PAUSE_MIN
     with keys.explaining():
         while True:
-            party = _Party(context, keys, slots, ttl_ms, value)
+            party = _Party(context, keys, slots, ttl_ms, value, waiting)
             try:
-                if (guard := await party.take_slot(deadline)) is not None:
-                    return Tenure(party.keeper), guard
+                if (held := await party.take_slot()) is not None:
+                    return held
                 error: Error = Deadline(f"the place in the queue of {keys.label} expired")
             except WrongCluster:
                 raise
             except (Unavailable, OutcomeUnknown, LeaseLost) as failed:
                 # A party that has been waiting outlasts an outage, as it does for a lock.
-                if not party.has_waited and pause == _PAUSE_MIN:
+                if not waiting.has_begun and pause == _PAUSE_MIN:
                     raise
                 error = failed
-            if _clock.now() >= patience:
+            if waiting.patience() <= 0:
                 raise error
             await context.transport.closed.wait(random.uniform(0, pause))
             pause = min(pause * 2, _PAUSE_MAX)
+
+
+class _Wait:
+    """The time limit of a caller, for all its places and requests."""
+
+    def __init__(self, wait: float, timeout: float) -> None:
+        self.has_begun = False
+        self.deadline = _clock.now() + wait
+        # Like the first request for a lock, the first look at the queue is not part of the wait.
+        self._first_deadline = _clock.now() + max(wait, timeout)
+        self._timeout = timeout
+
+    def is_over(self) -> bool:
+        return _clock.now() >= self.deadline
+
+    def patience(self) -> float:
+        return (self.deadline if self.has_begun else self._first_deadline) - _clock.now()
+
+    def timeout(self) -> float:
+        """Returns the timeout of a request that starts now."""
+        return min(max(self.patience(), _REQUEST_MIN), self._timeout)
 
 
 class _Slot(LeaseGrant):
@@ -222,51 +243,54 @@ class _Party:
 
     keeper: Keeper
 
-    def __init__(self, context: Context, keys: Keys, slots: int, ttl_ms: int, value: bytes) -> None:
-        self.has_waited = False
+    def __init__(
+        self, context: Context, keys: Keys, slots: int, ttl_ms: int, value: bytes, wait: _Wait
+    ) -> None:
         self._context = context
         self._keys = keys
         self._slots = slots
         self._ttl_ms = ttl_ms
         self._value = value
+        self._wait = wait
         self._lease = 0
+        # Whether it has waited, and knows of no departure that makes it its turn.
+        self._is_behind = False
 
-    async def take_slot(self, deadline: float) -> Guard | None:
+    async def take_slot(self) -> tuple[Tenure, Guard] | None:
         """Returns None if the place has expired. Without a slot, it leaves the queue."""
-        lease, expires = await _lease.grant(self._context, self._keys.base, self._ttl_ms, None)
+        context, keys = self._context, self._keys
+        lease, expires = await _lease.grant(context, keys.base, self._ttl_ms, self._wait.timeout())
         self._lease = lease.place
-        slot = _Slot(self._context, self._keys, self._lease)
-        self.keeper = Keeper(self._context, slot, expires)
+        slot = _Slot(context, keys, self._lease)
+        self.keeper = await _lease.keep(context, slot, expires)
         try:
-            place = Put(self._keys.place(self._lease), str(self._slots), lease=self._lease)
-            guard = None
+            place = Put(keys.place(self._lease), str(self._slots), lease=self._lease)
             with contextlib.suppress(LeaseNotFound):
-                await _writes.put(self._context, place, None, None)
-                guard = await self._await_turn(deadline)
+                await _writes.put(context, place, None, self._wait.timeout())
+                if (guard := await self._await_turn()) is not None and self.keeper.remaining():
+                    slot.key, slot.label = guard.name, f"{keys.label} with token {guard.token}"
+                    return Tenure(self.keeper), guard
         except GeneratorExit:
             self.keeper.is_dropped = True
             raise
         except BaseException:
             await self.keeper.give_up()
             raise
-        if guard is None or not self.keeper.remaining():
-            await self.keeper.give_up()
-            return None
-        slot.key, slot.label = guard.name, f"{self._keys.label} with token {guard.token}"
-        return guard
+        await self.keeper.give_up()
+        return None
 
-    async def _await_turn(self, deadline: float) -> Guard | None:
+    async def _await_turn(self) -> Guard | None:
         pause = _PAUSE_MIN
         # The lease bounds this loop: without responses, it is lost after its TTL.
         while self.keeper.remaining():
             view = None
-            with self._tolerating(deadline):
-                view = await look(self._context, self._keys, None)
+            with self._tolerating():
+                view = await look(self._context, self._keys, self._wait.timeout())
             if view is not None:
                 if (ahead := view.ahead_of(self._lease, self._slots)) is None:
                     break
-                with self._tolerating(deadline):
-                    if (guard := await self._step(view, ahead, deadline)) is not None:
+                with self._tolerating():
+                    if (guard := await self._step(view, ahead)) is not None:
                         return guard
                     pause = _PAUSE_MIN
                     continue
@@ -276,35 +300,42 @@ class _Party:
         return None
 
     @contextlib.contextmanager
-    def _tolerating(self, deadline: float) -> Iterator[None]:
+    def _tolerating(self) -> Iterator[None]:
         try:
             yield
         except TEMPORARY as error:
-            if _clock.now() >= deadline or isinstance(error, WrongCluster):
+            if self._wait.is_over() and self._is_behind and isinstance(error, Deadline):
+                # The end of the wait has cut the request short.
+                raise self._held() from None
+            if self._wait.is_over() or isinstance(error, WrongCluster):
                 raise
 
-    async def _step(self, view: View, ahead: set[int], deadline: float) -> Guard | None:
+    def _held(self) -> LockHeld:
+        return LockHeld(f"{self._keys.label} is held by other clients")
+
+    async def _step(self, view: View, ahead: set[int]) -> Guard | None:
         """Takes a slot, or waits until the queue is worth reading again."""
         for number, entry in view.slots.items():
             # An attempt with an unknown outcome has succeeded.
             if entry.lease_id == self._lease:
                 return Guard("slot", entry.revision, self._lease, self._keys.slot(number))
         if (free := view.slot_for(ahead, self._slots)) is not None:
+            self._is_behind = False
             return await self._seize(self._keys.slot(free))
-        if _clock.now() >= deadline:
-            raise LockHeld(f"{self._keys.label} is held by other clients")
+        if self._wait.is_over():
+            raise self._held()
         self._context.runtime.announce_wait(self._keys.label)
-        self.has_waited = True
-        await self._await_departures(ahead, view.revision, deadline)
+        self._wait.has_begun = self._is_behind = True
+        await self._await_departures(ahead, view.revision)
         return None
 
     async def _seize(self, key: bytes) -> Guard | None:
         compares = [Compare(self._keys.place(self._lease), exists=True), Compare(key, exists=False)]
         put = Put(key, self._value, lease=self._lease)
-        done = await _writes.txn(self._context, compares, [put], (), None, None)
+        done = await _writes.txn(self._context, compares, [put], (), None, self._wait.timeout())
         return Guard("slot", done.revision, self._lease, key) if done.succeeded else None
 
-    async def _await_departures(self, ahead: set[int], seen: int, deadline: float) -> None:
+    async def _await_departures(self, ahead: set[int], seen: int) -> None:
         # The node that serves the watch may have fallen behind, so a long silence also ends the
         # wait: one TTL for each party that must leave first, and one more.
         ttl = self._ttl_ms / 1000
@@ -312,14 +343,18 @@ class _Party:
         quiet *= random.uniform(0.75, 1)
         create = kv.WatchCreate(key=self._keys.base, prefix=True, no_puts=True)
         create.from_revision = seen + 1
-        with contextlib.closing(await _watch.start(self._context, create, None)) as watch:
+        watch = await _watch.start(self._context, create, self._wait.timeout())
+        with contextlib.closing(watch):
             heard = _clock.now()
             while self.keeper.remaining():
-                if (left := min(heard + quiet, deadline) - _clock.now()) <= 0:
+                if self._wait.is_over():
+                    raise self._held()
+                if (left := min(heard + quiet, self._wait.deadline) - _clock.now()) <= 0:
                     return
                 if (group := await watch.poll_group(min(left, _LEASE_CHECK_INTERVAL))) is not None:
                     heard = _clock.now()
                     gone = {self._keys.lease_of(event.entry.key) for event in group.events}
                     ahead = ahead - gone
                     if self._lease in gone or len(ahead) < self._slots:
+                        self._is_behind = False
                         return

@@ -101,7 +101,8 @@ class Pages:
     async def _receive(self, node: Connection, attempts: Attempts) -> kv.ScanResponse:
         if self._stream is None:
             self._endpoint = node.endpoint
-            self._stream = await node.stream("Kv/Scan", self._request, kv.ScanResponse)
+            limit = attempts.limit()
+            self._stream = await node.stream("Kv/Scan", self._request, kv.ScanResponse, limit)
         try:
             return await self._stream.expect(attempts.limit())
         except Failure:

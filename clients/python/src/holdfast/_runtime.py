@@ -4,8 +4,9 @@ That logic is written once, as coroutines that wait only through a `Runtime`. Wi
 `holdfast.aio`, they suspend like any other. The runtime of the synchronous client blocks instead,
 so they never suspend, and `run` executes them on the caller's thread without an event loop.
 
-A cancellation or a `KeyboardInterrupt` can arrive at every `await`. Local state is therefore
-restored without waiting, and state in the cluster through `Runtime.shield` and `Runtime.clean_up`.
+A cancellation can arrive at every `await`, and so can any exception from a signal handler. Local
+state is therefore restored without waiting, and state in the cluster through `Runtime.shield` and
+`Runtime.clean_up`.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
@@ -110,8 +111,8 @@ class Runtime(Protocol):
     ) -> T:
         """Runs `work`, which continues in the background if the caller is canceled.
 
-        `undo` then gets its result, or None if it has failed. A `KeyboardInterrupt` cannot be
-        deferred, so it stops `work`, and `undo` gets None.
+        `undo` then gets its result, or None if it has failed. The exception of a signal handler
+        cannot be deferred, so it stops `work`, and `undo` gets None.
         """
 
     async def clean_up(self, work: Work[None]) -> None:
@@ -120,8 +121,11 @@ class Runtime(Protocol):
     async def settle(self) -> None:
         """Waits briefly for what `shield` and `clean_up` have left in the background."""
 
-    async def join(self) -> None:
-        """Stops what is left in the background, once the channels are closed."""
+    async def shut_down(self, work: Work[None]) -> None:
+        """Runs `work`, which closes the channels, and stops what is left in the background."""
+
+    def check_caller(self) -> None:
+        """Raises `Closed` unless the caller may wait through this runtime."""
 
     async def resolve(self, result: T | Awaitable[T]) -> T:
         """Returns the result of one of the program's functions, which may have been async."""

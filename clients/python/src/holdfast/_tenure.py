@@ -77,7 +77,12 @@ class Keeper:
         self._is_over = False
         self._stopped = context.runtime.signal()
         self._releasing = threading.Lock()
-        context.runtime.spawn(self._keep(), "holdfast-renewal")
+        try:
+            context.runtime.spawn(self._keep(), "holdfast-renewal")
+        except BaseException:
+            # The thread may have started, and would renew the grant forever.
+            self.stop(_RELEASED)
+            raise
 
     def remaining(self) -> float:
         if self._is_over:
@@ -99,6 +104,7 @@ class Keeper:
         """Returns whether the grant is over, after at most `timeout`."""
         deadline = _clock.now() + timeout
         while remaining := self.remaining():
+            self._context.runtime.check_caller()
             if (left := deadline - _clock.now()) <= 0:
                 return False
             await self._stopped.wait(min(left, remaining, _CLOCK_CHECK_INTERVAL))
@@ -119,13 +125,17 @@ class Keeper:
             await self.give_up()
             raise self._loss(self._reason)
         self.stop(_RELEASED)
-        if not await self._context.runtime.shield(self.grant.release(timeout)):
+        if not await self._context.runtime.shield(self.grant.release(timeout), self._retry):
             raise self._loss("the cluster no longer had it")
 
     async def give_up(self) -> None:
         """Releases the grant without reporting the outcome."""
         self.stop(_RELEASED)
         await self._context.runtime.clean_up(abandon(self.grant))
+
+    async def _retry(self, was_released: bool | None) -> None:
+        if was_released is None:
+            await abandon(self.grant)
 
     def _loss(self, reason: str) -> Error:
         return self.grant.loss(f"{self.grant.label} was lost: {reason}")

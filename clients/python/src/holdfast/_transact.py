@@ -14,7 +14,7 @@ from ._context import Context
 from ._guard import Guard
 from ._held import BaseLease
 from ._operations import Compare, Delete, Get, Increment, Put, Step
-from ._types import Data, Result
+from ._types import Data, TxnResult
 from .errors import Closed, ConditionFailed, Deadline, FailedPrecondition, NotANumber
 from .v1 import kv_pb2 as kv
 
@@ -57,14 +57,17 @@ class Transaction:
 
     async def get_many(self, keys: Iterable[Data]) -> list[bytes | None]:
         """Returns the values of `keys` in their order, with at most one request."""
+        self._context.runtime.check_caller()
         self._check_usable()
         wanted = limits.keys(keys)
         await self._reading.acquire(math.inf)
         try:
             self._check_usable()
             if missing := [key for key in dict.fromkeys(wanted) if key not in self._values]:
-                results = await self._send([Get(key) for key in missing], None)
-                for key, entry in zip(missing, (result.entry for result in results), strict=True):
+                read = await self._send([Get(key) for key in missing], None)
+                self._has_conflict |= not read.succeeded
+                self._check_usable()
+                for key, entry in zip(missing, (one.entry for one in read.results), strict=True):
                     self._values.setdefault(key, entry.value if entry else None)
                     self._compares.append(Compare(key, revision=entry.revision if entry else 0))
         finally:
@@ -131,19 +134,18 @@ class Transaction:
         self._writes[key] = step
         self._values[key] = value
 
-    async def _commit(self) -> None:
-        self._check_usable()
+    async def _commit(self) -> bool:
+        """Returns False after a conflict. A read that is still in flight has no say in that."""
+        if self._has_conflict:
+            return False
+        steps = list(self._writes.values())
         # Without writes, the last read has already confirmed all others.
-        if self._writes or self._guard:
-            await self._send(list(self._writes.values()), self._guard)
+        return not (steps or self._guard) or (await self._send(steps, self._guard)).succeeded
 
-    async def _send(self, steps: Sequence[Step], guard: Guard | None) -> tuple[Result, ...]:
+    async def _send(self, steps: Sequence[Step], guard: Guard | None) -> TxnResult:
         """Runs `steps` if no key that was read has changed."""
         left = _time_left(self._deadline)
-        response = await _writes.txn(self._context, self._compares, steps, (), guard, left)
-        self._has_conflict = not response.succeeded
-        self._check_usable()
-        return response.results
+        return await _writes.txn(self._context, self._compares.copy(), steps, (), guard, left)
 
     def _check_usable(self) -> None:
         if self._is_finished:
@@ -164,14 +166,14 @@ async def transact(
         transaction = Transaction(context, guard, deadline)
         try:
             result = await context.runtime.resolve(function(transaction))
-            await transaction._commit()
-            return result
         except Exception:
             # The function may have turned the conflict into an error of its own.
             if not transaction._has_conflict:
                 raise
         finally:
             transaction._is_finished = True
+        if await transaction._commit():
+            return result
         pause = await _back_off(context, pause, deadline)
 
 

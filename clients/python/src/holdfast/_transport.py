@@ -8,7 +8,7 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
-from . import _clock, _config, _log
+from . import _clock, _log
 from ._config import Config
 from ._connection import Connection, Endpoint
 from ._failure import CLUSTER_KEY, Failure
@@ -16,7 +16,8 @@ from ._router import Inquiry, Router
 from ._routes import Place
 from ._runtime import Metadata, Runtime
 from ._session import Sessions
-from .errors import Closed, Error, Overloaded, Unauthenticated
+from ._tokens import Tokens
+from .errors import Closed, Overloaded, Unauthenticated
 from .v1 import cluster_pb2 as pb
 from .v1 import common_pb2 as common
 from .v1 import session_pb2
@@ -35,19 +36,18 @@ class Transport:
         self.config = config
         self.runtime = runtime
         self.sessions = Sessions()
+        self.tokens = Tokens(config.token, runtime)
+        self.pin: Metadata = ()
+        """The ID of the cluster, once it is known."""
         self.closed = runtime.signal()
         self.mutex = threading.RLock()
-        """Guards the router and the connections. A signal handler that closes may reenter it."""
+        """Guards the router and the connections. A signal handler may reenter it."""
         self.connections: set[Connection] = set()
         """All that are open, including replaced ones that still have requests."""
         self.endpoints = [Endpoint(self, one, is_listed=True) for one in config.addresses]
         # A random start spreads many clients over the nodes.
         self.current = random.SystemRandom().choice(self.endpoints)
         self._pid = os.getpid()
-        self._authorization: Metadata = ()
-        if isinstance(config.token, str):
-            self._authorization = _config.authorization(config.token)
-        self._pin: Metadata = ()
         # The connections in a row that have led to another cluster.
         self._strangers = 0
         self._router = Router(config.addresses, endpoints_only=config.endpoints_only)
@@ -70,20 +70,14 @@ class Transport:
     def check_usable(self) -> None:
         if self.is_inherited:
             raise Closed("locks, leases, watches and scans stay with the parent after a fork")
+        self.runtime.check_caller()
         if self.closed.is_set():
             raise Closed("the client is closed")
 
-    async def metadata(self) -> Metadata:
-        """Returns the token and the ID of the cluster, for one request."""
-        if callable(function := self.config.token):
-            try:
-                self._authorization = _config.authorization(await self.runtime.resolve(function()))
-            except Exception as error:
-                # The text of the program's own exception might contain a secret.
-                reason = error if isinstance(error, Error) else type(error).__name__
-                cause = Unauthenticated(f"the token function failed: {reason}")
-                raise Failure(cause, common.ERROR_CODE_UNAUTHENTICATED, is_transient=True) from None
-        return self._authorization + self._pin
+    async def metadata(self, limit: float | None) -> Metadata:
+        """Returns the token and the ID of the cluster, for one request with a time limit."""
+        token = self.tokens.last if self.closed.is_set() else await self.tokens.get(limit)
+        return token + self.pin
 
     def avoid(self, endpoint: Endpoint) -> Endpoint:
         """Returns the endpoint after one that failed, and moves new requests there too."""
@@ -112,7 +106,7 @@ class Transport:
         if not self._router.cluster and any(cluster_id):
             with self.mutex:
                 self._router.cluster = self._router.cluster or cluster_id.hex()
-                self._pin = ((CLUSTER_KEY, self._router.cluster),)
+                self.pin = ((CLUSTER_KEY, self._router.cluster),)
 
     def leader(self, keyspace: str, place: Place) -> Endpoint | None:
         """Returns the node that probably leads the range of `place`, if it is connected."""
@@ -142,16 +136,8 @@ class Transport:
             self._router.distrust(endpoint.address, _clock.now())
 
     async def close(self) -> None:
-        if self.closed.is_set():
-            return
-        try:
-            await self.runtime.settle()
-            # No write starts from here on, so none can find its session closed and open another.
-            self.closed.set()
-            await self._close_sessions()
-        finally:
-            self.abort()
-        await self.runtime.join()
+        if not self.closed.is_set():
+            await self.runtime.shut_down(self._close())
 
     def abort(self) -> None:
         """Closes the connections without a request."""
@@ -160,6 +146,15 @@ class Transport:
             self.closed.set()
         for connection in connections:
             connection.channel.close()
+
+    async def _close(self) -> None:
+        try:
+            await self.runtime.settle()
+            # No write starts from here on, so none can find its session closed and open another.
+            self.closed.set()
+            await self._close_sessions()
+        finally:
+            self.abort()
 
     async def _close_sessions(self) -> None:
         async def close(node: Connection, request: session_pb2.SessionCloseRequest) -> None:
@@ -199,7 +194,7 @@ class Transport:
             endpoint = self._nodes.setdefault(address, Endpoint(self, address, is_listed=False))
         node = endpoint.acquire()
         try:
-            metadata = self._authorization if endpoint.is_listed or self.trusts(endpoint) else ()
+            metadata = self.tokens.last if endpoint.is_listed or self.trusts(endpoint) else ()
             if inquiry.advertiser:
                 # The refusal is cheaper than a map, and needs no token.
                 metadata = (*metadata, (CLUSTER_KEY, _NO_CLUSTER))

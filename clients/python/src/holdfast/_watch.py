@@ -27,6 +27,9 @@ async def start(context: Context, create: kv.WatchCreate, timeout: float | None)
         await watch.connect(context.attempts(timeout))
     except Failure as failure:
         raise failure.error from None
+    except BaseException:
+        watch.disconnect()
+        raise
     return watch
 
 
@@ -65,7 +68,8 @@ class WatchFeed(Feed):
             if self._closed.is_set():
                 raise Failure(Closed("the watch is closed"))
             request = kv.WatchRequest(create=self._create)
-            self._stream = stream = await node.stream("Kv/Watch", request, kv.WatchResponse)
+            limit = attempts.limit()
+            self._stream = stream = await node.stream("Kv/Watch", request, kv.WatchResponse, limit)
             try:
                 response = await stream.expect(attempts.limit())
                 if not response.created:
@@ -136,7 +140,7 @@ class WatchFeed(Feed):
             # It arrives only at a wait, so nothing was lost.
             raise
         except BaseException:
-            # A KeyboardInterrupt may have dropped a response, which a new stream repeats.
+            # A signal handler may have dropped a response, which a new stream repeats.
             self.disconnect()
             raise
         return False

@@ -138,4 +138,4 @@ class Internal(Error):
 
 
 class Closed(Error):
-    """The client or watch was closed, or the object belongs to the parent of a forked process."""
+    """The client or watch was closed, or the object belongs to another process or event loop."""

@@ -102,13 +102,21 @@ class LoopRuntime:
         if self._finishing:
             await asyncio.wait(self._finishing, timeout=_SETTLE_WAIT)
 
-    async def join(self) -> None:
+    async def shut_down(self, work: Work[None]) -> None:
+        await work
         for task in self._tasks:
             task.cancel()
         # The others may have a caller, who gets `Closed` from them.
         if tasks := self._tasks | self._finishing:
             await asyncio.wait(tasks, timeout=_SETTLE_WAIT)
         await asyncio.sleep(_DRAIN_WAIT)
+
+    def check_caller(self) -> None:
+        if asyncio._get_running_loop() is not self._loop:
+            raise Closed(
+                "locks, leases, watches, scans and transactions stay with the event loop that "
+                "created them; use them there, for example with asyncio.run_coroutine_threadsafe"
+            )
 
     async def resolve(self, result: T | Awaitable[T]) -> T:
         return await result if inspect.isawaitable(result) else result
