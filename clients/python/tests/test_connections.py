@@ -12,6 +12,8 @@ from cluster import until
 from fake import refuse
 
 import holdfast
+from holdfast._connection import Connection
+from holdfast._failure import Failure
 from holdfast.v1 import kv_pb2 as kv
 
 
@@ -41,6 +43,16 @@ def test_failing_connection_is_replaced_and_its_healthy_request_finishes(fake, s
         waiting.result().release()
     assert len(connections(fake)) > 1
     until(lambda: len(single._scope.transports._all.copy().popitem()[1].connections) == 1)
+
+
+def test_working_connection_is_kept_while_no_other_can_be_made(fake, single, monkeypatch):
+    def read_pems(_):
+        raise Failure.transient("the files are being replaced")
+
+    single.increment("a")
+    monkeypatch.setattr(Connection, "read_pems", read_pems)
+    fake.faults["Kv/Increment"] += [refuse("NO_QUORUM")] * 5
+    assert single.increment("a", timeout=10) == 2
 
 
 def test_failing_requests_do_not_dial_without_a_pause(fake, single):

@@ -39,6 +39,8 @@ class Endpoint:
         """Whether the address is from the user, and not from the map."""
         self.connection: Connection | None = None
         self._transport = transport
+        # A replaced connection that still works, for as long as its successor has not connected.
+        self._spare: Connection | None = None
         self._age_min = _AGE_MIN
         self._patience = _PATIENCE_MIN / 2
 
@@ -64,7 +66,7 @@ class Endpoint:
         with self._transport.mutex:
             if self._transport.closed.is_set():
                 raise Failure.closed()
-            connection = self.connection = self.connection or Connection(self._transport, self)
+            connection = self.connection = self.connection or self._dial()
             connection.users += 1
             return connection
 
@@ -87,9 +89,37 @@ class Endpoint:
         connection.release()
         return True
 
+    def drop_spare(self) -> None:
+        with self._transport.mutex:
+            spare, self._spare = self._spare, None
+        if spare is not None:
+            spare.release()
+
+    def _dial(self) -> Connection:
+        try:
+            return Connection(self._transport, self)
+        except Failure:
+            spare, self._spare = self._spare, None
+            if spare is None:
+                raise
+            spare.dialed = _clock.now()
+            return spare
+
     def _replace(self, connection: Connection, reason: str) -> None:
-        if not self.drop(connection):
-            return
+        """Keeps a connection that works, and returns to it if the next one does not connect."""
+        is_ready = connection.state() == grpc.ChannelConnectivity.READY
+        with self._transport.mutex:
+            if connection is not self.connection:
+                return
+            self._transport.distrust(self)
+            if is_ready:
+                self.connection, gone, self._spare = None, self._spare, connection
+            else:
+                self.connection, gone, self._spare = self._spare, connection, None
+            if self.connection is not None:
+                self.connection.dialed = _clock.now()
+        if gone is not None:
+            gone.release()
         _log.events.info("dialing %s again, because %s", self.address, reason)
         if _clock.now() - connection.dialed > _CALM_AGE and not connection.is_stalled:
             self._age_min, self._patience = _AGE_MIN, _PATIENCE_MIN / 2
@@ -168,6 +198,8 @@ class Connection:
                 raise Failure(kind(f"cannot connect: {failure.error}"), is_transient=True) from None
         self.is_responsive = self._was_ready = True
         self.is_stalled = False
+        if self is self.endpoint.connection:
+            self.endpoint.drop_spare()
 
     async def call(
         self, method: str, request: Message, response: type[R], timeout: float | None

@@ -182,6 +182,7 @@ class Transport:
             inquiries, router.inquiries = router.inquiries, []
         for endpoint in gone:
             endpoint.drop(endpoint.connection)
+            endpoint.drop_spare()
         for inquiry in inquiries:
             try:
                 self._inquire(inquiry)
