@@ -20,6 +20,7 @@ HOLDS = {
 @pytest.mark.parametrize("kind", HOLDS)
 def test_guarded_writes_are_applied_only_while_the_grant_holds(either, name, kind):
     key = f"{name}/key"
+    many = [f"{{{name}}}/{number}" for number in range(128)]
     writes = [
         lambda guard: either.put(key, "1", guard=guard),
         lambda guard: either.compare_and_swap(key, "1", "2", guard=guard),
@@ -29,6 +30,8 @@ def test_guarded_writes_are_applied_only_while_the_grant_holds(either, name, kin
         lambda guard: either.transact(lambda tx: None, guard=guard),
         lambda guard: either.txn([Compare(key, exists=False)], [], [Put(name, "")], guard=guard),
         lambda guard: either.delete(name, guard=guard),
+        lambda guard: either.txn(success=[Put(k, "") for k in many], guard=guard),
+        lambda guard: either.transact(lambda tx: list(map(tx.delete, many)), guard=guard),
         lambda guard: either.delete_prefix(f"{name}/other", atomic=True, guard=guard),
     ]
     with HOLDS[kind](either, name) as held:

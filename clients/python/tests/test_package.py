@@ -91,7 +91,7 @@ def test_errors_keep_their_details_when_pickled():
         (Invalid, lambda db: db.semaphore("s", 1001)),
         (TooLarge, lambda db: db.semaphore("s" * 201, 1)),
         (TooLarge, lambda db: db.election("e").campaign("v" * 1025)),
-        (TooLarge, lambda db: db.txn(success=[Get("k")] * 128, guard=GUARD)),
+        (TooLarge, lambda db: db.txn(success=[Get("k")] * 129, guard=GUARD)),
         (TooLarge, lambda db: db.put("k" * 4097, "v")),
         (TooLarge, lambda db: db.put("k", bytes((10 << 20) + 1))),
         (TooLarge, lambda db: db.batch_write([Put("k", bytes(9 << 20))] * 2)),

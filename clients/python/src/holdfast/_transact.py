@@ -129,7 +129,6 @@ class Transaction:
         self._check_usable()
         key = limits.key(step.key)
         count = len(self._compares) + len(self._writes) + (key not in self._writes)
-        count += self._guard is not None
         limits.at_most("number of reads and writes", count, limits.TXN_OPERATIONS_MAX)
         self._writes[key] = step
         self._values[key] = value

@@ -89,8 +89,8 @@ async def txn(
     guard: Guard | None,
     timeout: float | None,
 ) -> TxnResult:
-    count = len(compares) + len(success) + len(failure) + (guard is not None)
-    if count == 0:
+    count = len(compares) + len(success) + len(failure)
+    if count == 0 and guard is None:
         raise Invalid("a transaction must refer to at least one key")
     limits.at_most("number of compares and operations", count, limits.TXN_OPERATIONS_MAX)
     request = kv.TxnRequest(
