@@ -350,6 +350,7 @@ async fn live(
     // Last, so that every page of a node that says it is ready can be used.
     arrival.arrived(node.clone());
     notifier.enter(Phase::Running);
+    // The test servers of the SDKs read their address from this line.
     tracing::info!(
         client = %node.client_address(),
         node = node.status().node_id,

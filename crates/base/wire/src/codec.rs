@@ -244,6 +244,7 @@ mod tests {
             ttl_ms: Some(1),
             lease_id: 1,
             return_previous: true,
+            keep_expiry: true,
         };
         let operation = Some(batch_write_item::Operation::Put(put));
         let item = BatchWriteItem { operation, condition, seq: 1 };

@@ -420,6 +420,9 @@ impl<'a> Look<'a> {
     }
 
     fn txn(&mut self, txn: &Txn) -> Result<()> {
+        if let Some((_, grant)) = txn.guard().filter(|(_, grant)| grant.is_slot) {
+            self.lease_of(grant.holder)?;
+        }
         for compare in &txn.compares {
             match compare.end.is_empty() {
                 _ if compare.names_lock() => self.need(Need::Lock(compare.key.clone()))?,

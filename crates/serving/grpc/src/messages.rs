@@ -98,7 +98,9 @@ pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<P
 }
 
 pub(super) fn txn(request: v1::TxnRequest) -> Result<Txn, ApiError> {
-    let count = request.compares.len() + request.success.len() + request.failure.len();
+    let first = request.compares.first().and_then(|compare| compare.target.as_ref());
+    let guards = usize::from(matches!(first, Some(v1::compare::Target::Guard(_))));
+    let count = request.compares.len() - guards + request.success.len() + request.failure.len();
     limits::at_most(
         "number of operations in the transaction",
         ceiling::TRANSACTION_OPERATIONS_MAX,

@@ -34,7 +34,7 @@ const OWNER_TEXT_BYTES_MAX: usize = 255;
 /// Header: the token of a lock that was granted, which a shell reads more easily than JSON.
 const FENCING_TOKEN: &str = "holdfast-fencing-token";
 /// Header: the guard of a lock that was granted.
-const GUARD: &str = "holdfast-guard";
+pub(crate) const GUARD: &str = "holdfast-guard";
 /// Time to live of a lock that names none, milliseconds.
 const TTL_DEFAULT_MS: u64 = 30_000;
 /// Time beyond the wait for a lock in which its answer arrives.

@@ -109,6 +109,7 @@ impl Api {
         } else {
             effect_of_write(&head.headers)
         };
+        write::check_no_guard_header(&head.headers)?;
         if effect != Effect::None && !is_conditional(route.endpoint) {
             write::check_unconditional(&head.headers)?;
         }

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holdfast_gateway::api::{Answer, ApiError, Get, Operation, Write};
 use holdfast_gateway::convert;
-use holdfast_kv::command::{Compare, Condition, Delete, Increment, Put};
+use holdfast_kv::command::{Compare, Condition, Delete, Increment, Put, Txn};
 use holdfast_kv::{self as kv, Entry, Outcome};
 use holdfast_model::{LeaseId, RangeId, millis};
 use holdfast_wire::v1;
@@ -16,6 +16,7 @@ use serde_json::json;
 use crate::asked::{ApiRequest, is_json, once_only};
 use crate::forms;
 use crate::keys::{REVISION, VERSION};
+use crate::locks::GUARD;
 use crate::once::session;
 use crate::parameters::duration;
 use crate::problem::Problem;
@@ -274,7 +275,23 @@ async fn write_in(
         (None, Some(range)) => asked.gateway.write_in_range(&asked.call, write, range).await,
         (None, None) => asked.gateway.write(&asked.call, write).await,
     };
-    asked.done(kind, None, started, answer)
+    let is_forgotten = matches!(answer, Err(ApiError::ResultsLost { .. }));
+    asked.done(kind, None, started, answer).map_err(|problem| match is_forgotten {
+        true => {
+            Problem::forgotten("the write already ran, but its result is no longer in the history")
+        }
+        false => problem,
+    })
+}
+
+/// Refuses a guard in the header in which it was granted, which earlier releases would ignore.
+pub(crate) fn check_no_guard_header(headers: &HeaderMap) -> Result<(), Problem> {
+    match headers.contains_key(GUARD) {
+        true => {
+            Err(Problem::invalid("Holdfast-Guard is a response header; use the parameter guard"))
+        }
+        false => Ok(()),
+    }
 }
 
 /// Returns the guard that a request gives.
@@ -298,7 +315,7 @@ async fn replace(
                     not exactly one ETag of this API";
         return Err(Problem::invalid(text));
     }
-    guard(asked)?;
+    let is_guarded = guard(asked)?.is_some();
     for _ in 0..ATTEMPTS_MAX {
         let keyspace = asked.keyspace.clone();
         let key = asked.subject.clone();
@@ -307,6 +324,10 @@ async fn replace(
         let Answer { header, value } = found.map_err(|error| asked.problem(&error))?;
         let present = value.entry.as_ref();
         if !condition.holds(asked, header.range, present) {
+            if is_guarded {
+                // A lost grant is reported before a failed condition.
+                write(asked, kind, &asked.subject, Txn::default()).await?;
+            }
             return Err(Problem::condition(present.map(|entry| entry.revision)));
         }
         let now_ms = asked.gateway.range_time_ms(&header, value.now_ms);

@@ -99,7 +99,11 @@ impl Applier<'_> {
         let Some((name, grant)) = txn.guard() else { return Ok(()) };
         self.own(name)?;
         let held = if grant.is_slot {
-            self.find(name)?.visible.map(|slot| (slot.entry.revision.0, slot.entry.lease.0))
+            // A restore may have brought back the slot of a holder that was replaced since.
+            let lease = self.lease(LeaseId(grant.holder))?;
+            let is_live = lease.is_some_and(|lease| !self.backup.is_stale(&lease));
+            let slot = self.find(name)?.visible.filter(|_| is_live);
+            slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0))
         } else {
             let lock = self.lock_now(name)?;
             lock.is_held().then(|| (lock.token.0, owner_hash(&lock.owner)))

@@ -173,7 +173,9 @@ impl Applier<'_> {
         at: SpanPoint,
     ) -> Result<Option<TxnOutcome>, Error> {
         let (base, clock_ms) = (Revision(at.revision), at.clock_ms);
-        let is_kept = (self.compacted..=self.work.revision).contains(&base);
+        // A share that only compares, such as that of a guard, needs no history.
+        let oldest = if share.txn.branch(succeeded).is_empty() { base } else { self.compacted };
+        let is_kept = (oldest..=self.work.revision).contains(&base);
         if !self.is_answered || !is_kept || !at.span().covers(self.work.span) {
             return Ok(None);
         }

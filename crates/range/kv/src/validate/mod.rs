@@ -313,7 +313,8 @@ impl Limits {
 
     fn txn_part(&self, txn: &Txn, depth: usize, operations: &mut usize) -> Checked {
         at_most("transaction nesting depth", TXN_DEPTH_MAX, depth)?;
-        *operations += txn.compares.len() + txn.success.len() + txn.failure.len();
+        let compares = txn.compares.len() - usize::from(txn.guard().is_some());
+        *operations += compares + txn.success.len() + txn.failure.len();
         at_most(
             "number of operations in the transaction",
             self.transaction_operations_max,

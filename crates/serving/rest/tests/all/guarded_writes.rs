@@ -49,6 +49,10 @@ async fn guarded_write_responds_like_a_plain_one_in_any_range() {
             assert_eq!(response["deleted"], deleted);
         }
     }
+    // The guard does not count toward the limit of a transaction.
+    let put = |key| json!({ "put": { "key": format!("k{key}"), "value": "v" } });
+    let largest = json!({ "then": (0..128).map(put).collect::<Vec<_>>() });
+    running.ask(&format!("POST /v1/txn{query}"), largest.to_string()).await.expect(200);
     running.stop().await;
 }
 
@@ -73,6 +77,8 @@ async fn previous_holder_changes_nothing_but_its_retries_get_their_first_respons
         assert_eq!(once(key).await, first);
         assert_lost(running.ask(&format!("PUT /v1/keys/k{key}{query}"), "2").await);
         assert_lost(running.ask(&format!("PUT /v1/keys/k{key}{query}&keep_ttl"), "2").await);
+        let missing = format!("PUT /v1/keys/missing{key}{query}");
+        assert_lost(running.ask_with(&missing, &[("if-match", "*")], "2").await);
         assert_lost(running.ask(&format!("DELETE /v1/keys/k{key}{query}"), "").await);
         assert_lost(running.ask(&format!("POST /v1/increment/k{key}{query}"), "").await);
         let steps = json!([{ "delete": { "key": format!("k{key}") } }]);
@@ -90,9 +96,24 @@ async fn guard_that_is_empty_or_of_another_keyspace_is_never_ignored() {
     let running = start().await;
     let query = acquire(&running, "ann").await;
     running.ask("PUT /v1/keys/k?guard=", "1").await.expect(400);
+    running.ask_with("PUT /v1/keys/k", &[("holdfast-guard", "any")], "1").await.expect(400);
     running.ask(&format!("POST /v1/mset{query}"), "{}").await.expect(400);
     let elsewhere = query.replace("wide", "default");
     assert_lost(running.ask(&format!("PUT /v1/keys/k{elsewhere}"), "1").await);
     running.ask("GET /v1/keys/k", "").await.expect(404);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_without_history_is_not_to_be_sent_again() {
+    let running = start().await;
+    running.create_lone("lone").await;
+    let granted = running.json("POST /v1/locks/job?keyspace=lone&ttl=10m").await;
+    let put = format!("PUT /v1/keys/k?keyspace=lone&guard={}", granted["guard"].as_str().unwrap());
+    let name = [("idempotency-key", "first")];
+    running.ask_with(&put, &name, "1").await.expect(200);
+    running.compact("lone", running.put("k?keyspace=lone", "2").await).await;
+    let problem = running.ask_with(&put, &name, "1").await.expect(409).json();
+    assert_eq!((&problem["retry"], &problem["may_have_happened"]), (&json!("never"), &json!(true)));
     running.stop().await;
 }

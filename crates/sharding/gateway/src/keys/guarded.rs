@@ -20,11 +20,14 @@ impl KvService {
     ) -> Result<Answer<kv::Outcome>, ApiError> {
         let key = key_of(&operation)?.clone();
         let returns_previous = matches!(&operation, kv::Operation::Put(put) if put.return_previous);
-        let operation = transaction(guard, &key, operation).into();
+        let operation = transaction(guard.clone(), &key, operation).into();
         if let Some(range) = range {
             self.admission.enter(call, &keyspace).await?;
             self.authorizer.allow_operation(call, &keyspace, &operation)?;
             if let Some(failed) = self.fails_outside(call, &keyspace, &key, range).await? {
+                // A lost grant is reported before a failed condition.
+                let operation = Txn { compares: vec![guard], ..Txn::default() }.into();
+                self.write(call, Write { keyspace, operation, session: None }).await?;
                 return Ok(failed);
             }
         }
