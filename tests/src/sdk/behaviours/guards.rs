@@ -122,9 +122,13 @@ pub(super) async fn guard_of_a_paused_holder_is_refused_after_expiry(
     let program = case.own().await?;
     let keys = [case.key("near"), case.far_key("far")];
     let mut held = Vec::new();
-    for grant in Grant::ALL {
-        held.push(program.open(grant.request(&case.name(grant), SHORT_TTL)).await?);
-    }
+    case.unless_stalled(async {
+        for grant in Grant::ALL {
+            held.push(program.open(grant.request(&case.name(grant), SHORT_TTL)).await?);
+        }
+        Ok(())
+    })
+    .await?;
     program.driver.signal(Signal::STOP)?;
     let take = async |grant: Grant| grant.take(case.client(), &case.name(grant)).await;
     let _successors = try_join_all(Grant::ALL.map(take)).await?;
