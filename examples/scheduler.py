@@ -59,6 +59,8 @@ def enqueue(db: holdfast.Client, name: str, guard: holdfast.Guard, number: int) 
     try:
         db.put(f"{QUEUE}{guard.token:020}-{number:020}", job, guard=guard)
         log(name, f"queued job {job}")
+    except holdfast.WrongCluster:
+        raise
     except TEMPORARY as error:
         log(name, f"job {job} may be skipped: {error}")
 
@@ -70,6 +72,8 @@ def work(db: holdfast.Client, name: str) -> None:
         while True:
             try:
                 run_job(db, name, lock.guard)
+            except holdfast.WrongCluster:
+                raise
             except TEMPORARY as error:
                 log(name, f"retrying: {error}")
 
