@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,8 @@ from cluster import until
 from fake import refuse
 
 import holdfast
-from holdfast._connection import Connection
+from holdfast._config import Config
+from holdfast._connection import Connection, Endpoint
 from holdfast._failure import Failure
 from holdfast.v1 import kv_pb2 as kv
 
@@ -53,6 +55,18 @@ def test_working_connection_is_kept_while_no_other_can_be_made(fake, single, mon
     monkeypatch.setattr(Connection, "read_pems", read_pems)
     fake.faults["Kv/Increment"] += [refuse("NO_QUORUM")] * 5
     assert single.increment("a", timeout=10) == 2
+
+
+def test_working_connection_is_used_while_its_successor_hangs(fake, single, monkeypatch):
+    single.increment("a")
+    target = Config.target
+    # A listener that accepts nothing, like a balancer with a full backlog.
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        monkeypatch.setattr(Config, "target", lambda self, _, pems: target(self, address, pems))
+        monkeypatch.setattr(Endpoint, "patience", 600.0)
+        fake.faults["Kv/Increment"] += [refuse("NO_QUORUM")] * 8
+        assert single.increment("a") == 2
 
 
 def test_failing_requests_do_not_dial_without_a_pause(fake, single):

@@ -53,8 +53,11 @@ class Endpoint:
         return (connection := self.connection) is not None and connection.has_failed
 
     def is_connected(self) -> bool:
-        connection = self.connection
-        return connection is not None and connection.state() == grpc.ChannelConnectivity.READY
+        return (connection := self.connection) is not None and connection.is_ready()
+
+    def uses(self, connection: Connection) -> bool:
+        """Whether new requests can get `connection`."""
+        return connection is self.connection or connection is self._stand_in()
 
     def acquire(self) -> Connection:
         """Returns the connection, which the caller must release."""
@@ -63,10 +66,13 @@ class Endpoint:
             if _clock.now() - known.dialed < self._age_min:
                 raise Failure.transient("the connection was lost")
             self._replace(known, "the connection was lost")
+        stand_in = self._stand_in()
         with self._transport.mutex:
             if self._transport.closed.is_set():
                 raise Failure.closed()
             connection = self.connection = self.connection or self._dial()
+            if stand_in is not None and stand_in is self._spare:
+                connection = stand_in
             connection.users += 1
             return connection
 
@@ -95,6 +101,13 @@ class Endpoint:
         if spare is not None:
             spare.release()
 
+    def _stand_in(self) -> Connection | None:
+        """Returns the spare if it works, while its successor is slow to connect."""
+        spare, successor = self._spare, self.connection
+        if spare is None or successor is None or not successor.is_stalled:
+            return None
+        return spare if spare.is_ready() and not successor.is_ready() else None
+
     def _dial(self) -> Connection:
         try:
             return Connection(self._transport, self)
@@ -107,7 +120,7 @@ class Endpoint:
 
     def _replace(self, connection: Connection, reason: str) -> None:
         """Keeps a connection that works, and returns to it if the next one does not connect."""
-        is_ready = connection.state() == grpc.ChannelConnectivity.READY
+        is_ready = connection.is_ready()
         with self._transport.mutex:
             if connection is not self.connection:
                 return
@@ -156,6 +169,9 @@ class Connection:
         state = self.channel.state()
         self._was_ready |= state == grpc.ChannelConnectivity.READY
         return state
+
+    def is_ready(self) -> bool:
+        return self.state() == grpc.ChannelConnectivity.READY
 
     def is_outdated(self) -> bool:
         """Whether it was lost, or cannot be established with TLS files that have changed since."""

@@ -96,7 +96,7 @@ class Transport:
             self._strangers = 0
         node.has_failed = True
         node.is_responsive &= bool(failure.code)
-        if node is node.endpoint.connection and all(one.has_failed for one in self.endpoints):
+        if node.endpoint.uses(node) and all(one.has_failed for one in self.endpoints):
             for endpoint in self.endpoints:
                 endpoint.redial(failure)
 
