@@ -47,6 +47,7 @@ impl Program {
         let write = match step {
             Step::Put(v1::TxnPut { value, ttl_ms, lease_id, return_previous, .. }) => {
                 Write::Put(v1::PutRequest {
+                    keep_expiry: false,
                     keyspace,
                     key,
                     value,

@@ -114,7 +114,14 @@ impl Program {
                 let (value, ttl_ms) = (self.value(), self.ttl());
                 let is_leased = self.random.chance(if ttl_ms.is_some() { 3 } else { 50 });
                 let lease_id = if is_leased { self.lease_of(&key) } else { 0 };
-                Step::Put(v1::TxnPut { key, value, ttl_ms, lease_id, return_previous })
+                Step::Put(v1::TxnPut {
+                    key,
+                    value,
+                    ttl_ms,
+                    lease_id,
+                    return_previous,
+                    keep_expiry: false,
+                })
             }
         }
     }
