@@ -25,6 +25,9 @@ const NEEDED: [&str; 4] = [
     "etcdserverpb.AuthRoleGrantPermissionRequest.perm",
 ];
 
+/// Fields that guard a write. No grant matches them, so they keep the rest from running.
+const GUARDS: [&str; 2] = ["holdfast.v1.Condition.guarded", "holdfast.v1.Compare.guard"];
+
 /// Objects that exist on the node under test.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
@@ -60,15 +63,21 @@ impl Surroundings {
     }
 
     /// Returns valid requests of a kind: one with only the necessary fields, and one for each other
-    /// message that it can contain.
+    /// message that it can contain. Those with a guard come last, and may be refused.
     pub(super) fn of(&self, message: &MessageDescriptor) -> Vec<DynamicMessage> {
-        self.filled(message, &[], &mut 0)
+        let mut all = self.filled(message, &[], &[], &mut 0);
+        let mut guarded = self.filled(message, &GUARDS, &[], &mut 0);
+        guarded.retain(|one| !all.contains(one));
+        all.append(&mut guarded);
+        all
     }
 
-    /// Returns valid messages of a kind that are nested in messages of the kinds `around`.
+    /// Returns valid messages of a kind that are nested in messages of the kinds `around`. Of
+    /// the [`GUARDS`], they have only those in `guards`.
     fn filled(
         &self,
         descriptor: &MessageDescriptor,
+        guards: &[&str],
         around: &[MessageDescriptor],
         key: &mut usize,
     ) -> Vec<DynamicMessage> {
@@ -82,17 +91,22 @@ impl Surroundings {
                 }
                 continue;
             };
-            if here.contains(&inner) {
+            let name = field.full_name();
+            if here.contains(&inner) || GUARDS.contains(&name) && !guards.contains(&name) {
                 continue;
             }
             let is_choice = field.containing_oneof().is_some();
-            let inner = self.filled(&inner, &here, key).into_iter().map(Value::Message);
+            let inner = self.filled(&inner, guards, &here, key).into_iter().map(Value::Message);
             match (field.is_list(), is_choice, NEEDED.contains(&field.full_name())) {
                 (true, ..) => plain.set_field(&field, Value::List(numbered(inner.collect()))),
                 (_, true, _) => choices.extend(inner.map(|value| (field.clone(), value))),
                 (.., true) => inner.take(1).for_each(|value| plain.set_field(&field, value)),
                 _ => optional.extend(inner.map(|value| (field.clone(), value))),
             }
+        }
+        if descriptor.full_name() == "holdfast.v1.Compare" && !guards.is_empty() {
+            // A guard has no key or operator.
+            plain.clear();
         }
         let with = |message: &DynamicMessage, (field, value): (FieldDescriptor, Value)| {
             let mut message = message.clone();
@@ -137,7 +151,8 @@ impl Surroundings {
             // Within the prefix of the other keys, but apart from those that are written.
             ("holdfast.v1.TxnDeleteRange" | "holdfast.v1.TxnGetRange", "start") => bytes(b"ky"),
             ("holdfast.v1.TxnDeleteRange" | "holdfast.v1.TxnGetRange", "end") => bytes(b"kz"),
-            ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
+            ("holdfast.v1.SessionTag", "seq")
+            | ("holdfast.v1.Guard", "fencing_token" | "owner_hash") => Some(Value::U64(1)),
             ("holdfast.v1.ReplaceKeyspaceRequest", "name") => text(&self.keyspace),
             // It does not exist: a replacement would take the keys away from the other requests.
             ("holdfast.v1.ReplaceKeyspaceRequest", "with") => text("team-restored"),
