@@ -106,7 +106,7 @@ impl Surroundings {
         }
         if descriptor.full_name() == "holdfast.v1.Compare" && !guards.is_empty() {
             // A guard has no key or operator.
-            plain.clear();
+            plain = DynamicMessage::new(descriptor.clone());
         }
         let with = |message: &DynamicMessage, (field, value): (FieldDescriptor, Value)| {
             let mut message = message.clone();
