@@ -248,3 +248,20 @@ fn snapshot_of_several_ranges_is_refused_before_the_upgrade() {
         });
     });
 }
+
+#[test]
+fn guard_and_kept_expiry_are_refused_before_the_upgrade() {
+    play_at(VERSION_BEFORE, |scene| {
+        scene.wait(SECOND);
+        scene.ask(async |client| {
+            let before = client.get(A).await.unwrap();
+            let lock = client.lock(A).acquire().await.unwrap();
+            let put = || client.put(A, "changed");
+            for result in [put().guard(&lock).await, put().keep_expiry().await] {
+                let error = result.unwrap_err();
+                assert!(error.to_string().contains("requires cluster version 6"), "{error}");
+            }
+            assert_eq!(client.get(A).await.unwrap(), before);
+        });
+    });
+}
