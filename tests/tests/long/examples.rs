@@ -113,9 +113,10 @@ type Program = (&'static str, Vec<String>);
 
 /// Runs a script in the checkout. Returns the lines of its output, or `None` if it is skipped.
 fn prepared(script: &str) -> Option<Vec<String>> {
-    let output = Command::new("bash").args(["-c", script]).current_dir(root()).output().unwrap();
+    let output =
+        Command::new("bash").args(["-c", script]).current_dir(root()).output().expect("bash runs");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8(output.stdout).unwrap();
+    let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
     (!text.contains("SKIPPED")).then(|| text.lines().map(str::to_owned).collect())
 }
 
