@@ -2,7 +2,7 @@
 //!
 //! They share a keyspace with the [other workloads](crate::workload), and so meet the same splits,
 //! moves and backups. All of them work on one [table](Table) at a time. They move on to the next
-//! before its history has too many unknown outcomes for the checker. Others use a [bank].
+//! before its history has too many unknown outcomes for the checker. Others use a bank.
 //!
 //! Owns: the processes, their history, and the checks that a client can make by itself.
 //! Must never know: which faults are injected; it is only told when there are none.
