@@ -303,7 +303,7 @@ class _Unlocking:
     """Releases a lock of gRPC that the exception of a signal handler has left locked.
 
     gRPC locks with conditions and generators, whose `__enter__` and `__exit__` are Python code. A
-    signal that arrives during its native code is handled right there. This thread could go on,
+    signal that arrives during its native code is handled right there. This thread could continue,
     because the locks are reentrant, but every other one would wait forever, and so would renewals.
     """
 

@@ -16,7 +16,7 @@ from .errors import Closed, Error
 
 RENEWALS_PER_TTL = 3
 ABANDON_TIMEOUT = 5.0
-"""The time for giving up a grant that nobody waits for. After that, its TTL ends it."""
+"""The time for giving up a grant that nobody waits for. After that, it expires by its TTL."""
 # Timers stop while the machine is suspended, so no wait is longer than this.
 _CLOCK_CHECK_INTERVAL = 0.25
 _NOT_RENEWED = "it was not renewed in time"
