@@ -85,7 +85,8 @@ pub fn found(days: u32) -> Result<Pair> {
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     name: Name,
-    end_s: u64,
+    /// The last second of its validity, counted from 1970.
+    pub end_s: u64,
     /// The certificates of all authorities that are trusted, for nodes and clients.
     pub trusted: String,
 }
@@ -121,24 +122,43 @@ impl Authority {
             return Err(unusable(&problem.to_string()));
         }
         let key = files::key(&key_path).map_err(|problem| key_unusable(&problem))?;
-        let public_key = key.public_key_raw();
-        let named =
-            |(one, der): &files::Whole| Some((one.not_after_s, Name::read(der, public_key)?));
-        let Some((end_s, name)) = trusted.iter().find_map(named) else {
+        let Some(found) = Self::of(&trusted, key) else {
             let path = path.display();
             return Err(key_unusable(&format!(
                 "does not match any certificate in {path}; {ELSEWHERE}"
             )));
         };
-        if end_s <= now_s() {
-            return Err(unusable(&format!("expired at {}", date(end_s))));
+        if found.end_s <= now_s() {
+            return Err(unusable(&format!("expired at {}", date(found.end_s))));
         }
+        Ok(found)
+    }
+
+    /// Returns the CA among `trusted` that `key` belongs to. It may have expired.
+    pub fn of(trusted: &[files::Whole], key: KeyPair) -> Option<Self> {
+        let public_key = key.public_key_raw();
+        let named =
+            |(one, der): &files::Whole| Some((one.not_after_s, Name::read(der, public_key)?));
+        let (end_s, name) = trusted.iter().find_map(named)?;
         let mut parameters = CertificateParams::default();
         if let Some(id) = &name.key_id {
             parameters.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
         }
-        let trusted = trusted.iter().map(|(_, der)| files::pem("CERTIFICATE", der)).collect();
-        Ok(Self { issuer: Issuer::new(parameters, key), name, end_s, trusted })
+        let trusted = files::bundle(trusted);
+        Some(Self { issuer: Issuer::new(parameters, key), name, end_s, trusted })
+    }
+
+    /// Makes a certificate for `addresses` that is valid neither for a node nor for a client.
+    ///
+    /// # Errors
+    /// One of them is neither a host name nor an IP address.
+    pub fn server(&self, name: &str, addresses: &[String], days: u32) -> Result<Pair> {
+        let end_s = self.end_s(days);
+        let mut server = blank(name, end_s);
+        server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        server.subject_alt_names =
+            addresses.iter().map(|address| server_name(address)).collect::<Result<_>>()?;
+        self.sign(server, end_s)
     }
 
     /// Makes the certificate of a node that others reach at `addresses`.

@@ -21,7 +21,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::cert::pkcs8;
 
 /// Largest file that is read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+pub const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes that fill a line of 64 characters.
 const LINE_BYTES: usize = 48;
 /// Permissions of keys: only their owner reads them.
@@ -44,14 +44,18 @@ pub type Whole = (Certificate, CertificateDer<'static>);
 /// # Errors
 /// A sentence without the name of the file: why it cannot be read, or what is damaged.
 pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
-    let text = text(path)?;
+    certificates_in(path, &text(path)?)
+}
+
+/// Does the same as [`read`] with the content of the file.
+pub fn certificates_in(path: &Path, text: &[u8]) -> Result<Vec<Whole>, String> {
     let mut certificates = Vec::new();
-    for der in sections::<CertificateDer<'static>>(&text, "CERTIFICATE")? {
+    for der in sections::<CertificateDer<'static>>(text, "CERTIFICATE")? {
         let facts = Certificate::read(&der).ok_or("contains a corrupt certificate")?;
         certificates.push((facts, der));
     }
     if certificates.is_empty() {
-        let other = formats::of_certificates(path, &text);
+        let other = formats::of_certificates(path, text);
         return Err(other.unwrap_or_else(|| "contains no certificate in PEM format".to_owned()));
     }
     Ok(certificates)
@@ -62,7 +66,11 @@ pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
 /// # Errors
 /// As those of [`read`], with the remedy.
 pub fn key(path: &Path) -> Result<KeyPair, String> {
-    let text = text(path).map_err(|problem| format!("{problem}; {ELSEWHERE}"))?;
+    key_in(path, &text(path).map_err(|problem| format!("{problem}; {ELSEWHERE}"))?)
+}
+
+/// Does the same as [`key`] with the content of the file.
+pub fn key_in(path: &Path, text: &[u8]) -> Result<KeyPair, String> {
     let command = format!("`openssl pkey -in {} -out new.key`", word(path.display()));
     if text.windows(LOCKED.len()).any(|word| word == LOCKED) {
         return Err(format!(
@@ -70,8 +78,8 @@ pub fn key(path: &Path) -> Result<KeyPair, String> {
         ));
     }
     // The error repeats lines of the file.
-    let Ok(key) = PrivateKeyDer::from_pem_slice(&text) else {
-        let other = formats::of_key(path, &text);
+    let Ok(key) = PrivateKeyDer::from_pem_slice(text) else {
+        let other = formats::of_key(path, text);
         return Err(other.unwrap_or_else(|| format!("contains no key in PEM format; {ELSEWHERE}")));
     };
     pkcs8::of(&key).and_then(|der| KeyPair::try_from(der).ok()).ok_or_else(|| {
@@ -111,6 +119,11 @@ pub fn cause(error: &io::Error) -> String {
 pub fn pem(kind: &str, der: &[u8]) -> String {
     let lines = der.chunks(LINE_BYTES).map(|line| STANDARD.encode(line) + "\n");
     format!("-----BEGIN {kind}-----\n{}-----END {kind}-----\n", lines.collect::<String>())
+}
+
+/// Returns certificates as one text.
+pub fn bundle(certificates: &[Whole]) -> String {
+    certificates.iter().map(|(_, der)| pem("CERTIFICATE", der)).collect()
 }
 
 /// Writes `files`, names with their texts, into `folder`, which is created if it is missing. Those

@@ -12,6 +12,7 @@
 
 use holdfast_runtime::tls::der::{self, SEQUENCE, Values};
 use x509_parser::asn1_rs::{BitString, Sequence, ToDer};
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
 /// An authority as the certificates that it signs name it.
@@ -29,10 +30,7 @@ impl Name {
         if parsed.public_key().subject_public_key.data != public_key {
             return None;
         }
-        let key_id = parsed.extensions().iter().find_map(|one| match one.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
-            _ => None,
-        });
+        let key_id = key_id(&parsed).map(<[u8]>::to_vec);
         Some(Self { encoded: der::subject(certificate)?.whole.to_vec(), key_id })
     }
 
@@ -44,6 +42,25 @@ impl Name {
         *fields.get_mut(3)? = &self.encoded;
         Some((sequence(&fields), parts.next()?.whole.to_vec()))
     }
+}
+
+/// Whether `certificate` names `ca` as its issuer. The signature is not checked.
+pub fn names(certificate: &[u8], ca: &[u8]) -> bool {
+    let parsed = [certificate, ca].map(x509_parser::parse_x509_certificate);
+    let [Ok((_, certificate)), Ok((_, ca))] = parsed else { return false };
+    let signer = certificate.extensions().iter().find_map(|one| match one.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+        _ => None,
+    });
+    certificate.issuer().as_raw() == ca.subject().as_raw()
+        && signer.zip(key_id(&ca)).is_none_or(|(signer, own)| signer.0 == own)
+}
+
+fn key_id<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
+    certificate.extensions().iter().find_map(|one| match one.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+        _ => None,
+    })
 }
 
 /// Returns the certificate of these parts.

@@ -15,6 +15,7 @@ mod check;
 mod files;
 mod issuer;
 mod pkcs8;
+pub mod tenant;
 
 use std::path::{Path, PathBuf};
 
