@@ -12,6 +12,7 @@ use holdfast_backup::restore::{
     self, Failure, KeyspacePlan, Observer, Occupant, Options, Outcome, Plan, Point, Restored,
     Selection, Step, Users,
 };
+use holdfast_backup::tenants::{Tenants, listed};
 use holdfast_health::count;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -85,6 +86,13 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
             return Err(with_remedy(error, &catalog, &options));
         }
     };
+    // The nodes would refuse the tenants only after their keyspaces are in service.
+    if let Some(tenants) = listed(&plan.tenants.imported).filter(|_| !network::is_encrypted()) {
+        return Err(refused(format!(
+            "restoring {tenants} requires TLS; enable it and pass --ca, or restore only data with \
+             --keyspace"
+        )));
+    }
     let mut document = plan_json(&catalog, &plan);
     let text = plan_text(&catalog, &plan, &options, clock.wall());
     let shown = confirm::Plan { text, document: document.clone() };
@@ -105,6 +113,11 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
     } else {
         output::line(&outcome_text(&outcome))?;
         plan.gaps.iter().for_each(|gap| output::note(&format!("warning: incomplete: {gap}")));
+        outcome
+            .tenants
+            .warnings()
+            .iter()
+            .for_each(|text| output::note(&format!("warning: {text}")));
     }
     Ok(Exit::Done)
 }
@@ -209,6 +222,9 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
             if is_enabled { ", which enables authentication" } else { "" }
         )),
     });
+    lines.extend(listed(&plan.tenants.imported).map(|names| format!("Import {names}.")));
+    let kept = listed(&plan.tenants.kept);
+    lines.extend(kept.map(|names| format!("The cluster keeps its certificates for {names}.")));
     lines.extend(warnings(plan).iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")
 }
@@ -233,6 +249,7 @@ fn warnings(plan: &Plan) -> Vec<String> {
         warnings.push(text.into());
     }
     warnings.extend(plan.gaps.iter().chain(&plan.warnings).cloned());
+    warnings.extend(plan.tenants.warnings());
     warnings
 }
 
@@ -277,6 +294,7 @@ fn plan_json(catalog: &Catalog, plan: &Plan) -> Value {
         "continued": plan.is_continued,
         "keyspaces": plan.keyspaces.iter().map(keyspace).collect::<Value>(),
         "users": users_json(plan.users),
+        "tenants": tenants_json(&plan.tenants),
         "warnings": warnings(plan),
     })
 }
@@ -290,8 +308,14 @@ fn users_json(users: Users) -> Value {
     .into()
 }
 
+fn tenants_json(tenants: &Tenants) -> Value {
+    let Tenants { imported, without_key, kept, left_out } = tenants;
+    json!({"imported": imported, "without_key": without_key, "kept": kept, "left_out": left_out})
+}
+
 fn add_outcome(document: &mut Value, outcome: &Outcome) {
     document["users"] = users_json(outcome.users);
+    document["tenants"] = tenants_json(&outcome.tenants);
     for (index, keyspace) in outcome.keyspaces.iter().enumerate() {
         document["keyspaces"][index]["keys"] = json!(keyspace.keys);
         document["keyspaces"][index]["keys_left_out"] = json!(keyspace.keys_left_out);
@@ -325,6 +349,7 @@ fn outcome_text(outcome: &Outcome) -> String {
             if is_enabled { "; authentication is enabled" } else { "" }
         )),
     });
+    lines.extend(listed(&outcome.tenants.imported).map(|names| format!("restored {names}")));
     lines.join("\n")
 }
 

@@ -104,6 +104,9 @@ pub fn created_text(created: &Created) -> String {
         HumanBytes(summary.bytes),
         created.elapsed.as_secs_f64(),
     );
+    if !created.tenants.is_empty() {
+        text += &format!(", with {}", counted(created.tenants.len(), "tenant"));
+    }
     if let Some(key_id) = created.key_id {
         text += &format!(", encrypted with key {key_id}");
     }
@@ -119,6 +122,8 @@ pub fn created_json(created: &Created) -> Value {
     document["cluster_id"] = created.summary.cluster.as_str().into();
     document["schedule"] = created.summary.schedule.as_str().into();
     document["key_id"] = json!(created.key_id.map(|id| id.to_string()));
+    document["tenants"] = json!(created.tenants);
+    document["tenants_without_key"] = json!(created.tenants_without_key);
     document["recorded"] = created.is_recorded.into();
     document["elapsed_ms"] = (created.elapsed.as_millis() as u64).into();
     document

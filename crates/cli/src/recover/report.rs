@@ -80,7 +80,7 @@ impl Report {
 
     fn loss(&self, range: &RangeRecovery) -> String {
         let later = match range.range {
-            RangeId(0) => "later changes of keyspaces, nodes and users, if any",
+            RangeId(0) => "later changes of keyspaces, nodes, users and tenants, if any",
             _ => "later writes, if any",
         };
         match range.action {

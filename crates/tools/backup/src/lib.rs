@@ -21,6 +21,7 @@ pub mod restore;
 mod snapshot;
 mod splice;
 pub mod store;
+pub mod tenants;
 #[cfg(test)]
 mod test_chain;
 pub mod undelete;

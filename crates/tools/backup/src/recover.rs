@@ -11,14 +11,15 @@ use holdfast_client::{Client, RangeRecovery, RecoveryAction, RecoveryPlan};
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, Span};
 use holdfast_wire::v1::{
-    BackedUpKeyspace, BackedUpSpan, BackupComparison, Keyspace, MapResponse, RecoveryBackups,
-    ReplaceKeyspaceRequest,
+    BackedUpKeyspace, BackedUpSpan, BackupComparison, ExportUsersRequest, Keyspace, MapResponse,
+    RecoveryBackups, ReplaceKeyspaceRequest,
 };
 
 use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceBackup, KeyspaceSummary};
 use crate::merge::overlap;
 use crate::restore::RangeSource;
+use crate::tenants::{Tenants, left_out_warning, listed};
 use crate::{Error, Result, Snapshot};
 
 /// The plan of a recovery, with what the store contributes.
@@ -99,7 +100,26 @@ pub async fn plan(
     }
     planner.judge_prefixes(&map, &mut plan).await;
     planner.judge_system_range(&map, &mut plan);
+    if plan.is_newer.get(&RangeId(0)) == Some(&true) {
+        plan.warnings.extend(compare_tenants(client, catalog).await.unwrap_or_default());
+    }
     Ok(Plan { gaps: planner.gaps, ..plan })
+}
+
+/// Describes the tenants that were added or removed between the contacted node's copy of range 0
+/// and the last backup. Returns `None` if either cannot be read, which must not stop a recovery.
+async fn compare_tenants(client: &Client, catalog: &Catalog) -> Option<Vec<String>> {
+    let mut backups = catalog.newest_first().into_iter();
+    let last = backups.find(|backup| backup.summary.scope.keyspaces.is_empty())?;
+    let saved = catalog.manifest(&last.summary.id).await.ok()?.contents.users.clone()?.tenants;
+    let request = ExportUsersRequest { salvage: true, private_keys: false };
+    let known = client.backups().export_users(request).await.ok()?.tenants;
+    let lost = Tenants::skipped(&saved, &known).left_out;
+    let lost = left_out_warning(&lost, "tenants come from the survivor of the system range");
+    let revived = listed(&Tenants::skipped(&known, &saved).left_out).map(|names| {
+        format!("the last backup lacks {names}; repeat any `holdfast tenant remove` afterwards")
+    });
+    Some(lost.into_iter().chain(revived).collect())
 }
 
 /// Returns whether a range is created without data, or still waits for it.
@@ -291,7 +311,7 @@ impl Planner<'_> {
         plan.is_newer.insert(RangeId(0), !later.is_empty());
         if !later.is_empty() {
             let text = "the system range (range 0) is older than the last backup, and cannot be \
-                        restored from it; check the users and the settings of the keyspaces";
+                        restored from it; check the users, the tenants and the keyspace settings";
             plan.warnings.push(text.into());
         }
         for (backup, saved) in later {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Error;
-use crate::format::{KeyId, Summary};
+use crate::format::{KeyId, Manifest, Summary};
 use crate::prune::Plan;
 use crate::verify::Report;
 
@@ -84,4 +84,22 @@ pub struct Created {
     pub is_recorded: bool,
     /// The time that it took.
     pub elapsed: Duration,
+    /// The names of its tenants.
+    pub tenants: Vec<String>,
+    /// Those for whose server certificate it has no key.
+    pub tenants_without_key: Vec<String>,
+}
+
+impl Created {
+    pub(super) fn of(manifest: &Manifest, is_recorded: bool, elapsed: Duration) -> Self {
+        let tenants = manifest.tenants();
+        Self {
+            summary: manifest.summary.clone(),
+            key_id: manifest.key_id,
+            is_recorded,
+            elapsed,
+            tenants: tenants.imported,
+            tenants_without_key: tenants.without_key,
+        }
+    }
 }

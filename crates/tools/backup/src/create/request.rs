@@ -79,7 +79,7 @@ impl Job {
         started: Duration,
     ) -> Result<Created> {
         let last = schedule.last.as_ref().ok_or_else(|| self.busy(schedule))?;
-        let (mut summary, key_id) = match self.archive.summary(&place.cluster, &last.backup).await {
+        let (summary, key_id) = match self.archive.summary(&place.cluster, &last.backup).await {
             Err(Error::Store(StoreError::Missing { .. })) => return Err(self.busy(schedule)),
             found => found?,
         };
@@ -87,11 +87,9 @@ impl Job {
             return Err(self.busy(schedule));
         }
         // An increment can have followed since.
-        if is_full && !summary.is_full() {
-            summary = self.archive.summary(&place.cluster, &summary.chain).await?.0;
-        }
-        let elapsed = self.clock.monotonic() - started;
-        Ok(Created { summary, key_id, is_recorded: true, elapsed })
+        let id = if is_full && !summary.is_full() { &summary.chain } else { &summary.id };
+        let manifest = self.archive.manifest(&place.cluster, id).await?;
+        Ok(Created::of(&manifest, true, self.clock.monotonic() - started))
     }
 
     /// Returns the error for a schedule that another process runs.

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
 use holdfast_wire::v1::{
-    BackupPart, BackupReadRequest, ExportUsersRequest, ExportUsersResponse, Keyspace, MapResponse,
-    Range, StatusResponse,
+    BackupPart, BackupReadRequest, ExportUsersResponse, Keyspace, MapResponse, Range,
+    StatusResponse,
 };
 
 use super::claim::until;
@@ -44,9 +44,9 @@ impl Job {
         let copier = Copier::new(self, format!("{}/{id}", survey.cut.cluster));
         let manifest = until(stop, self.salvage_all(&copier, &survey, &id)).await;
         let manifest = self.commit(&copier, manifest).await?;
-        self.warn_of_hashes(&manifest, None);
-        let (key_id, elapsed) = (manifest.key_id, self.clock.monotonic() - started);
-        Ok(Created { summary: manifest.summary, key_id, is_recorded: false, elapsed })
+        self.warn_of_secrets(&manifest, None);
+        let elapsed = self.clock.monotonic() - started;
+        Ok(Created::of(&manifest, false, elapsed))
     }
 
     async fn survey(&self) -> Result<Survey> {
@@ -123,8 +123,10 @@ impl Job {
         if !self.scope.keyspaces.is_empty() {
             return None;
         }
-        let users = self.source.export_users(ExportUsersRequest { salvage: true }).await;
-        users.inspect_err(|error| self.warn(format!("the users are left out: {error}"))).ok()
+        let users = self.export_users(true).await;
+        users
+            .inspect_err(|error| self.warn(format!("the users and tenants are left out: {error}")))
+            .ok()
     }
 }
 

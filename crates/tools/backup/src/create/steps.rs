@@ -168,10 +168,10 @@ impl Job {
         let copier = Copier::new(self, format!("{}/{}", draft.cut.cluster, draft.id));
         let manifest = claim.guard(self.fill(&copier, &draft)).await;
         let manifest = self.commit(&copier, manifest).await?;
-        self.warn_of_hashes(&manifest, draft.parent.ok());
+        self.warn_of_secrets(&manifest, draft.parent.ok());
         let is_recorded = self.record(claim, &manifest.summary).await;
         let elapsed = self.clock.monotonic() - started;
-        Ok(Created { summary: manifest.summary, key_id: manifest.key_id, is_recorded, elapsed })
+        Ok(Created::of(&manifest, is_recorded, elapsed))
     }
 
     /// Writes the objects, and returns their manifest.
@@ -180,7 +180,7 @@ impl Job {
         let parent = draft.parent.as_ref().ok().copied();
         let mut users = None;
         if self.scope.keyspaces.is_empty() {
-            users = Some(self.source.export_users(ExportUsersRequest { salvage: false }).await?);
+            users = Some(self.export_users(false).await?);
         }
         let mut keyspaces = Vec::new();
         for keyspace in &cut.keyspaces {
@@ -230,6 +230,12 @@ impl Job {
             has_lineage: true,
             ..Summary::default()
         }
+    }
+
+    /// Returns the users and tenants, with private keys only if the manifest will be encrypted.
+    pub(super) async fn export_users(&self, salvage: bool) -> Result<ExportUsersResponse> {
+        let private_keys = self.archive.key().is_some();
+        Ok(self.source.export_users(ExportUsersRequest { salvage, private_keys }).await?)
     }
 
     /// Waits until the store has all objects, and completes the manifest.
@@ -328,8 +334,9 @@ impl Job {
         Ok(())
     }
 
-    /// Warns if `manifest` is the first of its chain with unencrypted hashes of passwords.
-    pub(super) fn warn_of_hashes(&self, manifest: &Manifest, parent: Option<&Manifest>) {
+    /// Warns if `manifest` is the first of its chain with unencrypted hashes of passwords, or
+    /// without the key of some tenant.
+    pub(super) fn warn_of_secrets(&self, manifest: &Manifest, parent: Option<&Manifest>) {
         let has_hashes = |manifest: &Manifest| {
             let Contents { users, keyspaces, .. } = &manifest.contents;
             let mut spans = keyspaces.iter().flat_map(|keyspace| &keyspace.spans);
@@ -343,6 +350,16 @@ impl Job {
                  restrict access to the store, or encrypt with --backup-key"
                     .to_owned(),
             );
+        }
+        let mut lacking = manifest.tenants().without_key;
+        let known = parent.map(Manifest::tenants).unwrap_or_default().without_key;
+        lacking.retain(|name| !known.contains(name));
+        if let Some(tenants) = crate::tenants::listed(&lacking) {
+            let remedy = match manifest.key_id {
+                None => "encrypt with --backup-key, or supply it again after a restore",
+                Some(_) => "the cluster has none either, see `holdfast tenant list`",
+            };
+            self.warn(format!("the backup has no server key for {tenants}; {remedy}"));
         }
     }
 }

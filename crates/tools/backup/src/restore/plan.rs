@@ -18,12 +18,15 @@ use crate::catalog::{Catalog, Layer, Moment};
 use crate::format::{KeyspaceSummary, Run, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
 use crate::newest::Sources;
+use crate::tenants::{Tenants, listed};
 use crate::{Error, Result, Snapshot};
 
 /// The cluster version that can fill ranges.
 const CLUSTER_VERSION: u32 = 5;
 /// The cluster version that ends the leases whose keys a restore changes.
 const STALE_LEASES_VERSION: u32 = 6;
+/// The cluster version that has tenants.
+const TENANTS_VERSION: u32 = 6;
 /// The time for which a node that may be down is asked for its free disk space.
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
@@ -46,6 +49,8 @@ pub struct Plan {
     pub keyspaces: Vec<KeyspacePlan>,
     /// The effect on the users of the cluster.
     pub users: Users,
+    /// The effect on the tenants of the backup.
+    pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
     pub(super) restore: RestoreId,
@@ -156,6 +161,7 @@ pub async fn plan(
         is_continued: unfinished.is_some(),
         keyspaces: Vec::new(),
         users: users(&backups, catalog, moment, options, &survey.map).await?,
+        tenants: Tenants::default(),
         warnings: warnings(catalog, sources.base, options, clock.wall()),
         restore: unfinished.unwrap_or(RestoreId { command, cut: sources.hash(), base }),
         options: options.clone(),
@@ -188,7 +194,7 @@ pub async fn plan(
     plan.check_gaps()?;
     plan.find_occupants(&survey).await?;
     plan.check_disk_space(&free_bytes)?;
-    Ok(plan)
+    with_tenants(plan, &backups, catalog, version).await
 }
 
 impl Plan {
@@ -472,11 +478,47 @@ async fn users(
         present => present?,
     };
     // A cluster can require authentication from its bootstrap on, before it has any user.
-    let awaits_users = present.enabled && present.users == 0 && present.content != saved.content;
+    let has_nobody = present.users == 0 && present.tenants.is_empty();
+    let awaits_users = present.enabled && has_nobody && present.content != saved.content;
     Ok(match present.content.is_empty() || awaits_users {
         true => Users::Imported { count: saved.users, is_enabled: saved.enabled },
         false => Users::Kept,
     })
+}
+
+/// Completes a plan that has its keyspaces and its users.
+async fn with_tenants(
+    mut plan: Plan,
+    backups: &Backups,
+    catalog: &Catalog,
+    version: u32,
+) -> Result<Plan> {
+    let saved = catalog.manifest(&plan.backup).await?.tenants();
+    let Some(names) = listed(&saved.imported) else { return Ok(plan) };
+    let is_restored = |name: &String| plan.keyspaces.iter().any(|one| one.source.name == *name);
+    let (restored, others): (Vec<_>, _) = saved.imported.iter().cloned().partition(is_restored);
+    if !matches!(plan.users, Users::Imported { .. }) {
+        match backups.export_users(<_>::default()).await {
+            // The caller may restore a keyspace, but not know the tenants.
+            Err(holdfast_client::Error::PermissionDenied(_)) => {}
+            present => plan.tenants = Tenants::skipped(&restored, &present?.tenants),
+        }
+        return Ok(plan);
+    }
+    if version < TENANTS_VERSION {
+        return Err(Error::Invalid(format!(
+            "restoring {names} requires cluster version {TENANTS_VERSION}, but the cluster is at \
+             version {version}; upgrade all nodes, then run `holdfast cluster upgrade --finalize`"
+        )));
+    }
+    plan.warnings.extend(listed(&others).map(|names| {
+        format!(
+            "this cut has no keyspace for {names}. A tenant has access to any keyspace of its \
+             name; restore that from a later cut, or run `holdfast tenant remove NAME --keep-data`"
+        )
+    }));
+    plan.tenants = saved;
+    Ok(plan)
 }
 
 fn warnings(
@@ -488,7 +530,8 @@ fn warnings(
     let mut warnings = Vec::new();
     let scope = &moment.backup.summary.scope;
     if options.selection.is_none() && !scope.keyspaces.is_empty() {
-        warnings.push("the backup has only some keyspaces of its cluster, and no users".into());
+        let text = "the backup has only some keyspaces of its cluster, and no users or tenants";
+        warnings.push(text.into());
     }
     if options.selection.is_none() && !moment.is_complete() {
         let lacking = moment.cut.lacking.join(", ");

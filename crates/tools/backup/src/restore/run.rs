@@ -16,6 +16,7 @@ use super::target::{Target, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
 use crate::create::expect_backups;
+use crate::tenants::Tenants;
 use crate::{Error, Result};
 
 /// The pause between looks at a keyspace that is being created, and the number of looks.
@@ -29,6 +30,8 @@ pub struct Outcome {
     pub keyspaces: Vec<Restored>,
     /// The effect on the users of the cluster.
     pub users: Users,
+    /// The effect on the tenants of the backup.
+    pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
 }
@@ -144,7 +147,8 @@ impl Run<'_> {
             range.move_cursor(self.backups, <_>::default(), mark).await?;
             restored.replaced = Some(replaced.name.clone());
         }
-        let mut outcome = Outcome { keyspaces, users: plan.users, warnings: Vec::new() };
+        let tenants = plan.tenants.clone();
+        let mut outcome = Outcome { keyspaces, users: plan.users, tenants, warnings: Vec::new() };
         if plan.options.selection.is_none()
             && let Err(error) = expect_backups(self.backups, &manifest.summary).await
         {
@@ -155,6 +159,8 @@ impl Run<'_> {
             let request = ImportUsersRequest { content: users.content };
             if !self.backups.import_users(request).await?.imported {
                 outcome.users = Users::Kept;
+                let present = self.backups.export_users(<_>::default()).await.unwrap_or_default();
+                outcome.tenants = Tenants::skipped(&users.tenants, &present.tenants);
             }
         }
         Ok(outcome)

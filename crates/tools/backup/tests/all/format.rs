@@ -81,7 +81,8 @@ async fn write(archive: &Archive, records: &Records, object_bytes: usize) -> Man
         spans: vec![span],
         cuts: pack_cuts([(WALL_MS, &points[..])]),
     });
-    let users = ExportUsersResponse { content: "secret".into(), users: 1, enabled: true };
+    let users =
+        ExportUsersResponse { content: "secret".into(), users: 1, enabled: true, ..<_>::default() };
     manifest.contents.users = Some(users);
     manifest.contents.objects = writer.finish().await.unwrap();
     let content = manifest.encode(archive.key(), &*entropy).unwrap();
