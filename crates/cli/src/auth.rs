@@ -20,6 +20,8 @@ use crate::output::{self, Table};
 
 /// Time limit if `--timeout` is not set: a change returns once other nodes know it.
 const LIMIT: Duration = Duration::from_secs(30);
+/// Size limit of a response. The list of users also has the certificates of all tenants.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Runs `holdfast auth …`.
 ///
@@ -111,7 +113,8 @@ async fn connect(cli: &Cli, limit: Duration) -> Result<AuthClient<Channel>> {
 /// Connects to the node at `address` if it answers. A refusal is an answer, too: the call that
 /// follows gets the same one.
 async fn answering(address: &str, limit: Duration) -> Result<AuthClient<Channel>> {
-    let mut client = AuthClient::new(admin::channel(address, limit).await?);
+    let channel = admin::channel(address, limit).await?;
+    let mut client = AuthClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let answer = client.whoami(admin::within(limit, v1::WhoamiRequest::default())).await;
     match answer {
         Err(status) if holdfast_wire::error_info(&status).is_none() => Err(match status.code() {
@@ -124,7 +127,7 @@ async fn answering(address: &str, limit: Duration) -> Result<AuthClient<Channel>
 }
 
 /// Makes a change; returns the API key that it has made, if any.
-async fn change(cli: &Cli, change: Change) -> Result<String> {
+pub async fn change(cli: &Cli, change: Change) -> Result<String> {
     let limit = cli.patience.unwrap_or(LIMIT);
     let mut client = connect(cli, limit).await?;
     let request = v1::ChangeUsersRequest { change: Some(change) };
@@ -136,16 +139,17 @@ async fn status(cli: &Cli) -> Result<Exit> {
     let mut client = connect(cli, cli.timeout()).await?;
     let answer = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest::default())).await;
     let answer = answer.map_err(|status| failed(&status))?.into_inner();
-    let v1::WhoamiResponse { enabled, user, proof, roles, administers, .. } = answer;
+    let v1::WhoamiResponse { enabled, user, proof, roles, administers, tenant, .. } = answer;
     let document = json!({
         "enabled": enabled, "user": user, "proof": proof, "roles": roles,
-        "administers": administers,
+        "administers": administers, "tenant": tenant,
     });
     let rule = match enabled {
         true => "authentication is enabled",
         false => "authentication is disabled: every client has full access",
     };
     let who = match (user.as_str(), proof.as_str()) {
+        _ if !tenant.is_empty() => format!("you are a client of tenant {tenant}"),
         ("", _) => "you have not presented a user's certificate, API key or token".to_owned(),
         (user, "") => format!("you are {user}"),
         (user, proof) => format!("you are {user} (authenticated by {proof})"),
@@ -170,7 +174,7 @@ async fn login(cli: &Cli, user: &str) -> Result<Exit> {
 async fn list(cli: &Cli) -> Result<Exit> {
     let mut client = connect(cli, cli.timeout()).await?;
     let answer = client.list(admin::within(cli.timeout(), v1::ListUsersRequest {})).await;
-    let v1::ListUsersResponse { enabled, users, roles } =
+    let v1::ListUsersResponse { enabled, users, roles, .. } =
         answer.map_err(|status| failed(&status))?.into_inner();
     let key = |key: &ApiKey| {
         let ApiKey { id, note, created_at_ms } = key;

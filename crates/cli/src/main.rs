@@ -37,6 +37,7 @@ mod several;
 mod splits;
 mod status;
 mod streams;
+mod tenant;
 mod undelete;
 mod upgrade;
 mod version;
@@ -227,6 +228,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
         Command::Keyspace(command) => keyspace::run(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,
         Command::Auth(command) => auth::run(cli, command).await,
+        Command::Tenant(command) => Box::pin(tenant::run(cli, command)).await,
         Command::Cert(command) => cert::run(cli.output, command),
         Command::Bench(arguments) => bench(cli, arguments).await,
         Command::Inspect(arguments) => holdfast_inspect::run(cli.output, arguments),

@@ -175,6 +175,12 @@ impl Backups {
         Ok(replaced)
     }
 
+    /// Returns all tenants, without their private keys. The caller must be a cluster administrator.
+    pub async fn tenants(&self) -> Result<Vec<v1::Tenant>, Error> {
+        let plan = self.plan(Target::Anyone, Prefer::Endpoint, Kind::Read);
+        Ok(self.call(&method::AUTH_LIST, &v1::ListUsersRequest {}, plan).await?.tenants)
+    }
+
     /// Returns all users and roles, with the hashes of passwords and API keys.
     pub async fn export_users(
         &self,

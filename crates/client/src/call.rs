@@ -221,6 +221,7 @@ headerless!(
     UpdateScheduleResponse,
     ForgetScheduleResponse,
     ExportUsersResponse,
+    ListUsersResponse,
     ImportUsersResponse,
     InitResponse,
     TransferLeaderResponse,

@@ -88,6 +88,7 @@ methods! {
         ReleaseMarksRequest -> ReleaseMarksResponse;
     AUTH_EXPORT = "/holdfast.v1.Auth/Export": ExportUsersRequest -> ExportUsersResponse;
     AUTH_IMPORT = "/holdfast.v1.Auth/Import": ImportUsersRequest -> ImportUsersResponse;
+    AUTH_LIST = "/holdfast.v1.Auth/List": ListUsersRequest -> ListUsersResponse;
     AUTH_LOGIN = "/holdfast.v1.Auth/Login": LoginRequest -> LoginResponse;
     KEYSPACE_CREATE = "/holdfast.v1.Cluster/CreateKeyspace":
         CreateKeyspaceRequest -> CreateKeyspaceResponse;

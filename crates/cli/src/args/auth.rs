@@ -8,7 +8,8 @@ use crate::args::values::{Verbs, verbs};
 /// `holdfast auth …`
 #[derive(Debug, Subcommand)]
 pub enum Auth {
-    /// Show the current user and whether authentication is enabled.
+    /// Show the current user or tenant, and whether authentication is enabled.
+    #[command(visible_alias = "whoami")]
     Status,
     /// List all users and roles.
     List,

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Coordination commands", &["lock", "elect"]),
     ("Backup and migration commands", &["load", "dump", "backup", "restore", "undelete", "etcd"]),
-    ("Cluster commands", &["local", "cluster", "keyspace", "auth", "cert"]),
+    ("Cluster commands", &["local", "cluster", "keyspace", "tenant", "auth", "cert"]),
     ("Diagnostic commands", &["check", "inspect", "bench"]),
     ("Other commands", &["completion", "man", "version", "help"]),
 ];

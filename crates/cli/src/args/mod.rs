@@ -12,6 +12,7 @@ mod local;
 #[cfg(test)]
 mod reference;
 pub mod settings;
+mod tenant;
 mod undelete;
 mod values;
 
@@ -38,6 +39,7 @@ pub use holdfast_model::SIZE_UNITS;
 pub use holdfast_terminal::output::Output;
 pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs, SplitArgs, Splits};
 pub use local::{Local, LocalArgs};
+pub use tenant::{AddTenant, AlterTenant, Tenant, TenantAccess, TenantStorage};
 pub use undelete::{RangeRevision, UndeleteArgs};
 pub use values::{Verbs, time_limit};
 
@@ -456,6 +458,9 @@ pub enum Command {
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
+    /// Manage tenants: etcd keyspaces whose clients have their own CA.
+    #[command(subcommand)]
+    Tenant(Tenant),
     /// Manage authentication: users, roles, passwords and API keys.
     #[command(subcommand)]
     Auth(Auth),

@@ -52,7 +52,7 @@ fn random() -> u64 {
 }
 
 /// Gives an error its exit code.
-fn failure(error: Error) -> anyhow::Error {
+pub fn failure(error: Error) -> anyhow::Error {
     match (error.kind(), error) {
         (_, Error::Cluster(error)) => error.into(),
         (_, error @ Error::Unavailable(_)) => exit::unavailable(error.to_string()),

@@ -1,0 +1,114 @@
+//! `holdfast tenant`: etcd keyspaces whose clients have their own CA.
+//!
+//! A tenant and its keyspace are changed by separate requests. Each command validates the tenant
+//! before it changes either, and orders its steps so that running it again completes it.
+
+mod access;
+mod add;
+mod flags;
+mod remove;
+mod report;
+mod storage;
+
+use anyhow::{Context, Result};
+use holdfast_client::Backups;
+use holdfast_wire::v1;
+use holdfast_wire::v1::change_users_request::Change;
+
+use crate::args::{AlterTenant, Cli, Tenant, TenantAccess, TenantStorage};
+use crate::cluster::say;
+use crate::exit::{Exit, refused};
+use crate::{auth, session};
+
+/// The tenants, keyspaces and nodes of the cluster.
+struct Survey {
+    requests: Backups,
+    tenants: Vec<v1::Tenant>,
+    map: v1::MapResponse,
+}
+
+/// Runs `holdfast tenant …`.
+///
+/// # Errors
+/// A file cannot be used, or the cluster refuses.
+pub async fn run(cli: &Cli, command: &Tenant) -> Result<Exit> {
+    let survey = Survey::take(session::client(cli)?.backups()).await?;
+    match command {
+        Tenant::Add(arguments) => add::run(cli, survey, arguments).await,
+        Tenant::Alter(arguments) => alter(cli, survey, arguments).await,
+        Tenant::List => report::list(cli, &survey),
+        Tenant::Show { name } => report::show(cli, &survey, survey.required(name)?),
+        Tenant::Remove { name, keep_data, .. } => remove::run(cli, &survey, name, *keep_data).await,
+    }
+}
+
+impl Survey {
+    async fn take(requests: Backups) -> Result<Self> {
+        let tenants = requests.tenants().await?;
+        Ok(Self { map: requests.current_map().await?, tenants, requests })
+    }
+
+    /// Reads the state after a change. A failure must not suggest that nothing has changed.
+    async fn after_change(self) -> Result<Self> {
+        let survey = Self::take(self.requests).await;
+        survey.map_err(|error| incomplete("the change was made, but cannot be shown", &error))
+    }
+
+    fn tenant(&self, name: &str) -> Option<&v1::Tenant> {
+        self.tenants.iter().find(|tenant| tenant.name == name)
+    }
+
+    fn required(&self, name: &str) -> Result<&v1::Tenant> {
+        let text = || format!("tenant {name:?} does not exist; see `holdfast tenant list`");
+        self.tenant(name).ok_or_else(|| refused(text()))
+    }
+
+    fn keyspace(&self, name: &str) -> Option<&v1::Keyspace> {
+        self.map.keyspaces.iter().find(|keyspace| keyspace.name == name)
+    }
+}
+
+async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exit> {
+    let AlterTenant { name, access, no_server_names, storage, yes } = arguments;
+    let mut tenant = survey.required(name)?.clone();
+    let alters_access = *no_server_names || *access != TenantAccess::default();
+    let alters_storage = *storage != TenantStorage::default();
+    if !alters_access && !alters_storage {
+        return Err(refused("no change was given; see `holdfast tenant alter --help`"));
+    }
+    if *no_server_names {
+        tenant.server_names.clear();
+        tenant.certificate.clear();
+    }
+    if alters_access {
+        access::apply(&mut tenant, access, None)?;
+        validate(cli, &tenant).await?;
+    }
+    storage::alter(cli, name, *storage, *yes).await?;
+    if alters_access {
+        store(cli, tenant).await.map_err(|error| match alters_storage {
+            true => incomplete("the keyspace was altered, but perhaps not the tenant", &error),
+            false => error,
+        })?;
+    }
+    let survey = survey.after_change().await?;
+    let mut document = report::document(&survey, survey.required(name)?);
+    document["altered"] = true.into();
+    say(cli, &format!("tenant {name} altered"), &document)
+}
+
+async fn validate(cli: &Cli, tenant: &v1::Tenant) -> Result<()> {
+    let put = v1::PutTenant { tenant: Some(tenant.clone()), validate_only: true };
+    auth::change(cli, Change::PutTenant(put)).await.map(drop).context("nothing was changed")
+}
+
+async fn store(cli: &Cli, tenant: v1::Tenant) -> Result<()> {
+    let put = v1::PutTenant { tenant: Some(tenant), validate_only: false };
+    auth::change(cli, Change::PutTenant(put)).await.map(drop)
+}
+
+/// Returns the error of a command that has failed after its first change.
+fn incomplete(state: &str, cause: &anyhow::Error) -> anyhow::Error {
+    let cause = crate::exit::message(cause);
+    crate::exit::unfinished(format!("{state}; run the same command again. The cause: {cause}"))
+}

@@ -1,0 +1,122 @@
+//! The descriptions of tenants, for people and for programs.
+
+use anyhow::Result;
+use holdfast_backup::format::format_time;
+use holdfast_backup::tenants::missing_key_warning;
+use holdfast_model::KeyspaceDescriptor;
+use holdfast_runtime::tls::date;
+use holdfast_wire::v1::Tenant;
+use serde_json::{Value, json};
+
+use super::Survey;
+use super::flags::urls;
+use crate::args::{Cli, Output};
+use crate::cluster::print;
+use crate::exit::Exit;
+use crate::keyspace::{history_text, size_text};
+use crate::output::{self, Table};
+
+/// The limit of a tenant whose `connections_max` is 0.
+const CONNECTIONS_DEFAULT: u32 = 1_000;
+/// The names of [`cells`].
+const CELLS: [&str; 5] = ["quota", "history", "watches", "connections", "expires"];
+
+/// Runs `holdfast tenant list`.
+pub fn list(cli: &Cli, survey: &Survey) -> Result<Exit> {
+    let mut table = Table::of(&[&["tenant"][..], &CELLS, &["state", "server names"]].concat());
+    for tenant in &survey.tenants {
+        let mut row = vec![tenant.name.clone()];
+        row.extend(cells(survey, tenant));
+        row.extend([state(survey, tenant).into(), tenant.server_names.join(",")]);
+        table.row(row);
+    }
+    warn(cli, &survey.tenants);
+    print(cli, &table, || survey.tenants.iter().map(|tenant| document(survey, tenant)).collect())
+}
+
+/// Runs `holdfast tenant show`.
+pub fn show(cli: &Cli, survey: &Survey, tenant: &Tenant) -> Result<Exit> {
+    let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
+    let presence = |content: &[u8]| if content.is_empty() { "no" } else { "yes" }.to_owned();
+    let access = [
+        ("state", state(survey, tenant).into()),
+        ("URLs", urls(&survey.map, tenant).join(",")),
+        ("client CAs", text(&tenant.client_ca).matches("BEGIN CERTIFICATE").count().to_string()),
+        ("revocation lists", presence(&tenant.revoked)),
+        ("server certificate", presence(&tenant.certificate)),
+    ];
+    let mut table = Table::new(["tenant", &tenant.name]);
+    for (name, value) in access.into_iter().chain(CELLS.into_iter().zip(cells(survey, tenant))) {
+        table.row(vec![name.into(), value]);
+    }
+    let mut document = document(survey, tenant);
+    document["client_ca"] = text(&tenant.client_ca).into();
+    document["certificate"] = text(&tenant.certificate).into();
+    warn(cli, std::slice::from_ref(tenant));
+    print(cli, &table, || document)
+}
+
+/// Returns the limits and the first expiry of a certificate, on one line.
+pub fn summary(survey: &Survey, tenant: &Tenant) -> String {
+    let named = CELLS.iter().zip(cells(survey, tenant));
+    named.map(|(name, value)| format!("{name} {value}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the fields that all documents of a tenant have.
+pub fn document(survey: &Survey, tenant: &Tenant) -> Value {
+    let keyspace = survey.keyspace(&tenant.name);
+    json!({
+        "tenant": tenant.name,
+        "state": state(survey, tenant),
+        "server_names": tenant.server_names,
+        "urls": urls(&survey.map, tenant),
+        "quota_bytes": keyspace.map(|keyspace| keyspace.quota_bytes),
+        "history": history(survey, tenant),
+        "watches": watches(survey, tenant),
+        "connections": connections(tenant),
+        "has_revocation_lists": !tenant.revoked.is_empty(),
+        "expires": format_time(tenant.expires_at_s.saturating_mul(1_000)),
+    })
+}
+
+fn cells(survey: &Survey, tenant: &Tenant) -> [String; 5] {
+    let limit = |count: u64| if count == 0 { "unlimited".into() } else { count.to_string() };
+    let cells = [
+        survey.keyspace(&tenant.name).map(|keyspace| size_text(keyspace.quota_bytes)),
+        history(survey, tenant),
+        watches(survey, tenant).map(limit),
+        Some(connections(tenant).to_string()),
+        Some(date(tenant.expires_at_s)),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
+}
+
+fn state(survey: &Survey, tenant: &Tenant) -> &'static str {
+    match survey.keyspace(&tenant.name) {
+        None => "no_keyspace",
+        Some(_) if tenant.lacks_private_key => "needs_key",
+        Some(keyspace) if keyspace.suspended => "suspended",
+        Some(_) => "active",
+    }
+}
+
+fn history(survey: &Survey, tenant: &Tenant) -> Option<String> {
+    let keyspace = KeyspaceDescriptor::try_from(survey.keyspace(&tenant.name)?.clone());
+    Some(history_text(keyspace.ok()?.history))
+}
+
+fn watches(survey: &Survey, tenant: &Tenant) -> Option<u64> {
+    Some(survey.keyspace(&tenant.name)?.limits.unwrap_or_default().watches())
+}
+
+fn connections(tenant: &Tenant) -> u32 {
+    if tenant.connections_max == 0 { CONNECTIONS_DEFAULT } else { tenant.connections_max }
+}
+
+fn warn(cli: &Cli, tenants: &[Tenant]) {
+    let lacking = tenants.iter().filter(|tenant| tenant.lacks_private_key);
+    let names: Vec<String> = lacking.map(|tenant| tenant.name.clone()).collect();
+    if let Some(warning) = missing_key_warning(&names).filter(|_| cli.output != Output::Json) {
+        output::note(&format!("warning: {warning}"));
+    }
+}

@@ -1,0 +1,87 @@
+//! The keyspace of a tenant.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use holdfast_client::{Backups, KeyspaceChanges, KeyspaceOptions, SplitChanges};
+use holdfast_migrate::{ClusterKeyspace, Existing};
+use holdfast_model::{History, KeyspaceKind};
+use holdfast_wire::v1;
+
+use crate::args::{Cli, SplitArgs, TenantStorage};
+use crate::keyspace;
+
+/// The same as etcd's.
+const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+/// The quota ignores old versions, so a tenant that never compacts would fill the disks.
+const HISTORY_DEFAULT: History = History::Duration(Duration::from_secs(3_600));
+/// All tenants share a node's memory for watches.
+const WATCHES_DEFAULT: u64 = 10_000;
+
+/// Completes the settings of a new keyspace.
+pub fn with_defaults(mut given: TenantStorage) -> TenantStorage {
+    given.quota.get_or_insert(QUOTA_BYTES_DEFAULT);
+    given.history.get_or_insert(HISTORY_DEFAULT);
+    given.limits.watches.get_or_insert(WATCHES_DEFAULT);
+    given
+}
+
+/// Creates the keyspace.
+pub async fn create(cli: &Cli, name: &str, given: TenantStorage) -> Result<()> {
+    let TenantStorage { quota, limits, history, replication_factor } = with_defaults(given);
+    let replication_factor = replication_factor.unwrap_or(0);
+    let options =
+        KeyspaceOptions { kind: KeyspaceKind::Etcd, history, replication_factor, ..<_>::default() };
+    let splitting = SplitArgs { splits: None, range_size: None };
+    keyspace::create(cli, name, options, quota.unwrap_or(0), limits, splitting).await.map(drop)
+}
+
+/// Changes the settings that are given, if any.
+pub async fn alter(cli: &Cli, name: &str, given: TenantStorage, is_confirmed: bool) -> Result<()> {
+    if given == TenantStorage::default() {
+        return Ok(());
+    }
+    let changes = KeyspaceChanges {
+        history: given.history,
+        quota_bytes: given.quota,
+        replication_factor: given.replication_factor,
+        limits: keyspace::changed(given.limits),
+    };
+    let splitting = SplitChanges::default();
+    keyspace::alter(cli, name, changes, splitting, given.limits, is_confirmed).await.map(drop)
+}
+
+/// Whether `keyspace` has all settings that are given.
+pub fn has_settings(keyspace: &v1::Keyspace, given: TenantStorage) -> bool {
+    let limits = keyspace.limits.unwrap_or_default();
+    let replicas = given.replication_factor.filter(|factor| *factor > 0);
+    let numbers = [
+        (given.quota, keyspace.quota_bytes),
+        (replicas.map(u64::from), keyspace.replication_factor_requested.into()),
+        (given.limits.quota_keys, limits.keys()),
+        (given.limits.rate, limits.operations_per_second()),
+        (given.limits.rate_bytes, limits.bytes_per_second()),
+        (given.limits.transaction_operations, limits.transaction_operations()),
+        (given.limits.deleted_keys, limits.deleted_keys()),
+        (given.limits.watches, limits.watches()),
+    ];
+    numbers.iter().all(|(given, actual)| given.is_none_or(|given| given == *actual))
+        && given.history.is_none_or(|history| keyspace.history == Some(history.into()))
+}
+
+/// Whether `keyspace` is exactly as [`create`] leaves it: it has these settings, and no client has
+/// ever written to it.
+pub async fn is_as_created(
+    requests: &Backups,
+    keyspace: &v1::Keyspace,
+    given: TenantStorage,
+) -> Result<bool> {
+    if keyspace.suspended || !has_settings(keyspace, with_defaults(given)) {
+        return Ok(false);
+    }
+    let handle = ClusterKeyspace::new(requests.clone(), &keyspace.name);
+    let existing = holdfast_migrate::existing(&handle).await.map_err(crate::etcd::failure)?;
+    // An empty keyspace can still have deleted keys in its history.
+    let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
+    Ok(existing == Existing::Empty && requests.read(read).await?.upto <= 1)
+}
