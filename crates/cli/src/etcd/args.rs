@@ -121,10 +121,15 @@ pub struct CutOverArgs {
     /// runs there would serve stale reads and renew leases.
     #[arg(long)]
     pub assume_stopped: bool,
-    /// Comma-separated URLs that etcd's clients dial, such as that of a load balancer. The node
-    /// certificates must be valid for them, and they must lead to the keyspace after the switch.
+    /// Comma-separated URLs that etcd's clients dial, such as that of a load balancer. The
+    /// certificate of the nodes or of the tenant must be valid for them, and they must lead to the
+    /// keyspace after the switch.
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub client_urls: Vec<String>,
+    /// The client URLs will lead to a proxy that terminates TLS. Before the switch, check the
+    /// tenant's server names or the nodes' addresses instead, which that proxy dials.
+    #[arg(long, requires = "client_urls")]
+    pub tls_proxy: bool,
     /// Do not check that a client with --etcd-ca and --etcd-cert can use the keyspace, or where
     /// etcd's addresses lead after the switch.
     #[arg(long, conflicts_with = "client_urls")]

@@ -66,7 +66,8 @@ pub async fn cut_over(
     let etcd = &connect::etcd(&arguments.urls, &arguments.access)?;
     let progress = Progress::new(cli.output, arguments.switch.is_none());
     let migration = Migration { etcd, destination, observer: &progress, runner: random() };
-    let options = CutOverOptions { switch_timeout, assume_stopped };
+    let options =
+        CutOverOptions { switch_timeout, assume_stopped, has_tls_proxy: arguments.tls_proxy };
     let clients = (!arguments.skip_client_check).then_some(&arguments.client_urls[..]);
     let plan = migrate::plan_cut_over(migration, options, clients).await.map_err(failure)?;
     let name = &cli.keyspace;

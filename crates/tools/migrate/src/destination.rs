@@ -43,6 +43,15 @@ pub struct ClusterFacts {
     pub has_users: bool,
 }
 
+/// The ways in which the clients of a tenant reach its keyspace, besides a port of its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tenancy {
+    /// The server names that select the tenant, each with an optional port.
+    pub server_names: Vec<String>,
+    /// The client ports of the nodes, which all tenants share.
+    pub shared_ports: Vec<String>,
+}
+
 /// The requests about one keyspace name. All but `create` and `exchange` are safe to repeat.
 ///
 /// # Errors
@@ -80,6 +89,8 @@ pub trait Destination {
     async fn version(&self) -> Result<u32>;
     /// Returns the client ports of each node that responds.
     async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>>;
+    /// Returns the tenant of the keyspace, if it has one and the caller may list tenants.
+    async fn tenancy(&self) -> Result<Option<Tenancy>>;
 }
 
 /// A keyspace name in a running cluster.
@@ -252,6 +263,18 @@ impl Destination for ClusterKeyspace {
         let statuses = nodes.iter().map(|node| self.backups.status(NodeId(node.id)));
         let statuses = join_all(statuses.map(|status| timeout(STATUS_MAX, status))).await;
         Ok(statuses.into_iter().flatten().flatten().map(|status| status.etcd_ports).collect())
+    }
+
+    async fn tenancy(&self) -> Result<Option<Tenancy>> {
+        let tenants = match self.backups.tenants().await {
+            Err(holdfast_client::Error::PermissionDenied(_)) => return Ok(None),
+            tenants => tenants?,
+        };
+        let found = tenants.into_iter().find(|tenant| tenant.name == self.name);
+        let Some(v1::Tenant { server_names, .. }) = found else { return Ok(None) };
+        let nodes = self.backups.current_map().await?.nodes;
+        let shared_ports = nodes.into_iter().map(|node| node.client_address).collect();
+        Ok(Some(Tenancy { server_names, shared_ports }))
     }
 }
 

@@ -11,7 +11,7 @@ use holdfast_wire::v1::{EtcdPort, WhoamiResponse};
 
 use super::switch::Census;
 use crate::retry::RETRY_PAUSE;
-use crate::{Destination, Error, Etcd, Place, Presence, Reception, Result};
+use crate::{Destination, Error, Etcd, Place, Presence, Reception, Result, Tenancy};
 
 /// The time that the clients' URLs get to lead to the keyspace once it is in service. A load
 /// balancer may need some health checks.
@@ -24,6 +24,11 @@ pub struct Route {
     pub urls: Vec<String>,
     /// The addresses of the ports that serve the keyspace.
     pub ports: Vec<String>,
+    /// Those at which only a server name or a client certificate selects it.
+    shared_ports: Vec<String>,
+    /// The hosts among the server names of its tenant.
+    server_names: Vec<String>,
+    has_tls_proxy: bool,
     keyspace: String,
     cluster: ClusterId,
 }
@@ -32,7 +37,9 @@ impl Route {
     /// Finds the ports of the keyspace. Returns `None` if the nodes do not report theirs.
     pub async fn find(
         destination: &impl Destination,
+        Tenancy { server_names, mut shared_ports }: Tenancy,
         urls: &[String],
+        has_tls_proxy: bool,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>> {
         let keyspace = destination.name().to_owned();
@@ -45,19 +52,26 @@ impl Route {
         }
         let serves = |port: &&EtcdPort| port.keyspace == keyspace;
         let ports = nodes.iter().flatten().filter(serves).map(|port| port.address.clone());
-        let ports: Vec<String> = ports.collect();
+        let mut ports: Vec<String> = ports.collect();
+        shared_ports.retain(|port| !ports.contains(port));
+        ports.extend_from_slice(&shared_ports);
         if ports.is_empty() {
             return Err(refusal(&format!(
                 "no port serves keyspace {keyspace:?}, so clients would use another keyspace; add \
-                 a port for it to etcd.listen on the nodes"
+                 a port for it to etcd.listen on the nodes, or give it a tenant with `holdfast \
+                 tenant add` and run this command as a cluster administrator"
             )));
         }
-        if nodes.iter().any(|node| !node.iter().any(|port| serves(&port))) {
+        if shared_ports.is_empty()
+            && nodes.iter().any(|node| !node.iter().any(|port| serves(&port)))
+        {
             let ports = ports.join(", ");
             warnings.push(format!("not all nodes have a port for the keyspace; use only {ports}"));
         }
         let cluster = ClusterId::from_bytes(&destination.cluster().await?.id).unwrap_or_default();
-        Ok(Some(Self { urls: urls.to_vec(), ports, keyspace, cluster }))
+        let server_names = server_names.iter().map(|name| host_of(name)).collect();
+        let urls = urls.to_vec();
+        Ok(Some(Self { urls, ports, shared_ports, server_names, has_tls_proxy, keyspace, cluster }))
     }
 
     /// Returns the cluster ID that clients must see.
@@ -69,8 +83,9 @@ impl Route {
     /// decide instead of the cluster's.
     pub async fn check(&self, etcd: &impl Etcd, has_auth: bool) -> Result<BTreeSet<String>> {
         let mut warnings = BTreeSet::new();
-        let own = self.urls.is_empty().then_some(None);
-        for url in self.urls.iter().map(Some).chain(own) {
+        let urls = self.dialed();
+        let own = urls.is_empty().then_some(None);
+        for url in urls.iter().map(Some).chain(own) {
             let dialed = url.map_or_else(String::new, |url| format!(" as {url}"));
             let mut rejections = Vec::new();
             let mut is_accepted = false;
@@ -83,17 +98,14 @@ impl Route {
                         .push(format!("a client of etcd cannot connect to {port}{dialed} ({why})")),
                     Reception::Accepted(caller) => {
                         is_accepted = true;
-                        if !has_auth {
+                        if !has_auth && caller.tenant.is_empty() {
                             warnings.extend(check_permission(&caller, &self.keyspace)?);
                         }
                     }
                 }
             }
             if let Some(first) = rejections.first().filter(|_| !is_accepted) {
-                return Err(refusal(&format!(
-                    "{first}; the nodes need the same use of TLS as etcd, its CA, and the names \
-                     that clients dial"
-                )));
+                return Err(refusal(&format!("{first}; {}", self.remedy())));
             }
             warnings.extend(rejections);
         }
@@ -153,11 +165,53 @@ impl Route {
         }
     }
 
-    async fn rehearse(&self, etcd: &impl Etcd, url: Option<&String>) -> Result<Vec<Reception>> {
-        let ports = self.ports.iter();
-        try_join_all(ports.map(|port| etcd.rehearse(url.unwrap_or(port), port, &self.keyspace)))
-            .await
+    /// Returns the URLs with which connections will arrive at the ports. None means their own.
+    fn dialed(&self) -> Vec<String> {
+        if !self.urls.is_empty() && !self.has_tls_proxy {
+            return self.urls.clone();
+        }
+        // A rehearsal ignores the port of its URL.
+        let port = self.ports.last().and_then(|port| port.rsplit(':').next()).unwrap_or_default();
+        self.server_names.iter().map(|host| format!("https://{host}:{port}")).collect()
     }
+
+    fn remedy(&self) -> &'static str {
+        if self.shared_ports.is_empty() {
+            return "the nodes need the same use of TLS as etcd, its CA, and the names that clients \
+                    dial";
+        }
+        "the tenant needs etcd's CA as --client-ca, and the names that clients dial as \
+         --server-name. Clients that dial an IP address must trust the cluster's CA, or use a port \
+         of etcd.listen, or a proxy that terminates TLS (--tls-proxy)"
+    }
+
+    async fn rehearse(&self, etcd: &impl Etcd, url: Option<&String>) -> Result<Vec<Reception>> {
+        let receptions = self.ports.iter().map(async |port| {
+            let url = url.unwrap_or(port);
+            let reception = etcd.rehearse(url, port, &self.keyspace).await?;
+            let Reception::Accepted(caller) = &reception else { return Ok(reception) };
+            Ok(self.detour(caller, url, port).map_or(reception, Reception::Rejected))
+        });
+        try_join_all(receptions).await
+    }
+
+    /// Returns the reason why a client that `port` has accepted would not get the keyspace.
+    fn detour(&self, caller: &WhoamiResponse, url: &str, port: &String) -> Option<String> {
+        let is_selected =
+            !self.shared_ports.contains(port) || self.server_names.contains(&host_of(url));
+        match caller.tenant.as_str() {
+            "" if is_selected => None,
+            "" => Some("neither its server name nor its certificate selects the tenant".into()),
+            tenant if tenant == self.keyspace => None,
+            tenant => Some(format!("its certificate belongs to tenant {tenant:?}")),
+        }
+    }
+}
+
+/// Returns the DNS name in a URL or a server name, as a client sends it in the TLS handshake.
+pub fn host_of(url: &str) -> String {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    address.split(':').next().unwrap_or_default().trim_end_matches('.').to_lowercase()
 }
 
 /// Compares the permission of a client with that in etcd, which has allowed it everything. Returns

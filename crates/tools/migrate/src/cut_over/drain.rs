@@ -31,7 +31,7 @@ pub async fn drain<E: Etcd, D: Destination>(
     earliest: Deadline,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
 ) -> Result<()> {
-    let CutOverOptions { switch_timeout, assume_stopped } = options;
+    let CutOverOptions { switch_timeout, assume_stopped, .. } = options;
     // The stream to a machine that was powered off never closes.
     let idle_max = if assume_stopped { SHUTDOWN_MAX } else { Duration::MAX };
     let deadline = Deadline::after(switch_timeout.max(2 * SHUTDOWN_MAX));

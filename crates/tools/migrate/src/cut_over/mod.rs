@@ -56,6 +56,8 @@ pub struct CutOverOptions {
     pub switch_timeout: Duration,
     /// Whether an address that times out or is unreachable counts as stopped.
     pub assume_stopped: bool,
+    /// Whether the clients' URLs will lead to a proxy that terminates TLS.
+    pub has_tls_proxy: bool,
 }
 
 /// The state of both sides before a cut-over.
@@ -116,9 +118,15 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
     client_urls: Option<&[String]>,
 ) -> Result<CutOverPlan> {
     let Migration { etcd, destination, .. } = migration;
+    let tenancy = destination.tenancy().await?.unwrap_or_default();
+    if let Some(name) = tenancy.server_names.first() {
+        etcd.expect_server_name(&clients::host_of(name));
+    }
     let mut plan = Box::pin(plan_switch(migration, options)).await?;
     if let Some(urls) = client_urls {
-        plan.route = Route::find(destination, urls, &mut plan.warnings).await?;
+        plan.route =
+            Route::find(destination, tenancy, urls, options.has_tls_proxy, &mut plan.warnings)
+                .await?;
     }
     if plan.is_continued {
         return Ok(plan);

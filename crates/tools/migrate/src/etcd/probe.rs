@@ -24,13 +24,27 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 /// The preface of an HTTP/2 client with empty settings, to which every server responds.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Probes `address`. If a member responds, its stream is offered to `monitor`.
-pub async fn probe(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
+/// Probes `address`. If a member responds, its stream is offered to `monitor`. `alias` is the same
+/// port under the server name of a tenant, and is tried if the TLS handshake fails.
+pub async fn probe(
+    address: &Address,
+    alias: Option<Address>,
+    cluster_id: u64,
+    monitor: Option<&Monitor>,
+) -> Presence {
     let probe = async {
         match greet(address).await {
             Ok(()) => ask(address, cluster_id, monitor).await,
             Err(error) if is_closed(&error) => Presence::Closed,
-            Err(error) => Presence::Unclear(error.to_string()),
+            Err(error) => {
+                if let Some(alias) = alias.filter(|_| error.kind() == io::ErrorKind::InvalidData)
+                    && let Presence::Other(_) = ask(&alias, cluster_id, None).await
+                {
+                    // The ID would suggest that clients of this address reach the keyspace.
+                    return Presence::Other(0);
+                }
+                Presence::Unclear(error.to_string())
+            }
         }
     };
     let late = |_| Presence::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));

@@ -11,7 +11,7 @@ use holdfast_wire::v1::WhoamiRequest;
 use holdfast_wire::v1::auth_client::AuthClient;
 
 use super::Reception;
-use super::link::{CONNECT_MAX, Networks, REQUEST_MAX, describe, within};
+use super::link::{Address, CONNECT_MAX, Networks, REQUEST_MAX, describe, within};
 use crate::Result;
 
 /// A network in which every address leads to one port.
@@ -31,6 +31,12 @@ impl Net for Redirected {
     }
 }
 
+/// Returns an address that uses the scheme and the server name of `url`, but leads to `port`.
+pub fn redirected(networks: &Networks, url: &str, port: &str) -> Result<Address> {
+    let plain = Arc::new(Redirected { net: networks.plain.clone(), port: port.to_owned() });
+    Networks { plain, ..networks.clone() }.address(url)
+}
+
 /// Serves [`crate::Etcd::rehearse`].
 pub async fn rehearse(
     networks: &Networks,
@@ -38,8 +44,7 @@ pub async fn rehearse(
     port: &str,
     keyspace: &str,
 ) -> Result<Reception> {
-    let plain = Arc::new(Redirected { net: networks.plain.clone(), port: port.to_owned() });
-    let address = Networks { plain, ..networks.clone() }.address(url)?;
+    let address = redirected(networks, url, port)?;
     if !matches!(timeout(CONNECT_MAX, networks.plain.connect(port)).await, Ok(Ok(_))) {
         return Ok(Reception::Unreachable);
     }

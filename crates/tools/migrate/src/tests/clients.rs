@@ -6,12 +6,14 @@ use std::time::Duration;
 use holdfast_model::migration::{Switch, etcd_cluster_id};
 use holdfast_model::{ClusterId, KeyspaceId};
 use holdfast_runtime::{sleep, timeout};
-use holdfast_wire::v1::EtcdUser;
+use holdfast_wire::v1::{EtcdUser, WhoamiResponse};
 
 use super::cut_overs::OPTIONS;
 use super::fake_etcd::accepted;
 use super::{SECOND, World, assert_says};
-use crate::{CutOver, CutOverOptions, Presence, Reception, Result, cut_over, plan_cut_over};
+use crate::{
+    CutOver, CutOverOptions, Presence, Reception, Result, Tenancy, cut_over, plan_cut_over,
+};
 
 impl World {
     /// Cuts over with a switch that returns before etcd has exited.
@@ -48,6 +50,33 @@ async fn plan_refuses_a_keyspace_that_clients_could_not_use() {
     world.keyspace.served.set(Some("other"));
     assert_says(plan(accepted(true, true)).await, "no port serves");
     plan_cut_over(world.migration(1), OPTIONS, None).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_port_counts_only_if_the_client_selects_the_tenant() {
+    let world = World::new();
+    let plan = async |reception, url: &str, has_tls_proxy| {
+        world.etcd.state.borrow_mut().reception = Some(reception);
+        let options = CutOverOptions { has_tls_proxy, ..OPTIONS };
+        let plan = plan_cut_over(world.migration(1), options, Some(&[url.into()])).await;
+        plan.map(|plan| plan.warnings.concat())
+    };
+    let of = |tenant: &str| {
+        Reception::Accepted(WhoamiResponse { tenant: tenant.into(), ..<_>::default() })
+    };
+    let (by_name, by_address) = ("https://Blue.test:2379", "https://127.0.0.1:2379");
+    let (server_names, shared_ports) = (vec!["blue.test:443".into()], vec!["shared:7401".into()]);
+    *world.keyspace.tenancy.borrow_mut() = Some(Tenancy { server_names, shared_ports });
+    let beside_own_port = plan(accepted(true, true), by_address, false).await.unwrap();
+    assert!(beside_own_port.contains("cannot connect to shared:7401"), "{beside_own_port}");
+
+    world.keyspace.served.set(Some("other"));
+    let name = crate::Destination::name(&world.keyspace);
+    assert_eq!(plan(of(name), by_address, false).await.unwrap(), "");
+    assert_eq!(plan(accepted(true, true), by_name, false).await.unwrap(), "");
+    assert_eq!(plan(accepted(true, true), by_address, true).await.unwrap(), "");
+    assert_says(plan(accepted(true, true), by_address, false).await, "selects the tenant");
+    assert_says(plan(of("green"), by_name, false).await, "belongs to tenant \"green\"");
 }
 
 #[tokio::test(start_paused = true)]

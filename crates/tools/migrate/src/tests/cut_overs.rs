@@ -11,8 +11,11 @@ use crate::{
     CutOver, CutOverOptions, ErrorKind, Presence, Result, Switch, abort, cut_over, plan_cut_over,
 };
 
-pub const OPTIONS: CutOverOptions =
-    CutOverOptions { switch_timeout: Duration::from_secs(20), assume_stopped: false };
+pub const OPTIONS: CutOverOptions = CutOverOptions {
+    switch_timeout: Duration::from_secs(20),
+    assume_stopped: false,
+    has_tls_proxy: false,
+};
 /// More requests to either side, and more milliseconds, than a cut-over takes.
 const REQUESTS: usize = 108;
 const MILLISECONDS: u64 = 300;

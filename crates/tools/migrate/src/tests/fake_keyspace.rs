@@ -26,6 +26,7 @@ pub struct FakeKeyspace {
     pub cluster: RefCell<ClusterFacts>,
     /// The keyspace of the only port, if it is another one.
     pub served: Cell<Option<&'static str>>,
+    pub tenancy: RefCell<Option<crate::Tenancy>>,
     created: Cell<u64>,
 }
 
@@ -237,6 +238,10 @@ impl Destination for FakeKeyspace {
 
     async fn version(&self) -> Result<u32> {
         Ok(6)
+    }
+
+    async fn tenancy(&self) -> Result<Option<crate::Tenancy>> {
+        Ok(self.tenancy.borrow().clone())
     }
 
     async fn ports(&self) -> Result<Vec<Vec<EtcdPort>>> {
