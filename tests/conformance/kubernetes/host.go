@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -14,21 +15,28 @@ import (
 	"holdfast/conformance/rig"
 )
 
-// hostSetup gives the namespaces their own system directories, and the addresses of the manual.
+// networkSetup adds the addresses of the manual, and that of a second control plane.
+const networkSetup = `
+ip link set lo up
+for address in 10.0.{1,2}.1 10.0.0.{1,2,3}; do ip address add $address/32 dev lo; done
+ip route add default dev lo
+`
+
+// hostSetup gives a mount namespace its own system directories, prints its process, and keeps it.
 const hostSetup = `
 for directory in /etc /run /var/lib; do mount -t tmpfs none $directory; done
 mkdir -p /etc/systemd/system
+echo 'hosts: files' > /etc/nsswitch.conf
 echo '127.0.0.1 localhost' > /etc/hosts
-ip link set lo up
-for address in 10.0.1.1 10.0.0.{1,2,3}; do ip address add $address/32 dev lo; done
-ip route add default dev lo
+echo $$
+exec sleep infinity
 `
 
 // standIns replace the commands that need other machines or systemd.
 var standIns = map[string]string{
 	"ssh": `
 while [ "$1" = -o ]; do shift 2; done
-[ "$1" = ` + controlPlane + ` ] || exit 255
+[ "$1" = "$ADDRESS" ] || exit 255
 shift
 exec bash -c "$*"`,
 	"systemctl": `
@@ -49,9 +57,13 @@ var unshareFlags = []string{"--map-root-user", "--net", "--pid", "--mount-proc",
 // manifestFlag matches an argument of the command in a manifest of kubeadm.
 var manifestFlag = regexp.MustCompile(`(?m)^    - (--.*)$`)
 
-// host is a control plane node in namespaces of its own. It runs static Pods as processes.
+// host is a machine with its own system directories. It runs static Pods as processes. All hosts
+// share one network.
 type host struct {
-	t *rig.T
+	t                   *rig.T
+	name, address, home string
+	// keeper is the ID of a process in its mount namespace.
+	keeper string
 	// path has the stand-ins and the binaries under test.
 	path string
 	pods map[string]*pod
@@ -80,7 +92,7 @@ func isolate(name string) error {
 
 // checkHostTools reports what a host needs and this machine lacks.
 func checkHostTools() error {
-	for _, tool := range []string{"kubeadm", "kubectl", "haproxy", "ip", "ss", "pgrep"} {
+	for _, tool := range []string{"kubeadm", "kubectl", "haproxy", "ip", "ss", "pgrep", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return err
 		}
@@ -91,12 +103,12 @@ func checkHostTools() error {
 	return nil
 }
 
-// newHost prepares the namespaces that isolate has created for this process.
-func (b binaries) newHost(t *rig.T) *host {
+// newHost creates a host within the namespaces that isolate has created for this process.
+func (b binaries) newHost(t *rig.T, name, address string) *host {
 	if os.Getpid() != 1 {
 		t.Fatalf("this case mounts over system directories, so it must run in its own namespaces")
 	}
-	commands := t.Path("bin")
+	commands := t.Path(name + "/bin")
 	t.Must("create a directory", os.MkdirAll(commands, 0o755))
 	for name, script := range standIns {
 		t.Must("write "+name,
@@ -104,16 +116,39 @@ func (b binaries) newHost(t *rig.T) *host {
 	}
 	holdfast, err := filepath.Abs(filepath.Dir(b.holdfast))
 	t.Must("locate holdfast", err)
-	h := &host{t: t, path: strings.Join([]string{commands, holdfast, os.Getenv("PATH")}, ":")}
-	h.run(hostSetup)
+	h := &host{t: t, name: name, address: address, home: t.Path(name),
+		path: strings.Join([]string{commands, holdfast, os.Getenv("PATH")}, ":")}
+	keeper := t.Start(nil, "unshare", "--mount", "bash", "-ec", hostSetup)
+	t.Await("the host is set up", func() error {
+		keeper.MustRun()
+		h.keeper = keeper.Tail()
+		_, err := strconv.Atoi(h.keeper)
+		return err
+	})
 	h.pods = map[string]*pod{"etcd": {binary: b.etcd}, "kube-apiserver": {binary: b.apiserver}}
 	return h
 }
 
-// start starts a script in the directory of the case.
+// file returns the path under which this process finds a file of the host.
+func (h *host) file(path string) string { return "/proc/" + h.keeper + "/root" + path }
+
+// read returns the content of a file of the host.
+func (h *host) read(path string) []byte {
+	content, err := os.ReadFile(h.file(path))
+	h.t.Must("read a file of "+h.name, err)
+	return content
+}
+
+// spawn starts a command on the host.
+func (h *host) spawn(binary string, arguments ...string) *rig.Process {
+	variables := []string{"PATH=" + h.path, "HOME=" + h.home, "ADDRESS=" + h.address, "NO_PROXY=*"}
+	return h.t.Start(variables, "nsenter",
+		append([]string{"--mount=/proc/" + h.keeper + "/ns/mnt", binary}, arguments...)...)
+}
+
+// start starts a script in the home directory.
 func (h *host) start(script string) *rig.Process {
-	return h.t.Start([]string{"PATH=" + h.path, "HOME=" + h.t.Directory, "NO_PROXY=*"},
-		"bash", "-eo", "pipefail", "-c", "cd\n"+script)
+	return h.spawn("bash", "-eo", "pipefail", "-c", "cd\n"+script)
 }
 
 // run runs a script that must succeed, and acts as the kubelet meanwhile. It returns the output.
@@ -138,7 +173,7 @@ func (h *host) syncPods() {
 			hasExited = true
 		}
 		if p.flags = flags; hasExited && flags != nil {
-			p.process = h.t.Start([]string{"NO_PROXY=*"}, p.binary, flags...)
+			p.process = h.spawn(p.binary, flags...)
 			p.starts++
 		}
 	}
@@ -146,7 +181,7 @@ func (h *host) syncPods() {
 
 // manifestFlags returns the flags in the manifest of a Pod, or nil if it has no manifest.
 func (h *host) manifestFlags(name string) (flags []string) {
-	manifest, err := os.ReadFile("/etc/kubernetes/manifests/" + name + ".yaml")
+	manifest, err := os.ReadFile(h.file("/etc/kubernetes/manifests/" + name + ".yaml"))
 	if !errors.Is(err, os.ErrNotExist) {
 		h.t.Must("read a manifest", err)
 	}
