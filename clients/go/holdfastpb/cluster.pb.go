@@ -287,7 +287,7 @@ func (x RecordDifference_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Kind.Descriptor instead.
 func (RecordDifference_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57, 0}
 }
 
 type RecordDifference_Change int32
@@ -339,7 +339,7 @@ func (x RecordDifference_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Change.Descriptor instead.
 func (RecordDifference_Change) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56, 1}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57, 1}
 }
 
 type InitRequest struct {
@@ -993,12 +993,15 @@ func (x *Keyspace) GetRangesRequested() uint32 {
 }
 
 type KeyspaceLimits struct {
-	state               protoimpl.MessageState `protogen:"open.v1"`
-	Keys                *uint64                `protobuf:"varint,1,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
-	OperationsPerSecond *uint64                `protobuf:"varint,2,opt,name=operations_per_second,json=operationsPerSecond,proto3,oneof" json:"operations_per_second,omitempty"`
-	BytesPerSecond      *uint64                `protobuf:"varint,3,opt,name=bytes_per_second,json=bytesPerSecond,proto3,oneof" json:"bytes_per_second,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	state                 protoimpl.MessageState `protogen:"open.v1"`
+	Keys                  *uint64                `protobuf:"varint,1,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
+	OperationsPerSecond   *uint64                `protobuf:"varint,2,opt,name=operations_per_second,json=operationsPerSecond,proto3,oneof" json:"operations_per_second,omitempty"`
+	BytesPerSecond        *uint64                `protobuf:"varint,3,opt,name=bytes_per_second,json=bytesPerSecond,proto3,oneof" json:"bytes_per_second,omitempty"`
+	TransactionOperations *uint64                `protobuf:"varint,4,opt,name=transaction_operations,json=transactionOperations,proto3,oneof" json:"transaction_operations,omitempty"`
+	DeletedKeys           *uint64                `protobuf:"varint,5,opt,name=deleted_keys,json=deletedKeys,proto3,oneof" json:"deleted_keys,omitempty"`
+	Watches               *uint64                `protobuf:"varint,6,opt,name=watches,proto3,oneof" json:"watches,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *KeyspaceLimits) Reset() {
@@ -1048,6 +1051,27 @@ func (x *KeyspaceLimits) GetOperationsPerSecond() uint64 {
 func (x *KeyspaceLimits) GetBytesPerSecond() uint64 {
 	if x != nil && x.BytesPerSecond != nil {
 		return *x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *KeyspaceLimits) GetTransactionOperations() uint64 {
+	if x != nil && x.TransactionOperations != nil {
+		return *x.TransactionOperations
+	}
+	return 0
+}
+
+func (x *KeyspaceLimits) GetDeletedKeys() uint64 {
+	if x != nil && x.DeletedKeys != nil {
+		return *x.DeletedKeys
+	}
+	return 0
+}
+
+func (x *KeyspaceLimits) GetWatches() uint64 {
+	if x != nil && x.Watches != nil {
+		return *x.Watches
 	}
 	return 0
 }
@@ -3651,6 +3675,7 @@ type HotKeysResponse struct {
 	Ranges            []*RangeCalls          `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	WithheldKeyspaces []string               `protobuf:"bytes,4,rep,name=withheld_keyspaces,json=withheldKeyspaces,proto3" json:"withheld_keyspaces,omitempty"`
 	Minutes           []*CallMinute          `protobuf:"bytes,5,rep,name=minutes,proto3" json:"minutes,omitempty"`
+	Keyspaces         []*KeyspaceActivity    `protobuf:"bytes,6,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3720,6 +3745,81 @@ func (x *HotKeysResponse) GetMinutes() []*CallMinute {
 	return nil
 }
 
+func (x *HotKeysResponse) GetKeyspaces() []*KeyspaceActivity {
+	if x != nil {
+		return x.Keyspaces
+	}
+	return nil
+}
+
+type KeyspaceActivity struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace      string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Reads         []uint64               `protobuf:"varint,2,rep,packed,name=reads,proto3" json:"reads,omitempty"`
+	Writes        []uint64               `protobuf:"varint,3,rep,packed,name=writes,proto3" json:"writes,omitempty"`
+	Watches       uint64                 `protobuf:"varint,4,opt,name=watches,proto3" json:"watches,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyspaceActivity) Reset() {
+	*x = KeyspaceActivity{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyspaceActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyspaceActivity) ProtoMessage() {}
+
+func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyspaceActivity.ProtoReflect.Descriptor instead.
+func (*KeyspaceActivity) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *KeyspaceActivity) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *KeyspaceActivity) GetReads() []uint64 {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *KeyspaceActivity) GetWrites() []uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+func (x *KeyspaceActivity) GetWatches() uint64 {
+	if x != nil {
+		return x.Watches
+	}
+	return 0
+}
+
 type HotKey struct {
 	state                 protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace              string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
@@ -3737,7 +3837,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3849,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3862,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HotKey) GetKeyspace() string {
@@ -3839,7 +3939,7 @@ type RangeCalls struct {
 
 func (x *RangeCalls) Reset() {
 	*x = RangeCalls{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +3951,7 @@ func (x *RangeCalls) String() string {
 func (*RangeCalls) ProtoMessage() {}
 
 func (x *RangeCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +3964,7 @@ func (x *RangeCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCalls.ProtoReflect.Descriptor instead.
 func (*RangeCalls) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RangeCalls) GetRangeId() uint64 {
@@ -3898,7 +3998,7 @@ type CallMinute struct {
 
 func (x *CallMinute) Reset() {
 	*x = CallMinute{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3910,7 +4010,7 @@ func (x *CallMinute) String() string {
 func (*CallMinute) ProtoMessage() {}
 
 func (x *CallMinute) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3923,7 +4023,7 @@ func (x *CallMinute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMinute.ProtoReflect.Descriptor instead.
 func (*CallMinute) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CallMinute) GetMinutesAgo() uint32 {
@@ -3949,7 +4049,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +4061,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,7 +4074,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckRequest) GetRangeId() uint64 {
@@ -3995,7 +4095,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4107,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4120,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckResponse) GetReadBytes() uint64 {
@@ -4056,7 +4156,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4168,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4181,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckResult) GetReplicas() uint32 {
@@ -4127,7 +4227,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4239,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4252,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Difference) GetReplicaId() uint64 {
@@ -4216,7 +4316,7 @@ type RecordDifference struct {
 
 func (x *RecordDifference) Reset() {
 	*x = RecordDifference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4328,7 @@ func (x *RecordDifference) String() string {
 func (*RecordDifference) ProtoMessage() {}
 
 func (x *RecordDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4341,7 @@ func (x *RecordDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDifference.ProtoReflect.Descriptor instead.
 func (*RecordDifference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RecordDifference) GetKind() RecordDifference_Kind {
@@ -4284,7 +4384,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4296,7 +4396,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4309,7 +4409,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CutRequest) GetKeyspaces() []string {
@@ -4356,7 +4456,7 @@ type CutResponse struct {
 
 func (x *CutResponse) Reset() {
 	*x = CutResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4468,7 @@ func (x *CutResponse) String() string {
 func (*CutResponse) ProtoMessage() {}
 
 func (x *CutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4481,7 @@ func (x *CutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutResponse.ProtoReflect.Descriptor instead.
 func (*CutResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CutResponse) GetClusterId() []byte {
@@ -4453,7 +4553,7 @@ type CutSpan struct {
 
 func (x *CutSpan) Reset() {
 	*x = CutSpan{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4565,7 @@ func (x *CutSpan) String() string {
 func (*CutSpan) ProtoMessage() {}
 
 func (x *CutSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4578,7 @@ func (x *CutSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSpan.ProtoReflect.Descriptor instead.
 func (*CutSpan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CutSpan) GetKeyspaceId() uint64 {
@@ -4527,7 +4627,7 @@ type ReleaseMarksRequest struct {
 
 func (x *ReleaseMarksRequest) Reset() {
 	*x = ReleaseMarksRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4639,7 @@ func (x *ReleaseMarksRequest) String() string {
 func (*ReleaseMarksRequest) ProtoMessage() {}
 
 func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4652,7 @@ func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReleaseMarksRequest) GetKeyspaces() []string {
@@ -4584,7 +4684,7 @@ type ReleaseMarksResponse struct {
 
 func (x *ReleaseMarksResponse) Reset() {
 	*x = ReleaseMarksResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4596,7 +4696,7 @@ func (x *ReleaseMarksResponse) String() string {
 func (*ReleaseMarksResponse) ProtoMessage() {}
 
 func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4609,7 +4709,7 @@ func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 type ReplaceKeyspaceRequest struct {
@@ -4626,7 +4726,7 @@ type ReplaceKeyspaceRequest struct {
 
 func (x *ReplaceKeyspaceRequest) Reset() {
 	*x = ReplaceKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4738,7 @@ func (x *ReplaceKeyspaceRequest) String() string {
 func (*ReplaceKeyspaceRequest) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4651,7 +4751,7 @@ func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReplaceKeyspaceRequest) GetName() string {
@@ -4706,7 +4806,7 @@ type ReplaceKeyspaceResponse struct {
 
 func (x *ReplaceKeyspaceResponse) Reset() {
 	*x = ReplaceKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4718,7 +4818,7 @@ func (x *ReplaceKeyspaceResponse) String() string {
 func (*ReplaceKeyspaceResponse) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4731,7 +4831,7 @@ func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReplaceKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -4813,14 +4913,21 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x06splits\x18\r \x01(\x0e2\x13.holdfast.v1.SplitsR\x06splits\x12\x1f\n" +
 	"\vrange_bytes\x18\x0e \x01(\x04R\n" +
 	"rangeBytes\x12)\n" +
-	"\x10ranges_requested\x18\x0f \x01(\rR\x0frangesRequested\"\xc9\x01\n" +
+	"\x10ranges_requested\x18\x0f \x01(\rR\x0frangesRequested\"\x84\x03\n" +
 	"\x0eKeyspaceLimits\x12\x17\n" +
 	"\x04keys\x18\x01 \x01(\x04H\x00R\x04keys\x88\x01\x01\x127\n" +
 	"\x15operations_per_second\x18\x02 \x01(\x04H\x01R\x13operationsPerSecond\x88\x01\x01\x12-\n" +
-	"\x10bytes_per_second\x18\x03 \x01(\x04H\x02R\x0ebytesPerSecond\x88\x01\x01B\a\n" +
+	"\x10bytes_per_second\x18\x03 \x01(\x04H\x02R\x0ebytesPerSecond\x88\x01\x01\x12:\n" +
+	"\x16transaction_operations\x18\x04 \x01(\x04H\x03R\x15transactionOperations\x88\x01\x01\x12&\n" +
+	"\fdeleted_keys\x18\x05 \x01(\x04H\x04R\vdeletedKeys\x88\x01\x01\x12\x1d\n" +
+	"\awatches\x18\x06 \x01(\x04H\x05R\awatches\x88\x01\x01B\a\n" +
 	"\x05_keysB\x18\n" +
 	"\x16_operations_per_secondB\x13\n" +
-	"\x11_bytes_per_second\".\n" +
+	"\x11_bytes_per_secondB\x19\n" +
+	"\x17_transaction_operationsB\x0f\n" +
+	"\r_deleted_keysB\n" +
+	"\n" +
+	"\b_watches\".\n" +
 	"\n" +
 	"MapRequest\x12 \n" +
 	"\vdifferences\x18\x01 \x01(\bR\vdifferences\"\xe2\x02\n" +
@@ -5045,13 +5152,19 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"durationMs\"\x16\n" +
 	"\x14MaintainNodeResponse\"*\n" +
 	"\x0eHotKeysRequest\x12\x18\n" +
-	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xe6\x01\n" +
+	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xa3\x02\n" +
 	"\x0fHotKeysResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.holdfast.v1.HotKeyR\x04keys\x12/\n" +
 	"\x06ranges\x18\x03 \x03(\v2\x17.holdfast.v1.RangeCallsR\x06ranges\x12-\n" +
 	"\x12withheld_keyspaces\x18\x04 \x03(\tR\x11withheldKeyspaces\x121\n" +
-	"\aminutes\x18\x05 \x03(\v2\x17.holdfast.v1.CallMinuteR\aminutes\"\xae\x02\n" +
+	"\aminutes\x18\x05 \x03(\v2\x17.holdfast.v1.CallMinuteR\aminutes\x12;\n" +
+	"\tkeyspaces\x18\x06 \x03(\v2\x1d.holdfast.v1.KeyspaceActivityR\tkeyspaces\"v\n" +
+	"\x10KeyspaceActivity\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\x05reads\x18\x02 \x03(\x04R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x03 \x03(\x04R\x06writes\x12\x18\n" +
+	"\awatches\x18\x04 \x01(\x04R\awatches\"\xae\x02\n" +
 	"\x06HotKey\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x19\n" +
 	"\brange_id\x18\x02 \x01(\x04R\arangeId\x12\x10\n" +
@@ -5221,7 +5334,7 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Splits)(0),                     // 0: holdfast.v1.Splits
 	(Compaction)(0),                 // 1: holdfast.v1.Compaction
@@ -5278,23 +5391,24 @@ var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(*MaintainNodeResponse)(nil),    // 52: holdfast.v1.MaintainNodeResponse
 	(*HotKeysRequest)(nil),          // 53: holdfast.v1.HotKeysRequest
 	(*HotKeysResponse)(nil),         // 54: holdfast.v1.HotKeysResponse
-	(*HotKey)(nil),                  // 55: holdfast.v1.HotKey
-	(*RangeCalls)(nil),              // 56: holdfast.v1.RangeCalls
-	(*CallMinute)(nil),              // 57: holdfast.v1.CallMinute
-	(*CheckRequest)(nil),            // 58: holdfast.v1.CheckRequest
-	(*CheckResponse)(nil),           // 59: holdfast.v1.CheckResponse
-	(*CheckResult)(nil),             // 60: holdfast.v1.CheckResult
-	(*Difference)(nil),              // 61: holdfast.v1.Difference
-	(*RecordDifference)(nil),        // 62: holdfast.v1.RecordDifference
-	(*CutRequest)(nil),              // 63: holdfast.v1.CutRequest
-	(*CutResponse)(nil),             // 64: holdfast.v1.CutResponse
-	(*CutSpan)(nil),                 // 65: holdfast.v1.CutSpan
-	(*ReleaseMarksRequest)(nil),     // 66: holdfast.v1.ReleaseMarksRequest
-	(*ReleaseMarksResponse)(nil),    // 67: holdfast.v1.ReleaseMarksResponse
-	(*ReplaceKeyspaceRequest)(nil),  // 68: holdfast.v1.ReplaceKeyspaceRequest
-	(*ReplaceKeyspaceResponse)(nil), // 69: holdfast.v1.ReplaceKeyspaceResponse
-	(*BackupSchedule)(nil),          // 70: holdfast.v1.BackupSchedule
-	(*ReadPoint)(nil),               // 71: holdfast.v1.ReadPoint
+	(*KeyspaceActivity)(nil),        // 55: holdfast.v1.KeyspaceActivity
+	(*HotKey)(nil),                  // 56: holdfast.v1.HotKey
+	(*RangeCalls)(nil),              // 57: holdfast.v1.RangeCalls
+	(*CallMinute)(nil),              // 58: holdfast.v1.CallMinute
+	(*CheckRequest)(nil),            // 59: holdfast.v1.CheckRequest
+	(*CheckResponse)(nil),           // 60: holdfast.v1.CheckResponse
+	(*CheckResult)(nil),             // 61: holdfast.v1.CheckResult
+	(*Difference)(nil),              // 62: holdfast.v1.Difference
+	(*RecordDifference)(nil),        // 63: holdfast.v1.RecordDifference
+	(*CutRequest)(nil),              // 64: holdfast.v1.CutRequest
+	(*CutResponse)(nil),             // 65: holdfast.v1.CutResponse
+	(*CutSpan)(nil),                 // 66: holdfast.v1.CutSpan
+	(*ReleaseMarksRequest)(nil),     // 67: holdfast.v1.ReleaseMarksRequest
+	(*ReleaseMarksResponse)(nil),    // 68: holdfast.v1.ReleaseMarksResponse
+	(*ReplaceKeyspaceRequest)(nil),  // 69: holdfast.v1.ReplaceKeyspaceRequest
+	(*ReplaceKeyspaceResponse)(nil), // 70: holdfast.v1.ReplaceKeyspaceResponse
+	(*BackupSchedule)(nil),          // 71: holdfast.v1.BackupSchedule
+	(*ReadPoint)(nil),               // 72: holdfast.v1.ReadPoint
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: holdfast.v1.InitRequest.splits:type_name -> holdfast.v1.Splits
@@ -5313,7 +5427,7 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	17, // 13: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
 	21, // 14: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
 	20, // 15: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
-	70, // 16: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
+	71, // 16: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
 	19, // 17: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
 	11, // 18: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
 	1,  // 19: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
@@ -5335,70 +5449,71 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	9,  // 35: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
 	43, // 36: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
 	42, // 37: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
-	55, // 38: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	56, // 39: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
-	57, // 40: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
-	56, // 41: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
-	60, // 42: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
-	61, // 43: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
-	62, // 44: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
-	4,  // 45: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
-	5,  // 46: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
-	12, // 47: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	65, // 48: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	71, // 49: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	12, // 50: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	6,  // 51: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	14, // 52: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	14, // 53: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	14, // 54: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	16, // 55: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	22, // 56: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	24, // 57: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	26, // 58: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	28, // 59: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	30, // 60: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	32, // 61: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	34, // 62: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	36, // 63: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	45, // 64: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	39, // 65: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	47, // 66: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	49, // 67: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	51, // 68: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	53, // 69: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	58, // 70: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	63, // 71: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	66, // 72: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	68, // 73: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	7,  // 74: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	15, // 75: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	15, // 76: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	15, // 77: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	18, // 78: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	23, // 79: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	25, // 80: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	27, // 81: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	29, // 82: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	31, // 83: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	33, // 84: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	35, // 85: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	37, // 86: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	46, // 87: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	40, // 88: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	48, // 89: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	50, // 90: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	52, // 91: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	54, // 92: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	59, // 93: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	64, // 94: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	67, // 95: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	69, // 96: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	74, // [74:97] is the sub-list for method output_type
-	51, // [51:74] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	56, // 38: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	57, // 39: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
+	58, // 40: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
+	55, // 41: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
+	57, // 42: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
+	61, // 43: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
+	62, // 44: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
+	63, // 45: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
+	4,  // 46: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
+	5,  // 47: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
+	12, // 48: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	66, // 49: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
+	72, // 50: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	12, // 51: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	6,  // 52: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	14, // 53: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	14, // 54: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	14, // 55: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	16, // 56: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	22, // 57: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	24, // 58: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	26, // 59: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	28, // 60: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	30, // 61: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	32, // 62: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	34, // 63: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	36, // 64: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	45, // 65: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	39, // 66: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	47, // 67: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	49, // 68: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	51, // 69: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	53, // 70: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	59, // 71: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	64, // 72: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	67, // 73: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	69, // 74: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	7,  // 75: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	15, // 76: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	15, // 77: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	15, // 78: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	18, // 79: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	23, // 80: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	25, // 81: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	27, // 82: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	29, // 83: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	31, // 84: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	33, // 85: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	35, // 86: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	37, // 87: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	46, // 88: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	40, // 89: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	48, // 90: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	50, // 91: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	52, // 92: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	54, // 93: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	60, // 94: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	65, // 95: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	68, // 96: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	70, // 97: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	75, // [75:98] is the sub-list for method output_type
+	52, // [52:75] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -5422,7 +5537,7 @@ func file_holdfast_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

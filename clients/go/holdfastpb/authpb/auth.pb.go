@@ -177,6 +177,7 @@ type WhoamiResponse struct {
 	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
 	Administers   bool                   `protobuf:"varint,5,opt,name=administers,proto3" json:"administers,omitempty"`
 	Permission    *Permission            `protobuf:"bytes,6,opt,name=permission,proto3" json:"permission,omitempty"`
+	Tenant        string                 `protobuf:"bytes,7,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +252,13 @@ func (x *WhoamiResponse) GetPermission() *Permission {
 		return x.Permission
 	}
 	return nil
+}
+
+func (x *WhoamiResponse) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
 }
 
 type Permission struct {
@@ -533,6 +541,182 @@ func (x *ApiKey) GetCreatedAtMs() uint64 {
 	return 0
 }
 
+type Tenant struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	ServerNames     []string               `protobuf:"bytes,2,rep,name=server_names,json=serverNames,proto3" json:"server_names,omitempty"`
+	ClientCa        []byte                 `protobuf:"bytes,3,opt,name=client_ca,json=clientCa,proto3" json:"client_ca,omitempty"`
+	Revoked         []byte                 `protobuf:"bytes,4,opt,name=revoked,proto3" json:"revoked,omitempty"`
+	Certificate     []byte                 `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	PrivateKey      []byte                 `protobuf:"bytes,6,opt,name=private_key,json=privateKey,proto3" json:"private_key,omitempty"`
+	ConnectionsMax  uint32                 `protobuf:"varint,7,opt,name=connections_max,json=connectionsMax,proto3" json:"connections_max,omitempty"`
+	Revision        uint64                 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	Id              uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"`
+	LacksPrivateKey bool                   `protobuf:"varint,10,opt,name=lacks_private_key,json=lacksPrivateKey,proto3" json:"lacks_private_key,omitempty"`
+	ExpiresAtS      uint64                 `protobuf:"varint,11,opt,name=expires_at_s,json=expiresAtS,proto3" json:"expires_at_s,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Tenant) Reset() {
+	*x = Tenant{}
+	mi := &file_holdfast_v1_auth_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tenant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tenant) ProtoMessage() {}
+
+func (x *Tenant) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_auth_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tenant.ProtoReflect.Descriptor instead.
+func (*Tenant) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Tenant) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Tenant) GetServerNames() []string {
+	if x != nil {
+		return x.ServerNames
+	}
+	return nil
+}
+
+func (x *Tenant) GetClientCa() []byte {
+	if x != nil {
+		return x.ClientCa
+	}
+	return nil
+}
+
+func (x *Tenant) GetRevoked() []byte {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+func (x *Tenant) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *Tenant) GetPrivateKey() []byte {
+	if x != nil {
+		return x.PrivateKey
+	}
+	return nil
+}
+
+func (x *Tenant) GetConnectionsMax() uint32 {
+	if x != nil {
+		return x.ConnectionsMax
+	}
+	return 0
+}
+
+func (x *Tenant) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Tenant) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Tenant) GetLacksPrivateKey() bool {
+	if x != nil {
+		return x.LacksPrivateKey
+	}
+	return false
+}
+
+func (x *Tenant) GetExpiresAtS() uint64 {
+	if x != nil {
+		return x.ExpiresAtS
+	}
+	return 0
+}
+
+type PutTenant struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tenant        *Tenant                `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	ValidateOnly  bool                   `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutTenant) Reset() {
+	*x = PutTenant{}
+	mi := &file_holdfast_v1_auth_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutTenant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutTenant) ProtoMessage() {}
+
+func (x *PutTenant) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_auth_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutTenant.ProtoReflect.Descriptor instead.
+func (*PutTenant) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PutTenant) GetTenant() *Tenant {
+	if x != nil {
+		return x.Tenant
+	}
+	return nil
+}
+
+func (x *PutTenant) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
 type ListUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -541,7 +725,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[8]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -553,7 +737,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[8]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -566,7 +750,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{10}
 }
 
 type ListUsersResponse struct {
@@ -574,13 +758,14 @@ type ListUsersResponse struct {
 	Enabled       bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
 	Users         []*User                `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
 	Roles         []*Role                `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
+	Tenants       []*Tenant              `protobuf:"bytes,4,rep,name=tenants,proto3" json:"tenants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[9]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -592,7 +777,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[9]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -605,7 +790,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListUsersResponse) GetEnabled() bool {
@@ -629,6 +814,13 @@ func (x *ListUsersResponse) GetRoles() []*Role {
 	return nil
 }
 
+func (x *ListUsersResponse) GetTenants() []*Tenant {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
 type ChangeUsersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Change:
@@ -646,6 +838,8 @@ type ChangeUsersRequest struct {
 	//	*ChangeUsersRequest_AddKey
 	//	*ChangeUsersRequest_DeleteKey
 	//	*ChangeUsersRequest_RenewTokenKey
+	//	*ChangeUsersRequest_PutTenant
+	//	*ChangeUsersRequest_DeleteTenant
 	Change        isChangeUsersRequest_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -653,7 +847,7 @@ type ChangeUsersRequest struct {
 
 func (x *ChangeUsersRequest) Reset() {
 	*x = ChangeUsersRequest{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[10]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +859,7 @@ func (x *ChangeUsersRequest) String() string {
 func (*ChangeUsersRequest) ProtoMessage() {}
 
 func (x *ChangeUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[10]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +872,7 @@ func (x *ChangeUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeUsersRequest.ProtoReflect.Descriptor instead.
 func (*ChangeUsersRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ChangeUsersRequest) GetChange() isChangeUsersRequest_Change {
@@ -805,6 +999,24 @@ func (x *ChangeUsersRequest) GetRenewTokenKey() *RenewTokenKey {
 	return nil
 }
 
+func (x *ChangeUsersRequest) GetPutTenant() *PutTenant {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeUsersRequest_PutTenant); ok {
+			return x.PutTenant
+		}
+	}
+	return nil
+}
+
+func (x *ChangeUsersRequest) GetDeleteTenant() string {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeUsersRequest_DeleteTenant); ok {
+			return x.DeleteTenant
+		}
+	}
+	return ""
+}
+
 type isChangeUsersRequest_Change interface {
 	isChangeUsersRequest_Change()
 }
@@ -861,6 +1073,14 @@ type ChangeUsersRequest_RenewTokenKey struct {
 	RenewTokenKey *RenewTokenKey `protobuf:"bytes,13,opt,name=renew_token_key,json=renewTokenKey,proto3,oneof"`
 }
 
+type ChangeUsersRequest_PutTenant struct {
+	PutTenant *PutTenant `protobuf:"bytes,14,opt,name=put_tenant,json=putTenant,proto3,oneof"`
+}
+
+type ChangeUsersRequest_DeleteTenant struct {
+	DeleteTenant string `protobuf:"bytes,15,opt,name=delete_tenant,json=deleteTenant,proto3,oneof"`
+}
+
 func (*ChangeUsersRequest_Enabled) isChangeUsersRequest_Change() {}
 
 func (*ChangeUsersRequest_AddUser) isChangeUsersRequest_Change() {}
@@ -887,6 +1107,10 @@ func (*ChangeUsersRequest_DeleteKey) isChangeUsersRequest_Change() {}
 
 func (*ChangeUsersRequest_RenewTokenKey) isChangeUsersRequest_Change() {}
 
+func (*ChangeUsersRequest_PutTenant) isChangeUsersRequest_Change() {}
+
+func (*ChangeUsersRequest_DeleteTenant) isChangeUsersRequest_Change() {}
+
 type AddUser struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -898,7 +1122,7 @@ type AddUser struct {
 
 func (x *AddUser) Reset() {
 	*x = AddUser{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[11]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +1134,7 @@ func (x *AddUser) String() string {
 func (*AddUser) ProtoMessage() {}
 
 func (x *AddUser) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[11]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +1147,7 @@ func (x *AddUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUser.ProtoReflect.Descriptor instead.
 func (*AddUser) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddUser) GetName() string {
@@ -957,7 +1181,7 @@ type SetPassword struct {
 
 func (x *SetPassword) Reset() {
 	*x = SetPassword{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[12]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1193,7 @@ func (x *SetPassword) String() string {
 func (*SetPassword) ProtoMessage() {}
 
 func (x *SetPassword) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[12]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1206,7 @@ func (x *SetPassword) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPassword.ProtoReflect.Descriptor instead.
 func (*SetPassword) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetPassword) GetName() string {
@@ -1009,7 +1233,7 @@ type UserRole struct {
 
 func (x *UserRole) Reset() {
 	*x = UserRole{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[13]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1245,7 @@ func (x *UserRole) String() string {
 func (*UserRole) ProtoMessage() {}
 
 func (x *UserRole) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[13]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1258,7 @@ func (x *UserRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRole.ProtoReflect.Descriptor instead.
 func (*UserRole) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UserRole) GetUser() string {
@@ -1061,7 +1285,7 @@ type RolePermission struct {
 
 func (x *RolePermission) Reset() {
 	*x = RolePermission{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[14]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1297,7 @@ func (x *RolePermission) String() string {
 func (*RolePermission) ProtoMessage() {}
 
 func (x *RolePermission) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[14]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1310,7 @@ func (x *RolePermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolePermission.ProtoReflect.Descriptor instead.
 func (*RolePermission) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RolePermission) GetRole() string {
@@ -1112,7 +1336,7 @@ type RenewTokenKey struct {
 
 func (x *RenewTokenKey) Reset() {
 	*x = RenewTokenKey{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[15]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1124,7 +1348,7 @@ func (x *RenewTokenKey) String() string {
 func (*RenewTokenKey) ProtoMessage() {}
 
 func (x *RenewTokenKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[15]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1137,7 +1361,7 @@ func (x *RenewTokenKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewTokenKey.ProtoReflect.Descriptor instead.
 func (*RenewTokenKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewTokenKey) GetEndTokens() bool {
@@ -1157,7 +1381,7 @@ type AddKey struct {
 
 func (x *AddKey) Reset() {
 	*x = AddKey{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[16]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1393,7 @@ func (x *AddKey) String() string {
 func (*AddKey) ProtoMessage() {}
 
 func (x *AddKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[16]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1406,7 @@ func (x *AddKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddKey.ProtoReflect.Descriptor instead.
 func (*AddKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AddKey) GetUser() string {
@@ -1208,7 +1432,7 @@ type ChangeUsersResponse struct {
 
 func (x *ChangeUsersResponse) Reset() {
 	*x = ChangeUsersResponse{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[17]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1444,7 @@ func (x *ChangeUsersResponse) String() string {
 func (*ChangeUsersResponse) ProtoMessage() {}
 
 func (x *ChangeUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[17]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1457,7 @@ func (x *ChangeUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeUsersResponse.ProtoReflect.Descriptor instead.
 func (*ChangeUsersResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ChangeUsersResponse) GetKey() string {
@@ -1246,13 +1470,14 @@ func (x *ChangeUsersResponse) GetKey() string {
 type ExportUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Salvage       bool                   `protobuf:"varint,1,opt,name=salvage,proto3" json:"salvage,omitempty"`
+	PrivateKeys   bool                   `protobuf:"varint,2,opt,name=private_keys,json=privateKeys,proto3" json:"private_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[18]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1489,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[18]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1502,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExportUsersRequest) GetSalvage() bool {
@@ -1287,18 +1512,27 @@ func (x *ExportUsersRequest) GetSalvage() bool {
 	return false
 }
 
+func (x *ExportUsersRequest) GetPrivateKeys() bool {
+	if x != nil {
+		return x.PrivateKeys
+	}
+	return false
+}
+
 type ExportUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Content       []byte                 `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
-	Users         uint32                 `protobuf:"varint,2,opt,name=users,proto3" json:"users,omitempty"`
-	Enabled       bool                   `protobuf:"varint,3,opt,name=enabled,proto3" json:"enabled,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Content           []byte                 `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
+	Users             uint32                 `protobuf:"varint,2,opt,name=users,proto3" json:"users,omitempty"`
+	Enabled           bool                   `protobuf:"varint,3,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	Tenants           []string               `protobuf:"bytes,4,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	TenantsWithoutKey []string               `protobuf:"bytes,5,rep,name=tenants_without_key,json=tenantsWithoutKey,proto3" json:"tenants_without_key,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[19]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1544,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[19]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1557,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExportUsersResponse) GetContent() []byte {
@@ -1347,6 +1581,20 @@ func (x *ExportUsersResponse) GetEnabled() bool {
 	return false
 }
 
+func (x *ExportUsersResponse) GetTenants() []string {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
+func (x *ExportUsersResponse) GetTenantsWithoutKey() []string {
+	if x != nil {
+		return x.TenantsWithoutKey
+	}
+	return nil
+}
+
 type ImportUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Content       []byte                 `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
@@ -1356,7 +1604,7 @@ type ImportUsersRequest struct {
 
 func (x *ImportUsersRequest) Reset() {
 	*x = ImportUsersRequest{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[20]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1616,7 @@ func (x *ImportUsersRequest) String() string {
 func (*ImportUsersRequest) ProtoMessage() {}
 
 func (x *ImportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[20]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1629,7 @@ func (x *ImportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ImportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ImportUsersRequest) GetContent() []byte {
@@ -1400,7 +1648,7 @@ type ImportUsersResponse struct {
 
 func (x *ImportUsersResponse) Reset() {
 	*x = ImportUsersResponse{}
-	mi := &file_holdfast_v1_auth_proto_msgTypes[21]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1660,7 @@ func (x *ImportUsersResponse) String() string {
 func (*ImportUsersResponse) ProtoMessage() {}
 
 func (x *ImportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_auth_proto_msgTypes[21]
+	mi := &file_holdfast_v1_auth_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1673,7 @@ func (x *ImportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ImportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ImportUsersResponse) GetImported() bool {
@@ -1447,7 +1695,7 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\"\n" +
 	"\rexpires_in_ms\x18\x02 \x01(\x04R\vexpiresInMs\"+\n" +
 	"\rWhoamiRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xc5\x01\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xdd\x01\n" +
 	"\x0eWhoamiResponse\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
@@ -1456,7 +1704,8 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\vadministers\x18\x05 \x01(\bR\vadministers\x127\n" +
 	"\n" +
 	"permission\x18\x06 \x01(\v2\x17.holdfast.v1.PermissionR\n" +
-	"permission\"\xc2\x01\n" +
+	"permission\x12\x16\n" +
+	"\x06tenant\x18\a \x01(\tR\x06tenant\"\xc2\x01\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
@@ -1478,12 +1727,31 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x06ApiKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x12\"\n" +
-	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\x12\n" +
-	"\x10ListUsersRequest\"\x7f\n" +
+	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\xdc\x02\n" +
+	"\x06Tenant\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
+	"\fserver_names\x18\x02 \x03(\tR\vserverNames\x12\x1b\n" +
+	"\tclient_ca\x18\x03 \x01(\fR\bclientCa\x12\x18\n" +
+	"\arevoked\x18\x04 \x01(\fR\arevoked\x12 \n" +
+	"\vcertificate\x18\x05 \x01(\fR\vcertificate\x12\x1f\n" +
+	"\vprivate_key\x18\x06 \x01(\fR\n" +
+	"privateKey\x12'\n" +
+	"\x0fconnections_max\x18\a \x01(\rR\x0econnectionsMax\x12\x1a\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12\x0e\n" +
+	"\x02id\x18\t \x01(\x04R\x02id\x12*\n" +
+	"\x11lacks_private_key\x18\n" +
+	" \x01(\bR\x0flacksPrivateKey\x12 \n" +
+	"\fexpires_at_s\x18\v \x01(\x04R\n" +
+	"expiresAtS\"]\n" +
+	"\tPutTenant\x12+\n" +
+	"\x06tenant\x18\x01 \x01(\v2\x13.holdfast.v1.TenantR\x06tenant\x12#\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x12\n" +
+	"\x10ListUsersRequest\"\xae\x01\n" +
 	"\x11ListUsersResponse\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12'\n" +
 	"\x05users\x18\x02 \x03(\v2\x11.holdfast.v1.UserR\x05users\x12'\n" +
-	"\x05roles\x18\x03 \x03(\v2\x11.holdfast.v1.RoleR\x05roles\"\x84\x05\n" +
+	"\x05roles\x18\x03 \x03(\v2\x11.holdfast.v1.RoleR\x05roles\x12-\n" +
+	"\atenants\x18\x04 \x03(\v2\x13.holdfast.v1.TenantR\atenants\"\xe4\x05\n" +
 	"\x12ChangeUsersRequest\x12\x1a\n" +
 	"\aenabled\x18\x01 \x01(\bH\x00R\aenabled\x121\n" +
 	"\badd_user\x18\x02 \x01(\v2\x14.holdfast.v1.AddUserH\x00R\aaddUser\x12!\n" +
@@ -1503,7 +1771,10 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\aadd_key\x18\v \x01(\v2\x13.holdfast.v1.AddKeyH\x00R\x06addKey\x12\x1f\n" +
 	"\n" +
 	"delete_key\x18\f \x01(\tH\x00R\tdeleteKey\x12D\n" +
-	"\x0frenew_token_key\x18\r \x01(\v2\x1a.holdfast.v1.RenewTokenKeyH\x00R\rrenewTokenKeyB\b\n" +
+	"\x0frenew_token_key\x18\r \x01(\v2\x1a.holdfast.v1.RenewTokenKeyH\x00R\rrenewTokenKey\x127\n" +
+	"\n" +
+	"put_tenant\x18\x0e \x01(\v2\x16.holdfast.v1.PutTenantH\x00R\tputTenant\x12%\n" +
+	"\rdelete_tenant\x18\x0f \x01(\tH\x00R\fdeleteTenantB\b\n" +
 	"\x06change\"O\n" +
 	"\aAddUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
@@ -1527,13 +1798,16 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\"'\n" +
 	"\x13ChangeUsersResponse\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\".\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\"Q\n" +
 	"\x12ExportUsersRequest\x12\x18\n" +
-	"\asalvage\x18\x01 \x01(\bR\asalvage\"_\n" +
+	"\asalvage\x18\x01 \x01(\bR\asalvage\x12!\n" +
+	"\fprivate_keys\x18\x02 \x01(\bR\vprivateKeys\"\xa9\x01\n" +
 	"\x13ExportUsersResponse\x12\x18\n" +
 	"\acontent\x18\x01 \x01(\fR\acontent\x12\x14\n" +
 	"\x05users\x18\x02 \x01(\rR\x05users\x12\x18\n" +
-	"\aenabled\x18\x03 \x01(\bR\aenabled\".\n" +
+	"\aenabled\x18\x03 \x01(\bR\aenabled\x12\x18\n" +
+	"\atenants\x18\x04 \x03(\tR\atenants\x12.\n" +
+	"\x13tenants_without_key\x18\x05 \x03(\tR\x11tenantsWithoutKey\".\n" +
 	"\x12ImportUsersRequest\x12\x18\n" +
 	"\acontent\x18\x01 \x01(\fR\acontent\"1\n" +
 	"\x13ImportUsersResponse\x12\x1a\n" +
@@ -1558,7 +1832,7 @@ func file_holdfast_v1_auth_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_auth_proto_rawDescData
 }
 
-var file_holdfast_v1_auth_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_holdfast_v1_auth_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_holdfast_v1_auth_proto_goTypes = []any{
 	(*LoginRequest)(nil),        // 0: holdfast.v1.LoginRequest
 	(*LoginResponse)(nil),       // 1: holdfast.v1.LoginResponse
@@ -1568,53 +1842,58 @@ var file_holdfast_v1_auth_proto_goTypes = []any{
 	(*Role)(nil),                // 5: holdfast.v1.Role
 	(*User)(nil),                // 6: holdfast.v1.User
 	(*ApiKey)(nil),              // 7: holdfast.v1.ApiKey
-	(*ListUsersRequest)(nil),    // 8: holdfast.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),   // 9: holdfast.v1.ListUsersResponse
-	(*ChangeUsersRequest)(nil),  // 10: holdfast.v1.ChangeUsersRequest
-	(*AddUser)(nil),             // 11: holdfast.v1.AddUser
-	(*SetPassword)(nil),         // 12: holdfast.v1.SetPassword
-	(*UserRole)(nil),            // 13: holdfast.v1.UserRole
-	(*RolePermission)(nil),      // 14: holdfast.v1.RolePermission
-	(*RenewTokenKey)(nil),       // 15: holdfast.v1.RenewTokenKey
-	(*AddKey)(nil),              // 16: holdfast.v1.AddKey
-	(*ChangeUsersResponse)(nil), // 17: holdfast.v1.ChangeUsersResponse
-	(*ExportUsersRequest)(nil),  // 18: holdfast.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil), // 19: holdfast.v1.ExportUsersResponse
-	(*ImportUsersRequest)(nil),  // 20: holdfast.v1.ImportUsersRequest
-	(*ImportUsersResponse)(nil), // 21: holdfast.v1.ImportUsersResponse
+	(*Tenant)(nil),              // 8: holdfast.v1.Tenant
+	(*PutTenant)(nil),           // 9: holdfast.v1.PutTenant
+	(*ListUsersRequest)(nil),    // 10: holdfast.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),   // 11: holdfast.v1.ListUsersResponse
+	(*ChangeUsersRequest)(nil),  // 12: holdfast.v1.ChangeUsersRequest
+	(*AddUser)(nil),             // 13: holdfast.v1.AddUser
+	(*SetPassword)(nil),         // 14: holdfast.v1.SetPassword
+	(*UserRole)(nil),            // 15: holdfast.v1.UserRole
+	(*RolePermission)(nil),      // 16: holdfast.v1.RolePermission
+	(*RenewTokenKey)(nil),       // 17: holdfast.v1.RenewTokenKey
+	(*AddKey)(nil),              // 18: holdfast.v1.AddKey
+	(*ChangeUsersResponse)(nil), // 19: holdfast.v1.ChangeUsersResponse
+	(*ExportUsersRequest)(nil),  // 20: holdfast.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil), // 21: holdfast.v1.ExportUsersResponse
+	(*ImportUsersRequest)(nil),  // 22: holdfast.v1.ImportUsersRequest
+	(*ImportUsersResponse)(nil), // 23: holdfast.v1.ImportUsersResponse
 }
 var file_holdfast_v1_auth_proto_depIdxs = []int32{
 	4,  // 0: holdfast.v1.WhoamiResponse.permission:type_name -> holdfast.v1.Permission
 	4,  // 1: holdfast.v1.Role.permissions:type_name -> holdfast.v1.Permission
 	7,  // 2: holdfast.v1.User.keys:type_name -> holdfast.v1.ApiKey
-	6,  // 3: holdfast.v1.ListUsersResponse.users:type_name -> holdfast.v1.User
-	5,  // 4: holdfast.v1.ListUsersResponse.roles:type_name -> holdfast.v1.Role
-	11, // 5: holdfast.v1.ChangeUsersRequest.add_user:type_name -> holdfast.v1.AddUser
-	12, // 6: holdfast.v1.ChangeUsersRequest.set_password:type_name -> holdfast.v1.SetPassword
-	13, // 7: holdfast.v1.ChangeUsersRequest.grant_role:type_name -> holdfast.v1.UserRole
-	13, // 8: holdfast.v1.ChangeUsersRequest.revoke_role:type_name -> holdfast.v1.UserRole
-	14, // 9: holdfast.v1.ChangeUsersRequest.grant:type_name -> holdfast.v1.RolePermission
-	14, // 10: holdfast.v1.ChangeUsersRequest.revoke:type_name -> holdfast.v1.RolePermission
-	16, // 11: holdfast.v1.ChangeUsersRequest.add_key:type_name -> holdfast.v1.AddKey
-	15, // 12: holdfast.v1.ChangeUsersRequest.renew_token_key:type_name -> holdfast.v1.RenewTokenKey
-	4,  // 13: holdfast.v1.RolePermission.permission:type_name -> holdfast.v1.Permission
-	0,  // 14: holdfast.v1.Auth.Login:input_type -> holdfast.v1.LoginRequest
-	2,  // 15: holdfast.v1.Auth.Whoami:input_type -> holdfast.v1.WhoamiRequest
-	8,  // 16: holdfast.v1.Auth.List:input_type -> holdfast.v1.ListUsersRequest
-	10, // 17: holdfast.v1.Auth.Change:input_type -> holdfast.v1.ChangeUsersRequest
-	18, // 18: holdfast.v1.Auth.Export:input_type -> holdfast.v1.ExportUsersRequest
-	20, // 19: holdfast.v1.Auth.Import:input_type -> holdfast.v1.ImportUsersRequest
-	1,  // 20: holdfast.v1.Auth.Login:output_type -> holdfast.v1.LoginResponse
-	3,  // 21: holdfast.v1.Auth.Whoami:output_type -> holdfast.v1.WhoamiResponse
-	9,  // 22: holdfast.v1.Auth.List:output_type -> holdfast.v1.ListUsersResponse
-	17, // 23: holdfast.v1.Auth.Change:output_type -> holdfast.v1.ChangeUsersResponse
-	19, // 24: holdfast.v1.Auth.Export:output_type -> holdfast.v1.ExportUsersResponse
-	21, // 25: holdfast.v1.Auth.Import:output_type -> holdfast.v1.ImportUsersResponse
-	20, // [20:26] is the sub-list for method output_type
-	14, // [14:20] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	8,  // 3: holdfast.v1.PutTenant.tenant:type_name -> holdfast.v1.Tenant
+	6,  // 4: holdfast.v1.ListUsersResponse.users:type_name -> holdfast.v1.User
+	5,  // 5: holdfast.v1.ListUsersResponse.roles:type_name -> holdfast.v1.Role
+	8,  // 6: holdfast.v1.ListUsersResponse.tenants:type_name -> holdfast.v1.Tenant
+	13, // 7: holdfast.v1.ChangeUsersRequest.add_user:type_name -> holdfast.v1.AddUser
+	14, // 8: holdfast.v1.ChangeUsersRequest.set_password:type_name -> holdfast.v1.SetPassword
+	15, // 9: holdfast.v1.ChangeUsersRequest.grant_role:type_name -> holdfast.v1.UserRole
+	15, // 10: holdfast.v1.ChangeUsersRequest.revoke_role:type_name -> holdfast.v1.UserRole
+	16, // 11: holdfast.v1.ChangeUsersRequest.grant:type_name -> holdfast.v1.RolePermission
+	16, // 12: holdfast.v1.ChangeUsersRequest.revoke:type_name -> holdfast.v1.RolePermission
+	18, // 13: holdfast.v1.ChangeUsersRequest.add_key:type_name -> holdfast.v1.AddKey
+	17, // 14: holdfast.v1.ChangeUsersRequest.renew_token_key:type_name -> holdfast.v1.RenewTokenKey
+	9,  // 15: holdfast.v1.ChangeUsersRequest.put_tenant:type_name -> holdfast.v1.PutTenant
+	4,  // 16: holdfast.v1.RolePermission.permission:type_name -> holdfast.v1.Permission
+	0,  // 17: holdfast.v1.Auth.Login:input_type -> holdfast.v1.LoginRequest
+	2,  // 18: holdfast.v1.Auth.Whoami:input_type -> holdfast.v1.WhoamiRequest
+	10, // 19: holdfast.v1.Auth.List:input_type -> holdfast.v1.ListUsersRequest
+	12, // 20: holdfast.v1.Auth.Change:input_type -> holdfast.v1.ChangeUsersRequest
+	20, // 21: holdfast.v1.Auth.Export:input_type -> holdfast.v1.ExportUsersRequest
+	22, // 22: holdfast.v1.Auth.Import:input_type -> holdfast.v1.ImportUsersRequest
+	1,  // 23: holdfast.v1.Auth.Login:output_type -> holdfast.v1.LoginResponse
+	3,  // 24: holdfast.v1.Auth.Whoami:output_type -> holdfast.v1.WhoamiResponse
+	11, // 25: holdfast.v1.Auth.List:output_type -> holdfast.v1.ListUsersResponse
+	19, // 26: holdfast.v1.Auth.Change:output_type -> holdfast.v1.ChangeUsersResponse
+	21, // 27: holdfast.v1.Auth.Export:output_type -> holdfast.v1.ExportUsersResponse
+	23, // 28: holdfast.v1.Auth.Import:output_type -> holdfast.v1.ImportUsersResponse
+	23, // [23:29] is the sub-list for method output_type
+	17, // [17:23] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_auth_proto_init() }
@@ -1622,7 +1901,7 @@ func file_holdfast_v1_auth_proto_init() {
 	if File_holdfast_v1_auth_proto != nil {
 		return
 	}
-	file_holdfast_v1_auth_proto_msgTypes[10].OneofWrappers = []any{
+	file_holdfast_v1_auth_proto_msgTypes[12].OneofWrappers = []any{
 		(*ChangeUsersRequest_Enabled)(nil),
 		(*ChangeUsersRequest_AddUser)(nil),
 		(*ChangeUsersRequest_DeleteUser)(nil),
@@ -1636,6 +1915,8 @@ func file_holdfast_v1_auth_proto_init() {
 		(*ChangeUsersRequest_AddKey)(nil),
 		(*ChangeUsersRequest_DeleteKey)(nil),
 		(*ChangeUsersRequest_RenewTokenKey)(nil),
+		(*ChangeUsersRequest_PutTenant)(nil),
+		(*ChangeUsersRequest_DeleteTenant)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1643,7 +1924,7 @@ func file_holdfast_v1_auth_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_auth_proto_rawDesc), len(file_holdfast_v1_auth_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

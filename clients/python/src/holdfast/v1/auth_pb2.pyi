@@ -28,20 +28,22 @@ class WhoamiRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
 class WhoamiResponse(_message.Message):
-    __slots__ = ("enabled", "user", "proof", "roles", "administers", "permission")
+    __slots__ = ("enabled", "user", "proof", "roles", "administers", "permission", "tenant")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     PROOF_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     ADMINISTERS_FIELD_NUMBER: _ClassVar[int]
     PERMISSION_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     user: str
     proof: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     administers: bool
     permission: Permission
-    def __init__(self, enabled: bool = ..., user: _Optional[str] = ..., proof: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administers: bool = ..., permission: _Optional[_Union[Permission, _Mapping]] = ...) -> None: ...
+    tenant: str
+    def __init__(self, enabled: bool = ..., user: _Optional[str] = ..., proof: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administers: bool = ..., permission: _Optional[_Union[Permission, _Mapping]] = ..., tenant: _Optional[str] = ...) -> None: ...
 
 class Permission(_message.Message):
     __slots__ = ("keyspace", "prefix", "read", "write", "watch", "lock", "admin", "backup")
@@ -93,22 +95,58 @@ class ApiKey(_message.Message):
     created_at_ms: int
     def __init__(self, id: _Optional[str] = ..., note: _Optional[str] = ..., created_at_ms: _Optional[int] = ...) -> None: ...
 
+class Tenant(_message.Message):
+    __slots__ = ("name", "server_names", "client_ca", "revoked", "certificate", "private_key", "connections_max", "revision", "id", "lacks_private_key", "expires_at_s")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SERVER_NAMES_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_CA_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_KEY_FIELD_NUMBER: _ClassVar[int]
+    CONNECTIONS_MAX_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    LACKS_PRIVATE_KEY_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_S_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    server_names: _containers.RepeatedScalarFieldContainer[str]
+    client_ca: bytes
+    revoked: bytes
+    certificate: bytes
+    private_key: bytes
+    connections_max: int
+    revision: int
+    id: int
+    lacks_private_key: bool
+    expires_at_s: int
+    def __init__(self, name: _Optional[str] = ..., server_names: _Optional[_Iterable[str]] = ..., client_ca: _Optional[bytes] = ..., revoked: _Optional[bytes] = ..., certificate: _Optional[bytes] = ..., private_key: _Optional[bytes] = ..., connections_max: _Optional[int] = ..., revision: _Optional[int] = ..., id: _Optional[int] = ..., lacks_private_key: bool = ..., expires_at_s: _Optional[int] = ...) -> None: ...
+
+class PutTenant(_message.Message):
+    __slots__ = ("tenant", "validate_only")
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    VALIDATE_ONLY_FIELD_NUMBER: _ClassVar[int]
+    tenant: Tenant
+    validate_only: bool
+    def __init__(self, tenant: _Optional[_Union[Tenant, _Mapping]] = ..., validate_only: bool = ...) -> None: ...
+
 class ListUsersRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class ListUsersResponse(_message.Message):
-    __slots__ = ("enabled", "users", "roles")
+    __slots__ = ("enabled", "users", "roles", "tenants")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     users: _containers.RepeatedCompositeFieldContainer[User]
     roles: _containers.RepeatedCompositeFieldContainer[Role]
-    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ...) -> None: ...
+    tenants: _containers.RepeatedCompositeFieldContainer[Tenant]
+    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ...) -> None: ...
 
 class ChangeUsersRequest(_message.Message):
-    __slots__ = ("enabled", "add_user", "delete_user", "set_password", "grant_role", "revoke_role", "add_role", "delete_role", "grant", "revoke", "add_key", "delete_key", "renew_token_key")
+    __slots__ = ("enabled", "add_user", "delete_user", "set_password", "grant_role", "revoke_role", "add_role", "delete_role", "grant", "revoke", "add_key", "delete_key", "renew_token_key", "put_tenant", "delete_tenant")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     ADD_USER_FIELD_NUMBER: _ClassVar[int]
     DELETE_USER_FIELD_NUMBER: _ClassVar[int]
@@ -122,6 +160,8 @@ class ChangeUsersRequest(_message.Message):
     ADD_KEY_FIELD_NUMBER: _ClassVar[int]
     DELETE_KEY_FIELD_NUMBER: _ClassVar[int]
     RENEW_TOKEN_KEY_FIELD_NUMBER: _ClassVar[int]
+    PUT_TENANT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_TENANT_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     add_user: AddUser
     delete_user: str
@@ -135,7 +175,9 @@ class ChangeUsersRequest(_message.Message):
     add_key: AddKey
     delete_key: str
     renew_token_key: RenewTokenKey
-    def __init__(self, enabled: bool = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., delete_user: _Optional[str] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., grant_role: _Optional[_Union[UserRole, _Mapping]] = ..., revoke_role: _Optional[_Union[UserRole, _Mapping]] = ..., add_role: _Optional[str] = ..., delete_role: _Optional[str] = ..., grant: _Optional[_Union[RolePermission, _Mapping]] = ..., revoke: _Optional[_Union[RolePermission, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[str] = ..., renew_token_key: _Optional[_Union[RenewTokenKey, _Mapping]] = ...) -> None: ...
+    put_tenant: PutTenant
+    delete_tenant: str
+    def __init__(self, enabled: bool = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., delete_user: _Optional[str] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., grant_role: _Optional[_Union[UserRole, _Mapping]] = ..., revoke_role: _Optional[_Union[UserRole, _Mapping]] = ..., add_role: _Optional[str] = ..., delete_role: _Optional[str] = ..., grant: _Optional[_Union[RolePermission, _Mapping]] = ..., revoke: _Optional[_Union[RolePermission, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[str] = ..., renew_token_key: _Optional[_Union[RenewTokenKey, _Mapping]] = ..., put_tenant: _Optional[_Union[PutTenant, _Mapping]] = ..., delete_tenant: _Optional[str] = ...) -> None: ...
 
 class AddUser(_message.Message):
     __slots__ = ("name", "password", "roles")
@@ -192,20 +234,26 @@ class ChangeUsersResponse(_message.Message):
     def __init__(self, key: _Optional[str] = ...) -> None: ...
 
 class ExportUsersRequest(_message.Message):
-    __slots__ = ("salvage",)
+    __slots__ = ("salvage", "private_keys")
     SALVAGE_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_KEYS_FIELD_NUMBER: _ClassVar[int]
     salvage: bool
-    def __init__(self, salvage: bool = ...) -> None: ...
+    private_keys: bool
+    def __init__(self, salvage: bool = ..., private_keys: bool = ...) -> None: ...
 
 class ExportUsersResponse(_message.Message):
-    __slots__ = ("content", "users", "enabled")
+    __slots__ = ("content", "users", "enabled", "tenants", "tenants_without_key")
     CONTENT_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ENABLED_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_FIELD_NUMBER: _ClassVar[int]
+    TENANTS_WITHOUT_KEY_FIELD_NUMBER: _ClassVar[int]
     content: bytes
     users: int
     enabled: bool
-    def __init__(self, content: _Optional[bytes] = ..., users: _Optional[int] = ..., enabled: bool = ...) -> None: ...
+    tenants: _containers.RepeatedScalarFieldContainer[str]
+    tenants_without_key: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, content: _Optional[bytes] = ..., users: _Optional[int] = ..., enabled: bool = ..., tenants: _Optional[_Iterable[str]] = ..., tenants_without_key: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ImportUsersRequest(_message.Message):
     __slots__ = ("content",)

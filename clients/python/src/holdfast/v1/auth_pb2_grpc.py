@@ -67,24 +67,24 @@ class AuthServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Lists all users and roles, without passwords or the secret parts of API keys. The caller must
-        be a cluster administrator.
+        """Lists all users, roles and tenants, without passwords, private keys or the secret parts of API
+        keys. The caller must be a cluster administrator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Change(self, request, context):
-        """Applies one change to the users or roles. It takes effect on all nodes within seconds, even for
-        open streams. The caller must be a cluster administrator.
+        """Applies one change to the users, roles or tenants. It takes effect on all nodes within seconds,
+        even for open streams. The caller must be a cluster administrator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Export(self, request, context):
-        """Returns all users and roles for a backup, with the hashes of passwords and API keys, but
-        without the keys that sign tokens.
+        """Returns all users, roles and tenants for a backup, with the hashes of passwords and API keys,
+        but without the keys that sign tokens.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

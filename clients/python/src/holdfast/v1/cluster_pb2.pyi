@@ -171,14 +171,20 @@ class Keyspace(_message.Message):
     def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., replication_factor_requested: _Optional[int] = ..., suspended: bool = ..., original_name: _Optional[str] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges_requested: _Optional[int] = ...) -> None: ...
 
 class KeyspaceLimits(_message.Message):
-    __slots__ = ("keys", "operations_per_second", "bytes_per_second")
+    __slots__ = ("keys", "operations_per_second", "bytes_per_second", "transaction_operations", "deleted_keys", "watches")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    WATCHES_FIELD_NUMBER: _ClassVar[int]
     keys: int
     operations_per_second: int
     bytes_per_second: int
-    def __init__(self, keys: _Optional[int] = ..., operations_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ...) -> None: ...
+    transaction_operations: int
+    deleted_keys: int
+    watches: int
+    def __init__(self, keys: _Optional[int] = ..., operations_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., transaction_operations: _Optional[int] = ..., deleted_keys: _Optional[int] = ..., watches: _Optional[int] = ...) -> None: ...
 
 class MapRequest(_message.Message):
     __slots__ = ("differences",)
@@ -629,18 +635,32 @@ class HotKeysRequest(_message.Message):
     def __init__(self, history: bool = ...) -> None: ...
 
 class HotKeysResponse(_message.Message):
-    __slots__ = ("node_id", "keys", "ranges", "withheld_keyspaces", "minutes")
+    __slots__ = ("node_id", "keys", "ranges", "withheld_keyspaces", "minutes", "keyspaces")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     MINUTES_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     keys: _containers.RepeatedCompositeFieldContainer[HotKey]
     ranges: _containers.RepeatedCompositeFieldContainer[RangeCalls]
     withheld_keyspaces: _containers.RepeatedScalarFieldContainer[str]
     minutes: _containers.RepeatedCompositeFieldContainer[CallMinute]
-    def __init__(self, node_id: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeCalls, _Mapping]]] = ..., withheld_keyspaces: _Optional[_Iterable[str]] = ..., minutes: _Optional[_Iterable[_Union[CallMinute, _Mapping]]] = ...) -> None: ...
+    keyspaces: _containers.RepeatedCompositeFieldContainer[KeyspaceActivity]
+    def __init__(self, node_id: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeCalls, _Mapping]]] = ..., withheld_keyspaces: _Optional[_Iterable[str]] = ..., minutes: _Optional[_Iterable[_Union[CallMinute, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceActivity, _Mapping]]] = ...) -> None: ...
+
+class KeyspaceActivity(_message.Message):
+    __slots__ = ("keyspace", "reads", "writes", "watches")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    WATCHES_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    reads: _containers.RepeatedScalarFieldContainer[int]
+    writes: _containers.RepeatedScalarFieldContainer[int]
+    watches: int
+    def __init__(self, keyspace: _Optional[str] = ..., reads: _Optional[_Iterable[int]] = ..., writes: _Optional[_Iterable[int]] = ..., watches: _Optional[int] = ...) -> None: ...
 
 class HotKey(_message.Message):
     __slots__ = ("keyspace", "range_id", "key", "key_bytes", "key_hash", "reads_per_s", "linearizable_reads_per_s", "writes_per_s", "increments_per_s")
