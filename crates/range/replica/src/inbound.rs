@@ -276,6 +276,7 @@ fn requests_of(
     let state = (inner, requests, entered, LateCommits::default());
     stream::unfold(state, |(inner, mut requests, entered, mut late)| async move {
         let request = requests.recv().await?;
+        inner.network.traffic.count_received(&request);
         let entering = inner.let_in(&request, &requests).await?;
         entered.lock().push_back(entering);
         let clock_ms = request.clock_ms;

@@ -46,6 +46,7 @@ mod sleep;
 mod split;
 mod standstill;
 mod status;
+mod traffic;
 mod unapplied;
 
 pub use admission::{Admission, Permit};
@@ -81,3 +82,4 @@ pub use split::Relatives;
 pub use split::child::Heritage;
 pub use split::seed::{Seeding, StagedSeed};
 pub use status::Status;
+pub use traffic::LogTraffic;

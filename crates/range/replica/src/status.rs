@@ -165,6 +165,11 @@ impl Replica {
         self.inner.sleep.left_term()
     }
 
+    /// Returns the number of terms with a leader that this replica has seen since it was opened.
+    pub fn leaders_seen(&self) -> u64 {
+        self.inner.leadership.led_terms()
+    }
+
     /// Returns the progress of the snapshots that this replica is sending, by receiver.
     pub fn snapshots_sent(&self) -> BTreeMap<ReplicaId, SnapshotProgress> {
         self.inner.network.transfers.progress()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Upper bounds of the counts in [`SyncTimes`]; the last count has none.
-pub const SYNC_TIMES: [Duration; 12] = [
+pub const SYNC_TIMES: [Duration; 17] = [
     Duration::from_micros(50),
     Duration::from_micros(100),
     Duration::from_micros(200),
@@ -14,8 +14,13 @@ pub const SYNC_TIMES: [Duration; 12] = [
     Duration::from_millis(10),
     Duration::from_millis(20),
     Duration::from_millis(50),
+    Duration::from_millis(100),
     Duration::from_millis(200),
+    Duration::from_millis(500),
     Duration::from_secs(1),
+    Duration::from_secs(2),
+    Duration::from_secs(5),
+    Duration::from_secs(10),
 ];
 
 /// Histogram of how long syncs of segment content took.

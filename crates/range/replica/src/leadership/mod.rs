@@ -63,6 +63,9 @@ pub struct LeaderInfo {
 pub(crate) struct Leadership {
     info: watch::Sender<LeaderInfo>,
     is_leader: AtomicBool,
+    /// The latest term whose leader has become known, and the number of such terms.
+    led_term: AtomicU64,
+    led_terms: AtomicU64,
     /// Whether this replica votes by the last membership that it knows to be committed.
     is_voter: AtomicBool,
     /// Whether this replica heard from the leader lately, as of the last time that the node looked.
@@ -103,6 +106,8 @@ impl Leadership {
         Self {
             info: watch::Sender::new(LeaderInfo::default()),
             is_leader: AtomicBool::new(false),
+            led_term: AtomicU64::new(0),
+            led_terms: AtomicU64::new(0),
             is_voter: AtomicBool::new(false),
             is_heard: AtomicBool::new(true),
             is_stalled: AtomicBool::new(false),
@@ -172,6 +177,10 @@ impl Leadership {
         self.info.borrow().leader
     }
 
+    pub(crate) fn led_terms(&self) -> u64 {
+        self.led_terms.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn info(&self) -> LeaderInfo {
         *self.info.borrow()
     }
@@ -193,6 +202,10 @@ impl Leadership {
             self.change_clock(before.term, leads.then_some((info.term, own)));
         }
         self.is_leader.store(leads, Ordering::Release);
+        let term = info.term.0;
+        if info.leader.is_some() && self.led_term.fetch_max(term, Ordering::Relaxed) < term {
+            self.led_terms.fetch_add(1, Ordering::Relaxed);
+        }
         if before != info {
             self.info.send_replace(info);
         }

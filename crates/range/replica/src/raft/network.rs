@@ -44,6 +44,7 @@ use crate::raft::types::{
 };
 use crate::split::child;
 use crate::split::holds::SplitHolds;
+use crate::traffic::Traffic;
 
 /// Pauses after failed attempts to reach a peer; the last one repeats.
 const BACKOFF_MS: [u64; 6] = [50, 100, 200, 400, 800, 1_000];
@@ -78,6 +79,7 @@ pub(crate) struct NetworkShared {
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
     pub(crate) transfers: Transfers,
+    pub(crate) traffic: Arc<Traffic>,
     pub(crate) health: Arc<Health>,
     /// The end of the log, and the index up to which it is committed.
     pub(crate) tail: Arc<Tail>,
@@ -292,7 +294,9 @@ impl NetStreamAppend<TypeConfig> for Network {
                 let session = opened.map_err(|e| self.failed(&e, action, idle_max))?;
                 let to = self.address;
                 let shared = &self.shared;
-                let shared = (shared.tail.clone(), shared.time.clone(), shared.claim(to.to));
+                let claim = shared.claim(to.to);
+                let shared =
+                    (shared.tail.clone(), shared.time.clone(), claim, shared.traffic.clone());
                 let session = SessionStream::new(to, request, input, session, idle_max, shared);
                 let answers: BoxStream<'s, _> = Box::pin(session.take_until(obsolete));
                 return Ok(answers);

@@ -22,6 +22,7 @@ use crate::raft::convert;
 use crate::raft::network::{LeaderClock, rpc_error};
 use crate::raft::tail::{Follow, Tail};
 use crate::raft::types::{AppendEntries, AppendResult, RpcError};
+use crate::traffic::Traffic;
 
 /// Longest time until a follower learns of a commit, even while entries are under way that cannot
 /// be committed, and if nothing there waits for it. It may apply what was committed a little later.
@@ -55,6 +56,7 @@ pub(crate) struct SessionStream<S> {
     sent: u64,
     follow: Follow,
     time: LeaderClock,
+    traffic: Arc<Traffic>,
     /// Runs while openraft is not asked for requests.
     held: Alarm,
     /// Commit that has waited long enough: openraft is asked for it without entries.
@@ -80,7 +82,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         input: S,
         session: Session,
         idle_max: Duration,
-        (tail, time, claim): (Arc<Tail>, LeaderClock, Claim),
+        (tail, time, claim, traffic): (Arc<Tail>, LeaderClock, Claim, Arc<Traffic>),
     ) -> Self {
         let matched = first.prev_log_id.map_or(0, |id| id.index);
         Self {
@@ -93,6 +95,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
             sent: 0,
             follow: Follow::new(tail),
             time,
+            traffic,
             held: Alarm::default(),
             due: 0,
             claim,
@@ -139,6 +142,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
                 Poll::Ready(Some(request)) => {
                     let last = last_index(&request);
                     let request = convert::append_to_wire(&request, (self.time)());
+                    self.traffic.count_sent(self.address.to, &request);
                     if self.requests.send_item(Box::new(request)).is_err() {
                         return self.end_input();
                     }
@@ -328,7 +332,7 @@ mod tests {
         let (stream, ending) = (stream.boxed(), tail.clone());
         let time: LeaderClock = Arc::new(|| 0);
         let claim: Claim = Arc::new(|matched, _| matched != LOST_AT);
-        let shared = (ending, time, claim);
+        let shared = (ending, time, claim, Arc::default());
         let session = SessionStream::new(address, first, stream, session, hour, shared);
         Rig { tail, input, requests, answers, session }
     }

@@ -379,6 +379,7 @@ fn new_network(
         holds: Holds::default(),
         split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
         restored: Restored::default(),
+        traffic: Arc::default(),
         transfers: Transfers::new(deps.clock.clone()),
         health: health.clone(),
         tail: Tail::new(last.map_or(0, |position| position.index)),
