@@ -24,6 +24,7 @@
 //! | `router` | `Router` | choosing a replica, forwarding, retries |
 //! | `local` | `Executor` | an operation on a replica of this node, with rates and hot keys |
 //! | `auditing` | `Auditor` | the records of requests |
+//! | `monitoring` | `Meter` | the counters of each keyspace |
 //! | `permissions` | `Authorizer` | who a caller is, and what it may do |
 //! | `topology` | `Topology` | lookups in the map and among the replicas of this node |
 //! | `routes` | `Routes` | the map with the splits that are not published yet |
@@ -45,6 +46,7 @@ mod local;
 mod map;
 mod map_feed;
 mod memory;
+pub mod monitoring;
 mod parts;
 mod permissions;
 mod query;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
-use holdfast_runtime::{Pool, Tasks};
+use holdfast_runtime::{BoxFuture, Pool, Tasks};
 use holdfast_wire::peer::v1::KeyspacePort;
 use holdfast_wire::v1::Availability;
 
@@ -17,6 +17,7 @@ use crate::disk::DiskReader;
 use crate::forward::ForwardSender;
 use crate::limits::Limits;
 use crate::map::MapCache;
+use crate::monitoring::DiskFigures;
 use crate::roles::Roles;
 use crate::users::Settings;
 use crate::watch_budget::WatchBudget;
@@ -60,6 +61,26 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// The requests that `range` can serve, as far as this node knows.
     fn availability(&self, _range: RangeId) -> Availability {
         Availability::Unspecified
+    }
+
+    /// Whether this node has a replica of `range` that is corrupt or cannot run.
+    fn has_failed(&self, _range: RangeId) -> bool {
+        false
+    }
+
+    /// The size of this node's replica of `range` in memory and on disk.
+    fn stored_bytes(&self, _range: RangeId) -> Option<u64> {
+        None
+    }
+
+    /// The space on the disk, as last measured.
+    fn disk_figures(&self) -> DiskFigures {
+        DiskFigures::default()
+    }
+
+    /// Checks that the threads of the node respond. The error names one that does not.
+    fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Whether the disk of this node has written nothing for a moment although data waits.

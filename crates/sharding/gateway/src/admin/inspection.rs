@@ -180,6 +180,7 @@ impl AdminService {
             ranges,
             withheld_keyspaces: withheld.into_iter().collect(),
             minutes,
+            keyspaces: self.meter.report(),
         }
     }
 

@@ -4,6 +4,7 @@ mod changes;
 mod counting;
 mod cuts;
 mod inspection;
+mod tenants;
 mod users;
 pub(crate) mod validation;
 
@@ -16,6 +17,7 @@ use crate::api::{ApiError, Call, ClusterAdmin, Observer};
 use crate::auditing::Auditor;
 use crate::disk::DiskReader;
 use crate::local::HotKeyCounter;
+use crate::monitoring::Meter;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
 
@@ -33,6 +35,7 @@ pub(crate) struct AdminService {
     pub hot_keys: Arc<HotKeyCounter>,
     pub cluster: Arc<dyn ClusterAdmin>,
     pub observer: Arc<dyn Observer>,
+    pub meter: Arc<Meter>,
     pub entropy: Arc<dyn Entropy>,
     pub clock: Arc<dyn Clock>,
 }

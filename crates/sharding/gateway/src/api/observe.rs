@@ -1,11 +1,14 @@
 //! Observation of finished calls: the interface to metrics.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_replica::ReadLevel;
 use holdfast_wire::v1;
 use tonic::Code;
+
+use crate::monitoring::{Activities, HostFigures};
 
 /// Kinds of calls, as metrics and logs name them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -115,6 +118,16 @@ pub trait Observer: Send + Sync + Debug + 'static {
 
     /// Counts an event of transactions across ranges.
     fn transaction(&self, _event: TxnEvent) {}
+
+    /// Returns the table in which the gateway is to count requests by keyspace. Called once.
+    fn activities(&self) -> Arc<Activities> {
+        Arc::default()
+    }
+
+    /// Returns the measurements that all keyspaces share. Not for reactors: it reads `/proc`.
+    fn host_figures(&self) -> HostFigures {
+        HostFigures::default()
+    }
 
     /// Returns the figures of the node for its status; `None` if it keeps none. Must not wait for a
     /// disk.

@@ -8,6 +8,7 @@ use super::Gateway;
 use crate::api::{Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
+use crate::monitoring::Measured;
 
 impl Gateway {
     /// Reads with etcd's semantics; see [`crate::api::Kv::etcd_read`].
@@ -17,8 +18,9 @@ impl Gateway {
         request: EtcdRead,
     ) -> Reply<'a, Answer<kv::EtcdOutcome>> {
         let steps = || Steps::Operations(vec![request.txn.clone().into()]);
+        let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.etcd.etcd_read(call, request).recorded(noted, ran_read)
+        self.services.etcd.etcd_read(call, request).measured(timed).recorded(noted, ran_read)
     }
 
     /// Returns the state of a keyspace of one range, from memory. For a keyspace that this node
@@ -26,6 +28,23 @@ impl Gateway {
     /// replica here, it goes by those that can be reached.
     pub fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
         self.services.etcd.keyspace_status(keyspace)
+    }
+
+    /// Runs a short step of a long computation, with the CPU time that reactors leave.
+    ///
+    /// # Errors
+    /// [`ApiError::NotReady`] if too many wait, [`ApiError::Defect`] if `job` panicked.
+    pub async fn in_background<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.services.etcd.disk.in_background(job).await
+    }
+
+    /// Returns the limit that a keyspace sets for the operations in an etcd transaction.
+    pub fn etcd_operations_max(&self, keyspace: &str) -> Option<usize> {
+        let map = self.shared.parts.map.peek();
+        map.request_limits(map.keyspace(keyspace).ok()?.id).transaction_operations?.try_into().ok()
     }
 
     /// Returns the requests that a keyspace with one range can serve, as far as this node knows.

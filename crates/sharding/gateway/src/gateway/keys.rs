@@ -16,14 +16,16 @@ use crate::api::{
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
 use crate::keys::DistantLease;
+use crate::monitoring::Measured;
 use crate::topology::Locator;
 
 impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
     pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
+        let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.get(call, request).recorded(noted, done_at)
+        self.services.kv.get(call, request).measured(timed).recorded(noted, done_at)
     }
 
     /// Reads many keys; see [`crate::api::Kv::batch_get`].
@@ -33,20 +35,22 @@ impl Gateway {
         request: BatchGet,
     ) -> Reply<'a, Answer<Vec<ItemFound>>> {
         let steps = || Steps::Keys(Class::Read, "get", request.keys.clone());
+        let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.batch_get(call, request).recorded(noted, each_found)
+        self.services.kv.batch_get(call, request).measured(timed).recorded(noted, each_found)
     }
 
     /// Carries out one mutation or transaction; see [`crate::api::Kv::write`].
     pub fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write(call, request).boxed();
-            return kv.write_explained(call, distant, write).recorded(noted, ran);
+            return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);
         }
-        kv.write(call, request).recorded(noted, ran)
+        kv.write(call, request).measured(timed).recorded(noted, ran)
     }
 
     /// Does the same as [`Gateway::write`] for a conditional put or delete, but only in `range`. If
@@ -58,13 +62,14 @@ impl Gateway {
         range: RangeId,
     ) -> Reply<'a, Answer<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write_in_range(call, request, range).boxed();
-            return kv.write_explained(call, distant, write).recorded(noted, ran);
+            return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);
         }
-        kv.write_in_range(call, request, range).recorded(noted, ran)
+        kv.write_in_range(call, request, range).measured(timed).recorded(noted, ran)
     }
 
     /// Does the same as [`Gateway::write`], or with a `range` as [`Gateway::write_in_range`], for a
@@ -77,13 +82,16 @@ impl Gateway {
         range: Option<RangeId>,
     ) -> Reply<'a, Answer<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         let distant = DistantLease::of(&request.keyspace, &request.operation);
         let write = kv.write_guarded(call, request, guard, range).boxed();
         match distant {
-            Some(distant) => kv.write_explained(call, distant, write).recorded(noted, ran),
-            None => write.recorded(noted, ran),
+            Some(distant) => {
+                kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran)
+            }
+            None => write.measured(timed).recorded(noted, ran),
         }
     }
 
@@ -93,11 +101,12 @@ impl Gateway {
         call: &'a Call,
         request: DeletePrefix,
     ) -> Reply<'a, Answer<Deleted>> {
+        let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
             Steps::Interval(Class::Write, "delete", start, end)
         });
-        self.services.kv.delete_prefix(call, request).recorded(noted, deleted)
+        self.services.kv.delete_prefix(call, request).measured(timed).recorded(noted, deleted)
     }
 
     /// Carries out many writes; see [`crate::api::Kv::batch_write`].
@@ -110,8 +119,13 @@ impl Gateway {
             let operations = request.items.iter().map(|item| item.operation.clone());
             Steps::Operations(operations.collect())
         };
+        let timed = self.shared.meter.write(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.batch_write_explained(call, request).recorded(noted, each_ran)
+        self.services
+            .kv
+            .batch_write_explained(call, request)
+            .measured(timed)
+            .recorded(noted, each_ran)
     }
 
     /// Reads keys in order; see [`crate::api::Kv::scan`].
@@ -228,8 +242,9 @@ impl api::Kv for Gateway {
 
     fn history<'a>(&'a self, call: &'a Call, request: History) -> Reply<'a, Answer<kv::Versions>> {
         let steps = || Steps::Keys(Class::Read, "history", vec![request.key.clone()]);
+        let timed = self.shared.meter.read(call, &request.keyspace);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.history(call, request).recorded(noted, done_at)
+        self.services.kv.history(call, request).measured(timed).recorded(noted, done_at)
     }
 
     fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {

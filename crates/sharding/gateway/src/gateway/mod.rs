@@ -9,6 +9,7 @@ mod coordination;
 mod cuts;
 mod etcd;
 mod keys;
+mod monitoring;
 #[cfg(test)]
 mod tests;
 
@@ -46,6 +47,7 @@ use crate::keys::KvService;
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
 use crate::memory::{AnswerHeld, AnswerMemory, AnswerRoom, NoRoom};
+use crate::monitoring::Meter;
 use crate::origin::name_of;
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
@@ -75,6 +77,7 @@ pub(crate) struct Shared {
     disk: Arc<DiskReader>,
     memory: Arc<AnswerMemory>,
     timer: Arc<RequestTimer>,
+    meter: Arc<Meter>,
     pub hot_keys: Arc<HotKeyCounter>,
     arrivals: Arrivals,
     attempts: Arc<RunningAttempts>,
@@ -177,6 +180,7 @@ impl Gateway {
         };
         map.nodes.values().any(addresses)
             || self.shared.parts.http_names.iter().any(|own| is_name(own))
+            || self.roles().tenants().has_server_name(name)
     }
 
     /// Randomness, for identities that an adapter draws for its clients.
@@ -254,6 +258,15 @@ impl Gateway {
             &Err::<(), _>(error.clone()),
         );
         Err(authorizer.refuse(error, refused_from).await)
+    }
+
+    /// Records in the audit log that a connection may not call `path`, and returns the error.
+    pub fn deny(&self, ends: &Ends, path: &str) -> ApiError {
+        let deadline = Deadline::after(Duration::ZERO);
+        let call = &Call { identity: self.caller(Some(ends), None), deadline, direct: false };
+        let audited = self.shared.auditor.audited(call, None, || Steps::unread(path));
+        self.shared.auditor.record(call, audited, &Err::<(), _>(ApiError::PermissionDenied));
+        ApiError::PermissionDenied
     }
 
     /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
@@ -361,6 +374,7 @@ impl Shared {
             validator: Arc::new(Validator::new(parts.limits.clone())),
             memory: Arc::new(AnswerMemory::new(parts.arriving_bytes_max)),
             timer: Arc::new(RequestTimer::new(&parts)),
+            meter: Arc::new(Meter::new(&parts, authorizer.clone())),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: Arrivals::new(parts.arriving_bytes_max),
             attempts: Arc::default(),
@@ -386,6 +400,16 @@ impl Shared {
             cluster: self.parts.admin.clone(),
             clock: self.parts.clock.clone(),
             pages: self.pages.clone(),
+        }
+    }
+
+    fn key_counter(&self, admission: &Arc<Admission>, router: &Arc<Router>) -> KeyCounter {
+        KeyCounter {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: self.topology.clone(),
+            authorizer: self.authorizer.clone(),
+            places: self.counts.clone(),
         }
     }
 
@@ -435,6 +459,7 @@ impl Services {
             validator: shared.validator.clone(),
             memory: shared.memory.clone(),
             timer: shared.timer.clone(),
+            meter: shared.meter.clone(),
             transactions: Arc::new(shared.txn_service(&router)),
             cluster: shared.parts.admin.clone(),
             observer: shared.parts.observer.clone(),
@@ -473,18 +498,13 @@ impl Services {
             auditor: shared.auditor.clone(),
             disk: shared.disk.clone(),
             hot_keys: shared.hot_keys.clone(),
+            meter: shared.meter.clone(),
             cluster: parts.admin.clone(),
             observer: parts.observer.clone(),
             entropy: parts.entropy.clone(),
             clock: parts.clock.clone(),
         });
-        let counter = Arc::new(KeyCounter {
-            admission: admission.clone(),
-            router: router.clone(),
-            topology: shared.topology.clone(),
-            authorizer: shared.authorizer.clone(),
-            places: shared.counts.clone(),
-        });
+        let counter = Arc::new(shared.key_counter(&admission, &router));
         let backup = shared.backup_service(&admission, &router);
         Self { router, admission, kv, watches, coordination, etcd, backup, admin, counter }
     }

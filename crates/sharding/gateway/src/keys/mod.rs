@@ -17,6 +17,7 @@ use std::sync::Arc;
 use crate::admission::Admission;
 use crate::api::{ClusterAdmin, Observer};
 use crate::memory::AnswerMemory;
+use crate::monitoring::Meter;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::timing::RequestTimer;
@@ -39,4 +40,5 @@ pub(crate) struct KvService {
     pub timer: Arc<RequestTimer>,
     pub cluster: Arc<dyn ClusterAdmin>,
     pub observer: Arc<dyn Observer>,
+    pub meter: Arc<Meter>,
 }

@@ -19,6 +19,7 @@ use super::snapshot::check_level;
 use crate::api::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
+use crate::monitoring::Measured;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
 use crate::validation::check_options;
@@ -37,11 +38,15 @@ impl KvService {
             async move {
                 call.deadline = Deadline::after(time);
                 let started = service.timer.now();
+                let timed = service.meter.read(&call, stage.keyspace()?);
                 let mut scan = match stage {
                     Stage::Begin(request) => match Paging::begin(&service, &call, *request).await {
                         Ok(scan) => scan,
                         Err(error) => {
                             service.timer.finished(Operation::Scan, None, Some(&error), started);
+                            if let Some(timed) = timed {
+                                timed.finish(Some(&error));
+                            }
                             return Some((Err(error), Stage::End));
                         }
                     },
@@ -49,7 +54,7 @@ impl KvService {
                     Stage::End => return None,
                 };
                 let level = Some(scan.request.read.level);
-                let page = scan.page(&service, &call).await;
+                let page = scan.page(&service, &call).measured(timed).await;
                 service.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
                 match page {
                     Ok(page) if scan.merge.is_over() => Some((Ok(page), Stage::End)),
@@ -70,6 +75,17 @@ enum Stage {
     Begin(Box<Scan>),
     Going(Box<Paging>),
     End,
+}
+
+impl Stage {
+    /// The keyspace of the next page, if there is one.
+    fn keyspace(&self) -> Option<&str> {
+        match self {
+            Self::Begin(request) => Some(&request.keyspace),
+            Self::Going(scan) => Some(&scan.request.keyspace),
+            Self::End => None,
+        }
+    }
 }
 
 /// A scan in progress.

@@ -1,0 +1,94 @@
+//! The gateway as the source of metrics and probes, and the rules on who may read them.
+
+use std::collections::BTreeMap;
+
+use holdfast_model::{KeyspaceDescriptor, KeyspaceId, KeyspaceKind, RangeId};
+use holdfast_runtime::BoxFuture;
+
+use super::Gateway;
+use crate::api::Call;
+use crate::auth::{Access, Identity};
+use crate::monitoring::{Activities, Attribution, DiskFigures, MemberFigures};
+
+impl Gateway {
+    /// Returns the counters for a request; `None` if this node does not know the keyspace. `caller`
+    /// is evaluated only if the cluster has users.
+    pub fn attribute(
+        &self,
+        keyspace: &str,
+        caller: impl FnOnce() -> Identity,
+    ) -> Option<Attribution> {
+        self.shared.meter.attribute(keyspace, caller)
+    }
+
+    /// The counters of all keyspaces.
+    pub fn activities(&self) -> &Activities {
+        &self.shared.meter.activities
+    }
+
+    /// Returns the number of watches that clients have open on this node, where it is not 0.
+    pub fn open_watches(&self) -> BTreeMap<KeyspaceId, u64> {
+        self.shared.parts.watch_budget.open_watches()
+    }
+
+    /// Returns the state of this node's replica of an etcd keyspace, if it runs one.
+    pub fn member_figures(&self, keyspace: &str) -> Option<MemberFigures> {
+        let local = &self.shared.parts.local;
+        let range = self.first_range(keyspace)?;
+        Some(MemberFigures::of(&local.replica(range)?, local.stored_bytes(range)?))
+    }
+
+    /// Whether this node has a replica of an etcd keyspace that is corrupt or cannot run.
+    pub fn has_failed_replica(&self, keyspace: &str) -> bool {
+        self.first_range(keyspace).is_some_and(|range| self.shared.parts.local.has_failed(range))
+    }
+
+    fn first_range(&self, keyspace: &str) -> Option<RangeId> {
+        Some(self.shared.parts.map.peek().lookup(keyspace, 0).ok()?.id)
+    }
+
+    /// Returns the space on this node's disk, as last measured.
+    pub fn disk_figures(&self) -> DiskFigures {
+        self.shared.parts.local.disk_figures()
+    }
+
+    /// Checks that the threads of the node respond. The error names one that does not.
+    pub fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {
+        self.shared.parts.local.liveness()
+    }
+
+    /// Whether `who` may see the metrics and problems of all keyspaces: it is a user of the
+    /// cluster, or there are no tenants.
+    pub fn may_monitor_all(&self, who: &Identity) -> bool {
+        let is_public = self.knows_tenants() && self.roles().tenants().is_empty();
+        who.tenant().is_none()
+            && (is_public || self.shared.authorizer.permit(who, Access::Observe).is_ok())
+    }
+
+    /// Whether the metrics of a keyspace need credentials. Besides those of tenants, these are the
+    /// copies of a migration or a restore, which are suspended and may be named after a tenant.
+    pub fn has_private_metrics(&self, keyspace: &KeyspaceDescriptor) -> bool {
+        let tenants = self.roles().tenants();
+        let may_be_copy = keyspace.suspended && !tenants.is_empty();
+        keyspace.kind == KeyspaceKind::Etcd
+            && (!self.knows_tenants() || tenants.has(&keyspace.name) || may_be_copy)
+    }
+
+    /// Whether a caller may see the metrics of `keyspace`. This needs no quorum, unless the caller
+    /// is a user only of the keyspace, and this node has no replica of it.
+    pub async fn may_monitor(&self, call: &Call, keyspace: &KeyspaceDescriptor) -> bool {
+        if let Some(tenant) = call.identity.tenant() {
+            return tenant == keyspace.name;
+        }
+        !self.has_private_metrics(keyspace)
+            || self.may_monitor_all(&call.identity)
+            || self.services.admission.enter(call, &keyspace.name).await.is_ok()
+    }
+
+    /// Whether this node has read the tenants, which are stored with the users.
+    fn knows_tenants(&self) -> bool {
+        // A change is signaled only after its tenants are in place.
+        let has_read = self.roles().are_enabled() && *self.roles().changes().borrow() > 0;
+        has_read || !self.shared.parts.map.peek().has_users
+    }
+}

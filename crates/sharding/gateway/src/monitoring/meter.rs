@@ -1,0 +1,192 @@
+//! Attributes requests to their keyspaces, and measures those on keys.
+
+use std::borrow::Borrow;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_wire::v1::KeyspaceActivity;
+use tonic::Code;
+
+use super::{Activities, Activity};
+use crate::api::{ApiError, Call};
+use crate::auth::Identity;
+use crate::parts::GatewayParts;
+use crate::permissions::Authorizer;
+use crate::{MapCache, WatchBudget};
+
+/// The counters that a request may move.
+#[derive(Clone, Debug)]
+pub struct Attribution {
+    /// Those of its keyspace.
+    pub activity: Arc<Activity>,
+    /// Whether the caller is known to have access. If not, the request counts only if it succeeds:
+    /// a node without a replica does not know the users of a keyspace.
+    pub is_authorized: bool,
+}
+
+/// Finds the counters for requests.
+pub(crate) struct Meter {
+    pub activities: Arc<Activities>,
+    authorizer: Arc<Authorizer>,
+    map: Arc<MapCache>,
+    watches: WatchBudget,
+    clock: Arc<dyn Clock>,
+}
+
+/// A request in flight. It is counted when this is dropped.
+pub(crate) struct Measurement<'a> {
+    attribution: Attribution,
+    clock: &'a dyn Clock,
+    started: Duration,
+    is_write: bool,
+    outcome: Outcome,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Succeeded,
+    /// It failed because of its content, its caller or a limit.
+    Refused,
+    /// The cluster did not complete it in time.
+    Unserved,
+    Canceled,
+}
+
+impl Meter {
+    pub(crate) fn new(parts: &GatewayParts, authorizer: Arc<Authorizer>) -> Self {
+        Self {
+            activities: parts.observer.activities(),
+            authorizer,
+            map: parts.map.clone(),
+            watches: parts.watch_budget.clone(),
+            clock: parts.clock.clone(),
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::attribute`].
+    pub(crate) fn attribute<I: Borrow<Identity>>(
+        &self,
+        keyspace: &str,
+        caller: impl FnOnce() -> I,
+    ) -> Option<Attribution> {
+        let Self { activities, authorizer, map, .. } = self;
+        let has_access =
+            |who: &Identity| authorizer.sees(who, keyspace) || authorizer.has_user(who, keyspace);
+        let is_authorized = authorizer.is_open() || has_access(caller().borrow());
+        let id = map.peek().keyspace(keyspace).ok()?.id;
+        let activity = activities.get(id).or_else(|| activities.add(id, map))?;
+        Some(Attribution { activity, is_authorized })
+    }
+
+    /// Begins to measure a read, unless the cluster itself makes it.
+    pub(crate) fn read(&self, call: &Call, keyspace: &str) -> Option<Measurement<'_>> {
+        self.begin(call, keyspace, false)
+    }
+
+    /// Does the same for a write.
+    pub(crate) fn write(&self, call: &Call, keyspace: &str) -> Option<Measurement<'_>> {
+        self.begin(call, keyspace, true)
+    }
+
+    fn begin(&self, call: &Call, keyspace: &str, is_write: bool) -> Option<Measurement<'_>> {
+        if call.identity.is_system() {
+            return None;
+        }
+        let attribution = self.attribute(keyspace, || &call.identity)?;
+        if is_write && attribution.is_authorized {
+            attribution.activity.pending_writes.fetch_add(1, Relaxed);
+        }
+        let clock = &*self.clock;
+        let started = clock.monotonic();
+        Some(Measurement { attribution, clock, started, is_write, outcome: Outcome::Canceled })
+    }
+
+    /// Returns the keyspaces with requests or watches.
+    pub(crate) fn report(&self) -> Vec<KeyspaceActivity> {
+        let watches = self.watches.open_watches();
+        let map = self.map.load();
+        let used = map.keyspaces.values().filter_map(|keyspace| {
+            let watches = watches.get(&keyspace.id).copied();
+            let activity = self.activities.get(keyspace.id);
+            let activity = activity.or_else(|| watches.map(|_| Arc::default()))?;
+            Some(KeyspaceActivity {
+                keyspace: keyspace.name.clone(),
+                reads: activity.reads.latency.load().counts,
+                writes: activity.writes.latency.load().counts,
+                watches: watches.unwrap_or(0),
+            })
+        });
+        used.collect()
+    }
+}
+
+impl Measurement<'_> {
+    /// Counts the request with its error, if it has one.
+    pub(crate) fn finish(mut self, error: Option<&ApiError>) {
+        let is_unserved = |error: &ApiError| {
+            error.is_unknown()
+                || matches!(error.grpc_code(), Code::Unavailable | Code::DeadlineExceeded)
+        };
+        self.outcome = match error {
+            None => Outcome::Succeeded,
+            Some(error) if is_unserved(error) => Outcome::Unserved,
+            Some(_) => Outcome::Refused,
+        };
+    }
+}
+
+impl Drop for Measurement<'_> {
+    fn drop(&mut self) {
+        let Attribution { activity, is_authorized } = &self.attribution;
+        if self.is_write && *is_authorized {
+            activity.pending_writes.fetch_sub(1, Relaxed);
+        }
+        if !is_authorized && self.outcome != Outcome::Succeeded {
+            return;
+        }
+        let counts = if self.is_write { &activity.writes } else { &activity.reads };
+        counts.latency.count(self.clock.monotonic().saturating_sub(self.started));
+        if matches!(self.outcome, Outcome::Refused | Outcome::Unserved) {
+            counts.errors.fetch_add(1, Relaxed);
+        }
+        if self.is_write && matches!(self.outcome, Outcome::Unserved | Outcome::Canceled) {
+            activity.unfinished_writes.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// A request that can be measured, as a future.
+pub(crate) trait Measured: Future + Sized {
+    /// Finishes `measurement` with the result.
+    fn measured(self, measurement: Option<Measurement<'_>>) -> Measuring<'_, Self> {
+        Measuring { request: self, measurement }
+    }
+}
+
+impl<F: Future> Measured for F {}
+
+pin_project_lite::pin_project! {
+    /// The future of [`Measured::measured`]. An async block would have room for the request twice.
+    pub(crate) struct Measuring<'a, F> {
+        #[pin]
+        request: F,
+        measurement: Option<Measurement<'a>>,
+    }
+}
+
+impl<T, F: Future<Output = Result<T, ApiError>>> Future for Measuring<'_, F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.project();
+        let result = ready!(this.request.poll(context));
+        if let Some(measurement) = this.measurement.take() {
+            measurement.finish(result.as_ref().err());
+        }
+        Poll::Ready(result)
+    }
+}

@@ -1,0 +1,18 @@
+//! The measurements of each keyspace, from which the adapters and the node render metrics.
+//!
+//! Invariants:
+//! * Only keyspaces of the map have counters, and only after a client has used them here.
+//! * A request counts only if its caller is known to have access to the keyspace, or it succeeds.
+//! * Reading a measurement sends no message, so it never wakes an idle range.
+
+mod activity;
+mod figures;
+mod histogram;
+mod meter;
+
+pub use activity::{Activities, Activity, CODES, MethodCounts, RequestCounts};
+pub use figures::{DiskFigures, HostFigures, LinkFigures, MemberFigures};
+pub use histogram::{Distribution, Histogram, REQUEST_BOUNDS};
+pub use holdfast_replica::LogTraffic;
+pub use meter::Attribution;
+pub(crate) use meter::{Measured, Meter};
