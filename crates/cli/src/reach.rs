@@ -120,7 +120,8 @@ async fn look(address: &str) -> Port {
 /// proxy must not be mistaken for one, because a request sent there may still be executed. An
 /// encrypted port is greeted as client ports are: in TLS 1.3 it may refuse a client only then.
 async fn first_answer(address: &str) -> io::Result<Vec<u8>> {
-    let page = format!("GET /livez HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let page =
+        format!("GET /console/icon.svg HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let greeting = if network::is_encrypted() { GREETING } else { page.as_bytes() };
     let mut stream = network::net().connect(address).await?;
     stream.write_all(greeting).await?;

@@ -297,6 +297,21 @@ fn direct(rest: Arc<Rest>) -> Direct {
     Direct { path: holdfast_rest::KEYS, answer: Arc::new(move |request| rest.ask(request)) }
 }
 
+/// Opens the ports of `etcd.listen_metrics`.
+async fn serve_metrics(
+    etcd: &EtcdOptions,
+    pages: &Arc<Pages>,
+    tasks: &Tasks,
+) -> anyhow::Result<()> {
+    for port in etcd.metrics_ports()? {
+        let address = port.address;
+        holdfast_console::serve_only(pages.metrics_router(&port), &RealNet, address, tasks)
+            .await
+            .with_context(|| format!("cannot listen on {address} (etcd.listen_metrics)"))?;
+    }
+    Ok(())
+}
+
 async fn live(
     (config, encryption): (Config, Encryption),
     single: bool,
@@ -330,6 +345,7 @@ async fn live(
         let served = holdfast_console::serve(pages, others, &*net, port, &tasks);
         served.await.with_context(|| format!("cannot listen on {http} (listen.http)"))?;
     }
+    serve_metrics(&etcd, &etcd_pages, &tasks).await?;
     let node = tokio::select! {
         started = Node::start(config, world, single) => Arc::new(started?),
         () = ends.wanted() => {
@@ -344,6 +360,7 @@ async fn live(
     holdfast_runtime::before_waiting(allocator::return_memory_of_thread);
     // For hang-ups since it has opened the file.
     node.reopen_audit_log();
+    node.metrics().attach_process(move || Process::text(started));
     etcd_pages.arrived(node.gateway());
     rest.arrived(node.gateway());
     console.arrived(node.gateway());

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_console::{Arrival, Check, Source};
+use holdfast_console::{Arrival, Audience, Check, Parts, Source, to_text};
 use holdfast_runtime::net::BoxFuture;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
@@ -25,7 +25,12 @@ impl Process {
         Self { node, started }
     }
 
-    fn figures(&self) -> Option<String> {
+    /// Returns the metrics of the process alone, in the text format.
+    pub(crate) fn text(started: Duration) -> String {
+        to_text(&Self::figures(started).unwrap_or_default())
+    }
+
+    fn figures(started: Duration) -> Option<String> {
         let own = Stat::read()?;
         let files = std::fs::read_dir("/proc/self/fd").ok()?.count();
         let files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -40,7 +45,7 @@ impl Process {
                 "start_time_seconds",
                 "gauge",
                 "Process start time in seconds since the Unix epoch",
-                format!("{:.2}", self.started.as_secs_f64()),
+                format!("{:.2}", started.as_secs_f64()),
             ),
         ];
         let mut text = String::new();
@@ -55,10 +60,15 @@ impl Process {
 }
 
 impl Source for Process {
-    fn metrics(&self) -> Result<String, String> {
-        let page = self.node.metrics()?;
-        let own =
-            page.strip_suffix(END).and_then(|page| Some(format!("{page}{}{END}", self.figures()?)));
+    fn audience(&self, head: &Parts) -> Audience {
+        self.node.audience(head)
+    }
+
+    fn metrics(&self, audience: Audience) -> Result<String, String> {
+        let page = self.node.metrics(audience)?;
+        let own = page
+            .strip_suffix(END)
+            .and_then(|page| Some(format!("{page}{}{END}", Self::figures(self.started)?)));
         Ok(own.unwrap_or(page))
     }
 

@@ -7,6 +7,8 @@ import { brief, clock, count, micros, size, span } from "./format.js";
 /** Seconds that the lines show. */
 const SECONDS = 120;
 const EVENTS_MAX = 50;
+/** A certificate is highlighted this long before it expires. */
+const EXPIRY_WARNING_MS = 30 * 86_400_000;
 
 /** Figures and events since the console was opened; kept while other pages are open. */
 const seen = { requests: [], p99: [], events: [], nodes: new Map(), text: "" };
@@ -152,7 +154,19 @@ function nodeTable(overview) {
 const keyspaceTable = (overview) =>
   table(
     "Keyspaces",
-    ["Keyspace", "Kind", ["Ranges"], "Splits", ["Replicas"], "History retention", "Quota"],
+    [
+      "Keyspace",
+      "Kind",
+      ["Ranges"],
+      "Splits",
+      ["Replicas"],
+      "History retention",
+      ["Quota"],
+      ["Stored size"],
+      ["Requests/s"],
+      ["Latency (p99)"],
+      ["Watches"],
+    ],
     overview.keyspaces.map((one) => ({
       key: one.name,
       cells: [
@@ -163,9 +177,31 @@ const keyspaceTable = (overview) =>
         one.replicas,
         one.history,
         one.quota_bytes ? size(one.quota_bytes) : "–",
+        Number.isFinite(one.stored_bytes) ? size(one.stored_bytes) : "–",
+        one.traffic ? brief(one.traffic.requests_per_s) : "–",
+        micros(one.traffic?.p99_us),
+        one.traffic ? brief(one.traffic.watches) : "–",
       ],
     })),
   );
+
+function tenants({ tenants = [] }) {
+  const rows = tenants.map(({ name, connections, connections_max, refused, expires_at_s }) => {
+    const left = expires_at_s * 1000 - Date.now();
+    const expiry = left > 0 ? `in ${span(left)}` : "expired";
+    return {
+      key: name,
+      cells: [
+        name,
+        `${connections} of ${connections_max}`,
+        brief(refused),
+        h("span", { class: left < EXPIRY_WARNING_MS ? "bad" : null }, expiry),
+      ],
+    };
+  });
+  const heads = ["Tenant", ["Connections to this node"], ["Refused"], "Certificate expiry"];
+  return rows.length ? [h("h2", null, "Tenants"), table("Tenants", heads, rows)] : null;
+}
 
 function backups({ backups = [] }) {
   const rows = backups.map(({ name, last, late, interval_ms, runner }) => {
@@ -214,6 +250,7 @@ function page(overview) {
     nodeTable(overview),
     h("h2", null, "Keyspaces"),
     keyspaceTable(overview),
+    tenants(overview),
     h("h2", null, "Backups"),
     backups(overview),
     seen.events.length

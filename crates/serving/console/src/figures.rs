@@ -24,7 +24,7 @@ fn weight(accept: &str, media_type: &str) -> f32 {
 
 /// Converts the page `open_metrics` into the text format, which describes a metric under the name
 /// of its samples and has names for fewer types.
-pub(crate) fn to_text(open_metrics: &str) -> String {
+pub fn to_text(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = None;
     for line in open_metrics.lines() {

@@ -8,6 +8,7 @@
 //! Invariants:
 //! * Metrics and health change nothing; the console changes something only if that is allowed.
 //! * It answers from before the node opens its data until after it has drained ([`Arrival`]).
+//! * Callers without credentials get neither the series nor the names of tenants ([`Audience`]).
 //! * A slow or idle reader delays no other one, and is disconnected.
 //! * A panic ends only the request that caused it, with status 500.
 
@@ -31,10 +32,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use holdfast_node::Node;
 use holdfast_runtime::Tasks;
-use holdfast_runtime::net::{BoxFuture, Net};
+use holdfast_runtime::net::{BoxFuture, Ends, Net};
 use holdfast_runtime::request::contain;
 
 pub use api::Console;
+pub use axum::http::request::Parts;
+pub use figures::to_text;
 pub use options::Options;
 
 use port::Pages;
@@ -44,17 +47,37 @@ const NO_FIGURES: &str = "# EOF\n";
 /// The response to a path that has no route.
 const UNKNOWN_PATH: &str = "unknown path; the console is at / and the REST API at /v1/, so a \
                             reverse proxy must remove its own path prefix\n";
+/// The checks whose reasons never mention a keyspace or a range.
+const PUBLIC_CHECKS: [&str; 5] = ["start", "state", "map", "logs", "certificates"];
+/// Replaces the reasons that a caller may not see.
+const WITHHELD: &str = "present credentials for details, or run `holdfast cluster status`";
+/// Maximum number of connections to a port of [`serve_only`].
+const MONITORING_CONNECTIONS_MAX: usize = 16;
+
+/// The part of the metrics and problems that a caller may see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// All: it is a user of the cluster, or the cluster has no tenants.
+    Operator,
+    /// Only the part that cannot concern a tenant.
+    Public,
+}
 
 /// The name of a check, and the problem if it failed.
 pub type Check = (&'static str, Result<(), String>);
 
 /// The data behind the pages; implemented by [`Node`].
 pub trait Source: Send + Sync + 'static {
+    /// Returns the audience to which the sender of a request belongs.
+    fn audience(&self, _head: &Parts) -> Audience {
+        Audience::Operator
+    }
+
     /// Returns the metrics, in OpenMetrics.
     ///
     /// # Errors
     /// Fails if they cannot be rendered.
-    fn metrics(&self) -> Result<String, String>;
+    fn metrics(&self, audience: Audience) -> Result<String, String>;
 
     /// Returns the checks that a usable node passes, the most important first.
     fn checks(&self) -> Vec<Check>;
@@ -70,8 +93,21 @@ pub trait Source: Send + Sync + 'static {
 }
 
 impl Source for Node {
-    fn metrics(&self) -> Result<String, String> {
-        Node::metrics(self).render().map_err(|error| error.to_string())
+    fn audience(&self, head: &Parts) -> Audience {
+        let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        let caller = self.gateway().caller(head.extensions.get::<Ends>(), shown);
+        if self.gateway().may_monitor_all(&caller) { Audience::Operator } else { Audience::Public }
+    }
+
+    fn metrics(&self, audience: Audience) -> Result<String, String> {
+        let metrics = Node::metrics(self);
+        let page = match audience {
+            Audience::Operator => metrics.render(),
+            Audience::Public => {
+                metrics.render_public(|one| self.gateway().has_private_metrics(one))
+            }
+        };
+        page.map_err(|error| error.to_string())
     }
 
     fn checks(&self) -> Vec<Check> {
@@ -106,8 +142,13 @@ impl Arrival {
 }
 
 impl Source for Arrival {
-    fn metrics(&self) -> Result<String, String> {
-        self.0.get().map_or_else(|| Ok(NO_FIGURES.to_owned()), |source| source.metrics())
+    fn audience(&self, head: &Parts) -> Audience {
+        // The node may arrive before the page is rendered.
+        self.0.get().map_or(Audience::Public, |source| source.audience(head))
+    }
+
+    fn metrics(&self, audience: Audience) -> Result<String, String> {
+        self.0.get().map_or_else(|| Ok(NO_FIGURES.to_owned()), |source| source.metrics(audience))
     }
 
     fn checks(&self) -> Vec<Check> {
@@ -158,12 +199,13 @@ async fn survived(answer: BoxFuture<'static, Response>) -> Response {
     })
 }
 
-async fn metrics(State(source): State<Arc<dyn Source>>, asked: HeaderMap) -> Response {
-    let page = match source.metrics() {
+async fn metrics(State(source): State<Arc<dyn Source>>, head: Parts) -> Response {
+    let page = match source.metrics(source.audience(&head)) {
         Ok(page) => page,
         Err(problem) => return (StatusCode::INTERNAL_SERVER_ERROR, problem).into_response(),
     };
-    let accepted = asked.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let accepted =
+        head.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let accepted = accepted.collect::<Vec<_>>().join(",");
     let (kind, page) = match figures::prefers_open_metrics(&accepted) {
         true => (figures::OPEN_METRICS, page),
@@ -180,21 +222,35 @@ async fn livez(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery)
     answer("livez", &checks, &[], is_verbose(query)).into_response()
 }
 
-async fn readyz(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery) -> Response {
-    ready(&*source, is_verbose(query)).into_response()
+async fn readyz(
+    State(source): State<Arc<dyn Source>>,
+    RawQuery(query): RawQuery,
+    head: Parts,
+) -> Response {
+    ready(&*source, source.audience(&head), is_verbose(query)).into_response()
 }
 
 /// Returns the text of `/readyz`: `ok` and a line for each warning, or why the node is not ready.
 pub fn readiness(source: &dyn Source) -> String {
-    ready(source, false).1
+    ready(source, Audience::Operator, false).1
 }
 
 /// A usable node with a problem is ready: if a full disk took nodes out of service, clients of a
 /// full cluster could not even delete.
-fn ready(source: &dyn Source, is_verbose: bool) -> (StatusCode, String) {
-    let checks = source.checks();
+fn ready(source: &dyn Source, audience: Audience, is_verbose: bool) -> (StatusCode, String) {
+    let mut checks = source.checks();
     let is_ready = checks.iter().all(|(_, found)| found.is_ok());
-    let problems = if is_ready { source.problems() } else { Vec::new() };
+    let mut problems = if is_ready { source.problems() } else { Vec::new() };
+    if audience == Audience::Public {
+        for (name, found) in &mut checks {
+            if found.is_err() && !PUBLIC_CHECKS.contains(name) {
+                *found = Err(format!("the check `{name}` fails; {WITHHELD}"));
+            }
+        }
+        if !problems.is_empty() {
+            problems = vec![format!("the node has problems; {WITHHELD}")];
+        }
+    }
     answer("readyz", &checks, &problems, is_verbose)
 }
 
@@ -259,7 +315,23 @@ pub async fn serve(
     let Limits { connections_max, demand_certificates } = limits;
     let unknown = async || (StatusCode::NOT_FOUND, UNKNOWN_PATH);
     let router = router(source).merge(surviving(more)).fallback(unknown);
-    let pages = Pages { router, direct, demand_certificates };
+    let pages = Pages { router, direct: Some(direct), demand_certificates };
     tasks.spawn(port::serve(listener, pages, connections_max, tasks.clone()));
     Ok(bound)
+}
+
+/// Serves only `router` on `address`, to a few monitoring systems, until `tasks` stop.
+///
+/// # Errors
+/// Fails if the address cannot be bound.
+pub async fn serve_only(
+    router: Router,
+    net: &dyn Net,
+    address: SocketAddr,
+    tasks: &Tasks,
+) -> io::Result<()> {
+    let listener = net.bind(address).await?;
+    let pages = Pages { router: surviving(router), direct: None, demand_certificates: false };
+    tasks.spawn(port::serve(listener, pages, MONITORING_CONNECTIONS_MAX, tasks.clone()));
+    Ok(())
 }

@@ -39,8 +39,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(90);
 const ROOM_WAIT: Duration = Duration::from_millis(100);
 /// Pause after accepting failed for lack of file descriptors.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
-/// Pages that are served without a certificate: supervisors and Prometheus often have none.
-const OPEN_PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/health"];
+/// The first segments of the paths that need no certificate: supervisors often have none.
+const OPEN_PAGES: [&str; 4] = ["livez", "readyz", "metrics", "health"];
 /// Answer to clients that lack a certificate.
 const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.client_certificates); \
                               keys such as P-521 and Ed448 are not supported; \
@@ -50,7 +50,7 @@ const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.clien
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub router: Router,
-    pub direct: Direct,
+    pub direct: Option<Direct>,
     /// Whether clients need a certificate.
     pub demand_certificates: bool,
 }
@@ -69,13 +69,16 @@ impl Pages {
             *request.uri_mut() = uri;
         }
         let path = request.uri().path();
-        if !is_admitted && !OPEN_PAGES.contains(&path) {
+        if !is_admitted && !path.split('/').nth(1).is_some_and(|page| OPEN_PAGES.contains(&page)) {
             let refused = (StatusCode::FORBIDDEN, NO_CERTIFICATE).into_response();
             return Either::Left(Either::Left(ready(Ok(refused))));
         }
         // The router knows the length of a body that HEAD holds back, even of an empty one.
-        if path.starts_with(self.direct.path) && request.method() != Method::HEAD {
-            return Either::Left(Either::Right(survived((self.direct.answer)(request)).map(Ok)));
+        if let Some(direct) = &self.direct
+            && path.starts_with(direct.path)
+            && request.method() != Method::HEAD
+        {
+            return Either::Left(Either::Right(survived((direct.answer)(request)).map(Ok)));
         }
         Either::Right(self.router.clone().oneshot(request))
     }
@@ -316,7 +319,7 @@ mod tests {
                 .route("/post", post(async |body: Bytes| body))
                 .route("/livez", get(async || "alive"))
                 .route("/direct/{name}", get(async || "routed"));
-            let pages = Pages { router, direct: direct(), demand_certificates };
+            let pages = Pages { router, direct: Some(direct()), demand_certificates };
             let tasks = Tasks::new();
             let listener = Box::new(Fake(Mutex::new(streams)));
             tasks.spawn(serve(listener, pages, 2, tasks.clone()));

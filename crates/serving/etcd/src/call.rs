@@ -67,6 +67,18 @@ impl Service {
         self.call_of(request.metadata(), request.extensions())
     }
 
+    /// Returns the keyspace that a request names, or else that of its connection.
+    pub(crate) fn keyspace_of<'a>(
+        &'a self,
+        metadata: &'a MetadataMap,
+        extensions: &'a Extensions,
+    ) -> &'a str {
+        match metadata.get(KEYSPACE_HEADER) {
+            Some(name) => name.to_str().unwrap_or_default(),
+            None => self.options.keyspace_at(extensions.get()),
+        }
+    }
+
     /// The part of [`Self::asked`] that is compiled only once.
     fn call_of(
         &self,
@@ -77,11 +89,8 @@ impl Service {
             return Err(EtcdError::InvalidClientApiVersion.into());
         }
         let time = timeout(metadata).map_err(|error| error_of(&error))?;
-        let named = metadata.get(KEYSPACE_HEADER);
-        let keyspace = match named {
-            None => self.options.keyspace.clone(),
-            Some(name) => name.to_str().unwrap_or_default().to_owned(),
-        };
+        let names_keyspace = metadata.contains_key(KEYSPACE_HEADER);
+        let keyspace = self.keyspace_of(metadata, extensions).to_owned();
         let call = Call {
             identity: identity(&self.gateway, metadata, extensions),
             deadline: Deadline::after(self.gateway.limits().deadline(time)),
@@ -94,7 +103,7 @@ impl Service {
         if wants_leader && !is_led() && self.gateway.may_know_of(&call, &keyspace) {
             return Err(EtcdError::NoLeader.into());
         }
-        Ok(KeyspaceCall { call, keyspace, names_keyspace: named.is_some(), wants_leader })
+        Ok(KeyspaceCall { call, keyspace, names_keyspace, wants_leader })
     }
 
     /// Returns the call that a request makes, if its caller passes [`Service::check_role`].

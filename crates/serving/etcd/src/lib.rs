@@ -20,6 +20,7 @@ mod large;
 mod lease;
 mod lock;
 mod maintenance;
+mod metrics;
 mod options;
 mod recipe;
 mod request;
@@ -45,8 +46,9 @@ pub use answer::{Answers, key_value};
 pub use call::Service;
 pub use error::{EtcdError, error_of};
 pub use http::Pages;
-use http::Translator;
-pub use options::{InvalidOption, Listen, Options};
+use http::Threads;
+use metrics::Counted;
+pub use options::{InvalidOption, Listen, MetricsPort, Options};
 pub use request::{delete_range, lone_range, put, range, txn};
 
 /// The etcd API on a client port.
@@ -54,12 +56,12 @@ pub fn adapter(options: &Options) -> Adapter {
     let options = Arc::new(options.clone());
     let others = options.clone();
     let of_pages = options.clone();
-    let translator = Translator::default();
+    let threads = Threads::default();
     Adapter {
         keyspace: options.keyspace.clone(),
         directly: Arc::new(move |gateway| vec![Box::new(kv(gateway, &options))]),
         mount: Arc::new(move |gateway, routes| mount(gateway, &others, routes)),
-        pages: Arc::new(move |gateway| Pages::of(gateway, &of_pages, &translator)),
+        pages: Arc::new(move |gateway| Pages::of(gateway, &of_pages, &threads)),
         descriptors: DESCRIPTORS,
     }
 }
@@ -69,10 +71,10 @@ pub(crate) fn services(gateway: &Gateway, options: &Arc<Options>) -> Routes {
     mount(gateway, options, Routes::default().add_service(kv(gateway, options)))
 }
 
-fn kv(gateway: &Gateway, options: &Arc<Options>) -> Guard<KvServer<Service>> {
+fn kv(gateway: &Gateway, options: &Arc<Options>) -> Counted<Guard<KvServer<Service>>> {
     let limit = options.message_bytes_max();
     let kv = KvServer::new(Service::new(gateway.clone(), options.clone()));
-    guarded(gateway, kv.max_decoding_message_size(limit), limit)
+    guarded(gateway, options, kv.max_decoding_message_size(limit))
 }
 
 /// Adds all services but that of keys. The guard refuses over-long messages first, with etcd's
@@ -88,18 +90,20 @@ fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
     let lock = LockServer::new(service()).max_decoding_message_size(limit);
     let election = ElectionServer::new(service()).max_decoding_message_size(limit);
     routes
-        .add_service(guarded(gateway, watch, limit))
-        .add_service(guarded(gateway, lease, limit))
-        .add_service(guarded(gateway, cluster, limit))
-        .add_service(guarded(gateway, maintenance, limit))
-        .add_service(guarded(gateway, auth, limit))
-        .add_service(guarded(gateway, lock, limit))
-        .add_service(guarded(gateway, election, limit))
+        .add_service(guarded(gateway, options, watch))
+        .add_service(guarded(gateway, options, lease))
+        .add_service(guarded(gateway, options, cluster))
+        .add_service(guarded(gateway, options, maintenance))
+        .add_service(guarded(gateway, options, auth))
+        .add_service(guarded(gateway, options, lock))
+        .add_service(guarded(gateway, options, election))
 }
 
-/// Puts a service behind the guard, which reports errors like etcd's transport.
-fn guarded<S>(gateway: &Gateway, service: S, limit: usize) -> Guard<S> {
-    Guard::in_words_of(too_large, service, limit, gateway.arrivals())
+/// Puts a service behind the guard, which reports errors like etcd's transport, and counts calls.
+fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> Counted<Guard<S>> {
+    let limit = options.message_bytes_max();
+    let guard = Guard::in_words_of(too_large, service, limit, gateway.arrivals());
+    Counted::new(guard, Service::new(gateway.clone(), options.clone()))
 }
 
 /// Returns the error of etcd's transport for a message that was refused.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_gateway::users::Settings;
 use holdfast_grpc::ClientPort;
 use holdfast_model::{ETCD_KEYSPACE, limits, setting};
-use holdfast_runtime::net::check_reachable;
+use holdfast_runtime::net::{Ends, check_reachable};
 use serde::{Deserialize, Serialize};
 
 /// The section's name.
@@ -57,6 +57,17 @@ pub struct Options {
     pub bcrypt_cost: u32,
     /// Further client ports, each with a keyspace of its own.
     pub listen: Vec<Listen>,
+    /// Ports without TLS for metrics and probes, each as `ADDRESS` or `ADDRESS=KEYSPACE`.
+    pub listen_metrics: Vec<String>,
+}
+
+/// A port without TLS that serves only metrics and probes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MetricsPort {
+    /// Address it listens on.
+    pub address: SocketAddr,
+    /// The keyspace, if the configuration names one. Only then may it be that of a tenant.
+    pub keyspace: Option<String>,
 }
 
 /// A further client port.
@@ -84,6 +95,7 @@ impl Default for Options {
             auth_token_ttl_ms: 300_000,
             bcrypt_cost: 10,
             listen: Vec::new(),
+            listen_metrics: Vec::new(),
         }
     }
 }
@@ -109,6 +121,7 @@ impl Options {
             *advertise = setting::address(advertise.trim()).to_owned();
         }
         options.validate()?;
+        options.metrics_ports()?;
         Ok(options)
     }
 
@@ -125,6 +138,23 @@ impl Options {
             }
         };
         self.listen.iter().map(port).collect()
+    }
+
+    /// Returns the ports for metrics and probes.
+    ///
+    /// # Errors
+    /// Names the invalid port. Options from [`Options::of`] have none.
+    pub fn metrics_ports(&self) -> Result<Vec<MetricsPort>, InvalidOption> {
+        let ports = match self.listen_metrics.len() {
+            ..=LISTENERS_MAX => self.listen_metrics.iter().map(|text| metrics_port(text)).collect(),
+            count => Err(format!("must list at most {LISTENERS_MAX} ports, got {count}")),
+        };
+        ports.map_err(|problem| invalid("etcd.listen_metrics", problem))
+    }
+
+    /// Returns the keyspace that a connection has selected, or else that of the port.
+    pub(crate) fn keyspace_at<'a>(&'a self, ends: Option<&'a Ends>) -> &'a str {
+        ends.and_then(Ends::keyspace).unwrap_or(&self.keyspace)
     }
 
     /// Returns the settings for users.
@@ -214,6 +244,20 @@ fn expanded(mut section: toml::Value) -> toml::Value {
     section
 }
 
+fn metrics_port(text: &str) -> Result<MetricsPort, String> {
+    let mut parts = text.splitn(2, '=').map(str::trim);
+    let (address, keyspace) = (parts.next().unwrap_or_default(), parts.next());
+    if address.to_ascii_lowercase().starts_with("https://") {
+        return Err(format!("does not support TLS, got {text:?}; scrape a client port instead"));
+    }
+    match setting::listen_address(address).parse() {
+        Ok(address) if keyspace != Some("") => {
+            Ok(MetricsPort { address, keyspace: keyspace.map(str::to_owned) })
+        }
+        _ => Err(format!("must be like 127.0.0.1:2381 or 127.0.0.1:2381=etcd, got {text:?}")),
+    }
+}
+
 /// Converts an error of the parser, which names the key in its last line: "in `key`".
 fn wrong_type(error: toml::de::Error) -> InvalidOption {
     let text = error.to_string();
@@ -283,6 +327,8 @@ mod tests {
             "etcd.auth_token_ttl_ms=86400001",
             "etcd.bcrypt_cost=3",
             "etcd.bcrypt_cost=32",
+            "etcd.listen_metrics=2381",
+            "etcd.listen_metrics=127.0.0.1:2381=",
             "etcd.listen=[{ address = 'here', keyspace = 'a' }]",
             "etcd.listen=[{ address = '127.0.0.1:2379', keyspace = '' }]",
             "etcd.listen=[{ adress = '127.0.0.1:2379', keyspace = 'a' }]",

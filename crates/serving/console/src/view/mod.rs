@@ -28,6 +28,7 @@ use holdfast_health::Assessment;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::net::Net;
 use holdfast_runtime::request::contain;
+use holdfast_runtime::tls::TenantUsage;
 use holdfast_runtime::{sleep, spawn};
 use holdfast_wire::v1;
 use serde::Serialize;
@@ -72,6 +73,8 @@ pub(crate) struct Snapshot {
     answers: Answers,
     assessment: Assessment,
     traffic: Option<Traffic>,
+    /// The connections of the tenants to this node.
+    tenants: Vec<TenantUsage>,
     /// The documents that were wanted, encoded.
     documents: [OnceLock<Bytes>; DOCUMENTS],
     heat: Arc<Heat>,
@@ -200,8 +203,9 @@ impl Looking {
         let traffic = self.samples.traffic();
         let heat = self.heat.clone();
         let assessment = health::assess(&map, &answers);
+        let tenants = gateway.roles().tenants().usage();
         let documents = Default::default();
-        Ok(Snapshot { made, own, map, answers, assessment, traffic, documents, heat })
+        Ok(Snapshot { made, own, map, answers, assessment, traffic, tenants, documents, heat })
     }
 }
 
@@ -274,6 +278,7 @@ mod tests {
             answers: [(NodeId(1), own), (NodeId(2), answer(None, vec![sent]))].into(),
             assessment: Assessment::default(),
             traffic: None,
+            tenants: Vec::new(),
             documents: Default::default(),
             heat: Arc::default(),
         };

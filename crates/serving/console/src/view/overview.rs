@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{History, KeyspaceDescriptor, KeyspaceKind, NodeDescriptor};
+use holdfast_runtime::tls::TenantUsage;
 use holdfast_wire::v1::{BackupSchedule, NodeFigures, StatusResponse};
 use serde::Serialize;
 
 use super::Snapshot;
 use super::health::Health;
-use super::traffic::Traffic;
+use super::traffic::{KeyspaceTraffic, Traffic};
 
 /// The whole document.
 #[derive(Debug, Serialize)]
@@ -29,6 +30,7 @@ pub(crate) struct Overview<'a> {
     splits: usize,
     nodes: Vec<Node<'a>>,
     keyspaces: Vec<Keyspace<'a>>,
+    tenants: Vec<Tenant<'a>>,
     backups: Vec<Schedule<'a>>,
 }
 
@@ -83,6 +85,20 @@ struct Keyspace<'a> {
     history: String,
     quota_bytes: u64,
     suspended: bool,
+    /// The size of one copy, with its history; absent if that of a range is unknown.
+    stored_bytes: Option<u64>,
+    /// Absent until two samples were taken.
+    traffic: Option<KeyspaceTraffic>,
+}
+
+/// A tenant, with its connections to the node that answers.
+#[derive(Debug, Serialize)]
+struct Tenant<'a> {
+    name: &'a str,
+    connections: usize,
+    connections_max: usize,
+    refused: u64,
+    expires_at_s: u64,
 }
 
 /// A backup schedule.
@@ -118,6 +134,8 @@ impl<'a> Overview<'a> {
         let node = |node: &'a NodeDescriptor| {
             Node::of(snapshot, node, standings.get(&node.id.0).copied().unwrap_or_default())
         };
+        let sizes = range_sizes(snapshot);
+        let keyspace = |keyspace| Keyspace::of(snapshot, keyspace, &sizes);
         Self {
             node: snapshot.own.0,
             cluster: map.cluster.to_string(),
@@ -127,7 +145,8 @@ impl<'a> Overview<'a> {
             moves: moves.map_or(0, |moves| moves.moves.len()),
             splits: moves.map_or(0, |moves| moves.splits.len()),
             nodes: map.nodes.values().map(node).collect(),
-            keyspaces: map.keyspaces.values().map(Keyspace::of).collect(),
+            keyspaces: map.keyspaces.values().map(keyspace).collect(),
+            tenants: snapshot.tenants.iter().map(Tenant::of).collect(),
             backups: snapshot.assessment.backups.iter().map(Schedule::of).collect(),
         }
     }
@@ -177,7 +196,13 @@ impl Sizes {
 }
 
 impl<'a> Keyspace<'a> {
-    fn of(keyspace: &'a KeyspaceDescriptor) -> Self {
+    fn of(
+        snapshot: &Snapshot,
+        keyspace: &'a KeyspaceDescriptor,
+        sizes: &BTreeMap<u64, u64>,
+    ) -> Self {
+        let ranges = snapshot.map.ranges_of(&keyspace.name).unwrap_or_default();
+        let traffic = snapshot.traffic.as_ref().map(|all| all.keyspaces.get(&keyspace.name));
         Self {
             name: &keyspace.name,
             kind: match keyspace.kind {
@@ -201,7 +226,16 @@ impl<'a> Keyspace<'a> {
             },
             quota_bytes: keyspace.quota_bytes,
             suspended: keyspace.suspended,
+            stored_bytes: ranges.iter().map(|range| sizes.get(&range.id.0)).sum(),
+            traffic: traffic.map(|own| own.copied().unwrap_or_default()),
         }
+    }
+}
+
+impl<'a> Tenant<'a> {
+    fn of(usage: &'a TenantUsage) -> Self {
+        let TenantUsage { connections, connections_max, refused, expires_at_s, .. } = *usage;
+        Self { name: &usage.name, connections, connections_max, refused, expires_at_s }
     }
 }
 
@@ -220,6 +254,17 @@ impl<'a> Schedule<'a> {
             }),
         }
     }
+}
+
+/// Returns the size of the largest replica of each range.
+fn range_sizes(snapshot: &Snapshot) -> BTreeMap<u64, u64> {
+    let statuses = snapshot.answers.values().flat_map(|answer| &answer.status);
+    let mut sizes = BTreeMap::new();
+    for replica in statuses.flat_map(|status| &status.replicas) {
+        let size = sizes.entry(replica.range_id).or_insert(0);
+        *size = replica.data_bytes.max(*size);
+    }
+    sizes
 }
 
 /// Describes a time in the largest unit of which it is a multiple.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use holdfast_model::NodeId;
-use holdfast_wire::v1::NodeFigures;
+use holdfast_wire::v1::{KeyspaceActivity, NodeFigures};
 use serde::Serialize;
 
 use super::nodes::Answers;
@@ -23,6 +23,7 @@ const FACTOR: f64 = 1.5;
 struct Sample {
     at: Duration,
     nodes: BTreeMap<NodeId, NodeFigures>,
+    keyspaces: BTreeMap<NodeId, BTreeMap<String, KeyspaceActivity>>,
 }
 
 /// The samples of the last seconds, the oldest first.
@@ -45,6 +46,18 @@ pub(crate) struct Traffic {
     /// Requests per second by node.
     #[serde(skip)]
     pub nodes: BTreeMap<NodeId, u64>,
+    /// The keyspaces that clients have used.
+    #[serde(skip)]
+    pub keyspaces: BTreeMap<String, KeyspaceTraffic>,
+}
+
+/// Requests on keys of one keyspace, and its watches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct KeyspaceTraffic {
+    pub requests_per_s: u64,
+    /// `None` without requests.
+    pub p99_us: Option<u64>,
+    pub watches: u64,
 }
 
 impl Samples {
@@ -53,7 +66,15 @@ impl Samples {
         let figures = answers
             .iter()
             .filter_map(|(id, answer)| Some((*id, answer.status.as_ref().ok()?.figures.clone()?)));
-        self.0.push_back(Sample { at: now, nodes: figures.collect() });
+        let keyspaces = answers.iter().filter_map(|(id, answer)| {
+            let used = answer.calls.as_ref()?.keyspaces.iter();
+            Some((*id, used.map(|one| (one.keyspace.clone(), one.clone())).collect()))
+        });
+        self.0.push_back(Sample {
+            at: now,
+            nodes: figures.collect(),
+            keyspaces: keyspaces.collect(),
+        });
         let is_old = |sample: &Sample| now.saturating_sub(sample.at) > WINDOW;
         // One sample stays that is as old as the window, or older.
         while self.0.len() > SAMPLES_MAX || self.0.get(1).is_some_and(is_old) {
@@ -87,8 +108,34 @@ impl Samples {
             p99_us: quantile(&both, 0.99),
             p999_us: quantile(&both, 0.999),
             nodes,
+            keyspaces: by_keyspace(first, last, per_second),
         })
     }
+}
+
+/// Returns the requests between two samples, and the watches of the last one.
+fn by_keyspace(
+    first: &Sample,
+    last: &Sample,
+    per_second: impl Fn(u64) -> u64,
+) -> BTreeMap<String, KeyspaceTraffic> {
+    let unused = KeyspaceActivity::default();
+    let mut sums = BTreeMap::<&String, (Vec<u64>, u64)>::new();
+    for (node, keyspaces) in &last.keyspaces {
+        for (name, now) in keyspaces {
+            let (counts, watches) = sums.entry(name).or_default();
+            *watches += now.watches;
+            let Some(before) = first.keyspaces.get(node) else { continue };
+            let before = before.get(name).unwrap_or(&unused);
+            add_difference(counts, &now.reads, &before.reads);
+            add_difference(counts, &now.writes, &before.writes);
+        }
+    }
+    let traffic = sums.into_iter().map(|(name, (counts, watches))| {
+        let requests_per_s = per_second(counts.iter().sum());
+        (name.clone(), KeyspaceTraffic { requests_per_s, p99_us: quantile(&counts, 0.99), watches })
+    });
+    traffic.collect()
 }
 
 /// Adds to each of `sums` how much the counter `now` has grown since it was `before`; returns the

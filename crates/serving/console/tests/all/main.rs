@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
-use holdfast_console::{Arrival, Check, Source, router};
+use holdfast_console::{Arrival, Audience, Check, Source, router};
 use holdfast_runtime::net::BoxFuture;
 use tower::ServiceExt;
 
@@ -19,7 +19,7 @@ struct Fixed {
 }
 
 impl Source for Fixed {
-    fn metrics(&self) -> Result<String, String> {
+    fn metrics(&self, _: Audience) -> Result<String, String> {
         self.metrics.map(str::to_owned).map_err(str::to_owned)
     }
 
@@ -77,7 +77,7 @@ async fn figures_are_text_unless_openmetrics_is_asked_for() {
 struct Broken;
 
 impl Source for Broken {
-    fn metrics(&self) -> Result<String, String> {
+    fn metrics(&self, _: Audience) -> Result<String, String> {
         panic!("figures")
     }
 

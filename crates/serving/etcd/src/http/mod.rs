@@ -1,46 +1,40 @@
-//! The pages that etcd serves over plain HTTP: `/health`, `/version`, and the API as JSON. They are
-//! served on the HTTP port and, besides gRPC, on every client port for the keyspace of that port:
-//! clients that speak JSON use the addresses in the list of members.
+//! The pages that etcd serves over HTTP: metrics, probes, `/version`, and the API as JSON. They are
+//! served on the HTTP port and, besides gRPC, on every client port for the keyspace of the
+//! connection: clients that speak JSON use the addresses in the list of members.
 
 mod json;
 mod paths;
 mod pieces;
+mod probes;
 mod read;
+mod readiness;
 #[cfg(test)]
 mod reflected;
+mod scrapes;
 mod short;
 mod write;
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
-use holdfast_gateway::api::{ApiError, Call, Gateway, Get};
+use axum::{Extension, Json, Router};
+use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::audit::Steps;
-use holdfast_gateway::auth::Identity;
 use holdfast_gateway::origin;
-use holdfast_kv::command::EtcdAlarmKind;
 use holdfast_runtime::net::Ends;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
 use holdfast_wire::names::Method;
-use holdfast_wire::v1::Availability;
 use serde::Serialize;
 use tonic::Status;
 use tonic::service::Routes;
 
-use crate::call::read_options;
-use crate::maintenance::alarm_name;
-use crate::{Options, Service};
-
-/// The key that is read to check that keys can be read; it need not exist.
-const HEALTH_KEY: &[u8] = b"health";
+use crate::{MetricsPort, Options, Service};
 
 /// Answer of a node that is still recovering.
 const STARTING: &str = "the node is starting";
@@ -49,7 +43,7 @@ const STARTING: &str = "the node is starting";
 #[derive(Debug)]
 pub struct Pages {
     options: Arc<Options>,
-    translator: Translator,
+    threads: Threads,
     node: OnceLock<Arrived>,
 }
 
@@ -60,17 +54,33 @@ struct Arrived {
     routes: Routes,
 }
 
-/// Translator between JSON and the API's messages. Clones share its threads.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Translator {
-    /// The threads that translate, started by the first request in JSON: translation may take long,
-    /// and neither the health pages nor the replicas must wait for it.
-    thread: Arc<OnceLock<Reactors>>,
+/// The keyspace that a probe or a scrape is about, and its caller.
+struct Target<'a> {
+    gateway: &'a Gateway,
+    keyspace: &'a str,
+    /// Whether the operator has opened the metrics of the keyspace to everyone on this port.
+    is_published: bool,
+    call: Call,
 }
 
-impl Translator {
-    fn thread(&self) -> &Reactors {
-        self.thread.get_or_init(|| Reactors::start_or_current("json"))
+/// The threads for work that may take long, so that neither probes nor replicas wait for it.
+/// Each kind starts with its first request. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Threads {
+    json: Arc<OnceLock<Reactors>>,
+    metrics: Arc<OnceLock<Reactors>>,
+    /// It is checked on the thread of the metrics.
+    readiness: readiness::Readiness,
+}
+
+impl Threads {
+    fn json(&self) -> &Reactors {
+        self.json.get_or_init(|| Reactors::start_or_current("json"))
+    }
+
+    fn metrics(&self) -> &Reactors {
+        let start = || Reactors::start("metrics", 1).unwrap_or_else(|_| Reactors::current(1));
+        self.metrics.get_or_init(start)
     }
 }
 
@@ -78,22 +88,13 @@ impl Translator {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Translated;
 
-/// A JSON request in progress; it ends when this is dropped.
-struct Serving(JoinHandle<Result<Response, Panicked>>);
+/// A request in progress on another thread; it ends when this is dropped.
+struct Serving<T>(JoinHandle<Result<T, Panicked>>);
 
-impl Drop for Serving {
+impl<T> Drop for Serving<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
-}
-
-/// The parameters of a health check, as pairs, since `exclude` may occur more than once.
-type HealthQuery = Vec<(String, String)>;
-
-#[derive(Debug, Serialize)]
-struct Health {
-    health: &'static str,
-    reason: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -106,18 +107,18 @@ struct Version {
 impl Pages {
     /// Creates the pages of a node that is starting.
     pub fn new(options: &Options) -> Arc<Self> {
-        Self::with(Arc::new(options.clone()), Translator::default())
+        Self::with(Arc::new(options.clone()), Threads::default())
     }
 
-    fn with(options: Arc<Options>, translator: Translator) -> Arc<Self> {
-        Arc::new(Self { options, translator, node: OnceLock::new() })
+    fn with(options: Arc<Options>, threads: Threads) -> Arc<Self> {
+        Arc::new(Self { options, threads, node: OnceLock::new() })
     }
 
     /// Returns the pages for a client port of a running node.
-    pub(crate) fn of(gateway: &Gateway, options: &Arc<Options>, translator: &Translator) -> Routes {
-        let pages = Self::with(options.clone(), translator.clone());
+    pub(crate) fn of(gateway: &Gateway, options: &Arc<Options>, threads: &Threads) -> Routes {
+        let pages = Self::with(options.clone(), threads.clone());
         pages.arrived(gateway);
-        pages.router().into()
+        member_routes().route("/v3/{*method}", post(call)).with_state(pages).into()
     }
 
     /// Reports that the node is running. Only the first call has an effect.
@@ -126,13 +127,33 @@ impl Pages {
         let _ = self.node.set(Arrived { gateway: gateway.clone(), routes });
     }
 
-    /// Returns the routes of the pages.
+    /// Returns the routes for the HTTP port, which has its own `/metrics`, `/livez` and `/readyz`.
     pub fn router(self: &Arc<Self>) -> Router {
-        Router::new()
-            .route("/health", get(health))
-            .route("/version", get(version))
-            .route("/v3/{*method}", post(call))
-            .with_state(self.clone())
+        let routes = common_routes().route("/metrics/etcd", get(scrapes::of_all));
+        routes.route("/v3/{*method}", post(call)).with_state(self.clone())
+    }
+
+    /// Returns the routes for a port that serves only metrics and probes.
+    pub fn metrics_router(self: &Arc<Self>, port: &MetricsPort) -> Router {
+        member_routes().layer(Extension(port.clone())).with_state(self.clone())
+    }
+
+    /// Returns the subject of a probe or a scrape.
+    fn target<'a>(&'a self, head: &'a Parts) -> Result<Target<'a>, &'static str> {
+        let gateway = &self.node.get().ok_or(STARTING)?.gateway;
+        let ends = head.extensions.get::<Ends>();
+        let port = head.extensions.get::<MetricsPort>();
+        let published = port.and_then(|port| port.keyspace.as_deref());
+        // Credentials have no effect on a port without TLS, so there is no reason to send them.
+        let shown = head.headers.get(header::AUTHORIZATION).filter(|_| port.is_none());
+        let identity = gateway.caller(ends, shown.map(HeaderValue::as_bytes));
+        let deadline = Deadline::after(gateway.limits().deadline(None));
+        Ok(Target {
+            gateway,
+            keyspace: published.unwrap_or_else(|| self.options.keyspace_at(ends)),
+            is_published: published.is_some(),
+            call: Call { identity, deadline, direct: false },
+        })
     }
 
     /// Refuses a request without valid credentials by its head alone, if the cluster has users.
@@ -159,57 +180,23 @@ impl Pages {
         let checked = gateway.authenticate_early(&asked.call, Some(&asked.keyspace), steps).await;
         checked.map_err(|error| crate::error_of(&error))
     }
-
-    /// Checks that no alarm is raised, apart from excluded ones, that the node is ready, and that
-    /// keys can be read.
-    async fn check(&self, asked: &HealthQuery) -> Result<(), String> {
-        let has = |name: &str, value: &str| asked.iter().any(|(n, v)| n == name && v == value);
-        let serializable = has("serializable", "true");
-        let gateway = &self.node.get().ok_or(STARTING)?.gateway;
-        let time = gateway.limits().deadline(None);
-        // The node asks itself, because clients without a token may ask for its health too.
-        let identity = Identity::system();
-        let deadline = Deadline::after(time);
-        let call = Call { identity, deadline, direct: false };
-        let status = gateway.keyspace_status(&self.options.keyspace);
-        let node = gateway.known_status();
-        let availability = gateway.keyspace_availability(&self.options.keyspace);
-        let is_full = node.disk_full
-            || availability == Availability::DiskFull
-            || status.usage.is_some_and(|usage| usage.is_used_up());
-        let own = is_full.then_some(EtcdAlarmKind::NoSpace);
-        let alarms = own.into_iter().chain(status.alarms.iter().map(|alarm| alarm.kind));
-        let names = alarms.map(alarm_name).collect::<BTreeSet<_>>();
-        if let Some(alarm) = names.into_iter().find(|name| !has("exclude", name)) {
-            return Err(format!("ALARM {alarm}"));
-        }
-        if !serializable && !status.has_leader {
-            return Err("RAFT NO LEADER".to_owned());
-        }
-        if !serializable && availability == Availability::Stalled {
-            return Err("RAFT STALLED".to_owned());
-        }
-        if !serializable && !node.unready.is_empty() {
-            return Err(format!("NOT READY: {}", node.unready));
-        }
-        let keyspace = self.options.keyspace.clone();
-        let read = read_options(serializable);
-        let get = Get { keyspace, key: HEALTH_KEY.into(), read, ..Get::default() };
-        match gateway.get(&call, get).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(format!("RANGE ERROR:{}", crate::error_of(&error).message())),
-        }
-    }
 }
 
-async fn health(State(pages): State<Arc<Pages>>, Query(asked): Query<HealthQuery>) -> Response {
-    match pages.check(&asked).await {
-        Ok(()) => Json(Health { health: "true", reason: String::new() }).into_response(),
-        Err(reason) => {
-            let unhealthy = Json(Health { health: "false", reason });
-            (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
-        }
-    }
+/// Returns the routes that every kind of port has.
+fn common_routes() -> Router<Arc<Pages>> {
+    Router::new()
+        .route("/health", get(probes::health))
+        .route("/livez/{check}", get(probes::checks))
+        .route("/readyz/{check}", get(probes::checks))
+        .route("/version", get(version))
+}
+
+/// Returns the routes by which a port looks like an etcd member to monitoring.
+fn member_routes() -> Router<Arc<Pages>> {
+    common_routes()
+        .route("/livez", get(probes::checks))
+        .route("/readyz", get(probes::checks))
+        .route("/metrics", get(scrapes::of_one))
 }
 
 async fn version(State(pages): State<Arc<Pages>>) -> Response {
@@ -259,7 +246,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
         drop((body, arrival));
         json::ask(routes, method, request, head.extensions.get().cloned()).await
     };
-    let thread = pages.translator.thread().next_handle();
+    let thread = pages.threads.json().next_handle();
     let mut serving = Serving(spawn_on(thread, contain(Box::pin(asked))));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,

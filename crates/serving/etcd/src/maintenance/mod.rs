@@ -169,24 +169,14 @@ impl Service {
 
     /// Returns the problems of this node and of the keyspace's size as alarms.
     fn own_alarms(&self, asked: &KeyspaceCall) -> BTreeSet<Alarm> {
-        let status = self.gateway.known_status();
-        let is_damaged = self.replica(asked, &status).is_some_and(|one| !one.failure.is_empty());
+        let is_damaged = self.gateway.has_failed_replica(&asked.keyspace);
         let usage = self.gateway.keyspace_status(&asked.keyspace).usage;
-        let has_no_space = status.disk_full || usage.is_some_and(|usage| usage.is_used_up());
+        let has_no_space =
+            self.gateway.disk_figures().is_full || usage.is_some_and(|usage| usage.is_used_up());
         let facts = [(has_no_space, EtcdAlarmKind::NoSpace), (is_damaged, EtcdAlarmKind::Corrupt)];
-        let member = status.node_id;
+        let member = self.gateway.node().0;
         let stands = facts.into_iter().filter(|(stands, _)| *stands);
         stands.map(|(_, kind)| Alarm { kind, member }).collect()
-    }
-
-    /// This node's replica of the keyspace.
-    fn replica<'a>(
-        &self,
-        asked: &KeyspaceCall,
-        status: &'a v1::StatusResponse,
-    ) -> Option<&'a v1::ReplicaStatus> {
-        let range = self.range(asked)?;
-        status.replicas.iter().find(|replica| replica.range_id == range)
     }
 
     /// The keyspace's range.
@@ -196,19 +186,18 @@ impl Service {
     }
 
     async fn own_status(&self, asked: &KeyspaceCall) -> Result<StatusResponse, Failure> {
-        let status = self.gateway.known_status();
         let header = self.header_now(asked).await?;
         let keyspace = self.gateway.keyspace_status(&asked.keyspace);
         let mut alarms = self.own_alarms(asked);
         alarms.extend(keyspace.alarms);
         let no_leader = (!keyspace.has_leader).then(|| EtcdError::NoLeader.to_string());
         let errors = no_leader.into_iter().chain(alarms.iter().map(alarm_text)).collect();
-        let replica = self.replica(asked, &status).cloned().unwrap_or_default();
-        let bytes = i64::try_from(replica.data_bytes).unwrap_or(i64::MAX);
+        let replica = self.gateway.member_figures(&asked.keyspace).unwrap_or_default();
+        let bytes = i64::try_from(replica.stored_bytes).unwrap_or(i64::MAX);
         // Without a quota: the size at which writes are refused if nothing else fills the disk.
         let quota = match keyspace.usage.filter(|usage| usage.quota_bytes > 0) {
             Some(usage) => i64::try_from(usage.quota_bytes).unwrap_or(i64::MAX),
-            None => bytes.saturating_add_unsigned(status.room_bytes),
+            None => bytes.saturating_add_unsigned(self.gateway.disk_figures().room_bytes),
         };
         Ok(StatusResponse {
             header: Some(self.answers(asked).header(&header)),
@@ -220,7 +209,7 @@ impl Service {
             raft_applied_index: replica.applied_index,
             errors,
             db_size_in_use: bytes,
-            is_learner: replica.role == "learner",
+            is_learner: replica.is_learner,
             storage_version: self.cluster_version(),
             db_size_quota: quota,
             downgrade_info: Some(DowngradeInfo::default()),
@@ -283,17 +272,16 @@ impl Service {
         asked: &KeyspaceCall,
         target: u64,
     ) -> Result<MoveLeaderResponse, Failure> {
-        let status = self.gateway.known_status();
-        let replica = self.replica(asked, &status).ok_or(EtcdError::NotLeader)?;
-        if replica.leader_node_id != status.node_id {
+        let own = self.gateway.node().0;
+        let range_id = self.range(asked).ok_or(EtcdError::NotLeader)?;
+        if !self.gateway.member_figures(&asked.keyspace).is_some_and(|member| member.is_leader) {
             return Err(EtcdError::NotLeader.into());
         }
         let members = self.members(asked);
         if !members.iter().any(|member| member.id == target && !member.is_learner) {
             return Err(EtcdError::BadLeaderTransferee.into());
         }
-        if target != status.node_id {
-            let range_id = replica.range_id;
+        if target != own {
             let transfer = v1::TransferLeaderRequest { range_id, to_node_id: target };
             self.gateway.transfer_leader(&asked.call, transfer).await?;
         }

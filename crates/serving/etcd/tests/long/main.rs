@@ -16,6 +16,7 @@ mod leases;
 mod limits;
 mod locks;
 mod maintenance;
+mod metrics;
 mod operators;
 mod quotas;
 mod refusals;

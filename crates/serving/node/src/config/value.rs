@@ -90,7 +90,7 @@ impl Kind {
             (_, Value::Integer(_)) if has_unit("bytes") => Self::Bytes,
             (_, Value::Integer(_)) => Self::Count,
             (_, Value::Float(_)) => Self::Fraction,
-            (_, Value::Array(_)) if key.ends_with(".listen") => Self::Ports,
+            (_, Value::Array(_)) if key.contains(".listen") => Self::Ports,
             (_, Value::Array(_)) => Self::List,
             (_, Value::Table(_)) => Self::Table,
             (_, Value::String(_) | Value::Datetime(_)) => Self::Text,

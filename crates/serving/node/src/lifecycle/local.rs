@@ -5,13 +5,18 @@ use std::time::Duration;
 
 use holdfast_cluster::{Phase, System};
 use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
+use holdfast_gateway::monitoring::DiskFigures;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
-use holdfast_wire::peer::v1::KeyspacePort;
+use holdfast_runtime::{BoxFuture, Deadline, Reactors};
+use holdfast_wire::peer::v1::{KeyspacePort, Room};
 use holdfast_wire::v1::Availability;
 
 use crate::peers::Transport;
 use crate::registry::Registry;
+
+/// Longest time that a busy reactor takes to answer.
+const REACTOR_ANSWERS_MAX: Duration = Duration::from_secs(5);
 
 /// The node as the router's [`LocalNode`].
 #[derive(Clone)]
@@ -19,6 +24,7 @@ pub(super) struct ThisNode {
     pub(super) registry: Registry,
     pub(super) system: Arc<System>,
     pub(super) transport: Transport,
+    pub(super) reactors: Reactors,
 }
 
 impl std::fmt::Debug for ThisNode {
@@ -69,6 +75,35 @@ impl LocalNode for ThisNode {
 
     fn availability(&self, range: RangeId) -> Availability {
         self.system.health.availability_of(range)
+    }
+
+    fn has_failed(&self, range: RangeId) -> bool {
+        self.registry.not_running().keys().any(|group| group.range == range)
+    }
+
+    fn stored_bytes(&self, range: RangeId) -> Option<u64> {
+        Some(self.registry.hosted().get(&range)?.data_bytes())
+    }
+
+    fn disk_figures(&self) -> DiskFigures {
+        let room_bytes = self.registry.room_bytes().unwrap_or_default();
+        DiskFigures { is_full: self.registry.room() == Room::None, room_bytes }
+    }
+
+    fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {
+        let reactors = self.reactors.clone();
+        Box::pin(async move {
+            let ask = |i| holdfast_runtime::spawn_on(reactors.handle(i), std::future::ready(()));
+            let asked: Vec<_> = (0..reactors.len()).map(ask).collect();
+            let deadline = Deadline::after(REACTOR_ANSWERS_MAX);
+            for (i, answer) in asked.into_iter().enumerate() {
+                let answered = deadline.limit(answer).await.is_ok_and(|answer| answer.is_ok());
+                if !answered {
+                    return Err(format!("reactor {i} is not responding"));
+                }
+            }
+            Ok(())
+        })
     }
 
     fn is_disk_silent(&self) -> bool {

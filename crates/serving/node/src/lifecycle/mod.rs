@@ -27,14 +27,13 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use holdfast_cluster::System;
 use holdfast_gateway::api::{Gateway, Kv, Lease};
 use holdfast_gateway::{MapCache, users};
 use holdfast_grpc as grpc;
 use holdfast_runtime::net::Net;
-use holdfast_runtime::{Deadline, Pool, Reactors, Tasks, Workers};
+use holdfast_runtime::{Pool, Reactors, Tasks, Workers};
 use holdfast_wire::v1;
 
 use crate::config::Config;
@@ -47,9 +46,6 @@ use crate::sealed::SealedError;
 
 pub use data_dir::{DataDir, DataDirError};
 pub use refusal::clear_refusal;
-
-/// Longest time that a busy reactor takes to answer.
-const REACTOR_ANSWERS_MAX: Duration = Duration::from_secs(5);
 
 /// The reason why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -204,19 +200,7 @@ impl Node {
     /// # Errors
     /// Names a reactor that does not answer.
     pub fn liveness(&self) -> impl Future<Output = Result<(), String>> + Send + 'static {
-        let reactors = self.reactors.clone();
-        async move {
-            let ask = |i| holdfast_runtime::spawn_on(reactors.handle(i), std::future::ready(()));
-            let asked: Vec<_> = (0..reactors.len()).map(ask).collect();
-            let deadline = Deadline::after(REACTOR_ANSWERS_MAX);
-            for (i, answer) in asked.into_iter().enumerate() {
-                let answered = deadline.limit(answer).await.is_ok_and(|answer| answer.is_ok());
-                if !answered {
-                    return Err(format!("reactor {i} is not responding"));
-                }
-            }
-            Ok(())
-        }
+        self.gateway.liveness()
     }
 
     /// Returns the reactors on which its replicas and connections run.

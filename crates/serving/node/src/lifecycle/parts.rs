@@ -130,12 +130,15 @@ pub(super) fn system(
 
 pub(super) fn metrics(
     prepared: &Prepared,
+    map: &Arc<MapCache>,
     transport: &Transport,
     registry: &Registry,
     system: &Arc<System>,
 ) -> Arc<Metrics> {
     let environment = &prepared.world.environment;
     Metrics::new(Sources {
+        map: map.clone(),
+        activities: Arc::default(),
         registry: registry.clone(),
         transport: transport.clone(),
         system: system.clone(),
@@ -206,6 +209,7 @@ pub(super) fn gateway(
             registry: registry.clone(),
             system: system.clone(),
             transport: transport.clone(),
+            reactors: prepared.reactors.clone(),
         }),
         map: map.clone(),
         forward: Arc::new(transport.clone()),

@@ -116,9 +116,10 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     transport.set_inbound(registry.inbound());
     let loads = NodeLoads::new(registry.clone());
     let system = system(&prepared, &map, &transport, &registry, &loads);
-    let metrics = metrics(&prepared, &transport, &registry, &system);
+    let metrics = metrics(&prepared, &map, &transport, &registry, &system);
     let tasks = Tasks::new();
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
+    prepared.world.encryption.attach(gateway.roles().tenants());
     system.participant.attach(gateway.shown_revisions());
     system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests(), gateway.range_rates());

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use holdfast_cluster::{LimitedKeyspace as Limited, System};
 use holdfast_env::{Clock, Disk};
-use holdfast_gateway::DiskReader;
-use holdfast_gateway::WatchBudget;
 use holdfast_gateway::audit::Audit;
+use holdfast_gateway::monitoring::Activities;
+use holdfast_gateway::{DiskReader, MapCache, WatchBudget};
 use holdfast_journal::{SYNC_TIMES, SyncTimes};
 use holdfast_replica::{Role, role_name};
 use holdfast_runtime::Pool;
@@ -31,6 +31,10 @@ use crate::registry::{EngineTotals, Registry};
 /// The sources of the metrics.
 #[derive(Clone)]
 pub struct Sources {
+    /// Keyspaces.
+    pub map: Arc<MapCache>,
+    /// Their requests.
+    pub activities: Arc<Activities>,
     /// Replicas, journal, engines.
     pub registry: Registry,
     /// Connections.
@@ -141,6 +145,8 @@ impl Collector for Sources {
         self.splits(&mut page)?;
         super::backups::encode(&self.system.backups.known(), &mut page)?;
         self.limits(&mut page)?;
+        super::keyspaces::encode(self, &mut page)?;
+        super::tenants::encode(self, &mut page)?;
         self.audit(&mut page)?;
         self.journal(&mut page)?;
         self.engines(&mut page)

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use holdfast_env::lock::Mutex;
+use holdfast_model::ClusterMap;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
@@ -33,6 +34,13 @@ impl Limited {
             *all_operations += operations;
             *all_bytes += bytes;
         }
+    }
+
+    /// Removes the counts of the keyspaces that `map` lacks.
+    pub fn retain(&self, map: &ClusterMap) {
+        let mut counts = self.0.lock();
+        counts.served.retain(|name, _| map.keyspaces.contains_key(name));
+        counts.refused.retain(|(name, _), _| map.keyspaces.contains_key(name));
     }
 
     /// Counts an operation that was refused because of `limit`.

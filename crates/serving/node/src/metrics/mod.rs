@@ -6,18 +6,22 @@
 mod backups;
 mod collect;
 mod health;
+mod keyspaces;
 mod limited;
 mod splits;
-mod times;
+mod tenants;
 mod transactions;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use holdfast_cluster::VERSION;
 use holdfast_cluster::versions::NEWEST;
 use holdfast_gateway::api::{Observer, Operation, ReadLevel, TxnEvent};
+use holdfast_gateway::monitoring::{self, Activities, Distribution, HostFigures, REQUEST_BOUNDS};
+use holdfast_journal::{SYNC_TIMES, SyncTimes};
+use holdfast_model::KeyspaceDescriptor;
 use holdfast_wire::v1;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -29,7 +33,6 @@ use prometheus_client::registry::Registry;
 use tonic::Code;
 
 use limited::Limited;
-use times::Times;
 use transactions::Transactions;
 
 pub use collect::Sources;
@@ -67,8 +70,9 @@ pub struct Metrics {
     limited: Limited,
     transactions: Transactions,
     sources: Sources,
-    reads: Times,
-    writes: Times,
+    reads: monitoring::Histogram,
+    writes: monitoring::Histogram,
+    process: OnceLock<Box<dyn Fn() -> String + Send + Sync>>,
 }
 
 impl fmt::Debug for Metrics {
@@ -147,7 +151,6 @@ impl Metrics {
         let build = vec![("version", VERSION.to_owned()), ("format_version", NEWEST.to_string())];
         registry.register("build", "Version of the running binary", Info::new(build));
         registry.register_collector(Box::new(sources.clone()));
-        let (reads, writes) = (Times::default(), Times::default());
         Arc::new(Self {
             registry,
             durations,
@@ -156,14 +159,20 @@ impl Metrics {
             limited,
             transactions,
             sources,
-            reads,
-            writes,
+            reads: monitoring::Histogram::new(&REQUEST_BOUNDS),
+            writes: monitoring::Histogram::new(&REQUEST_BOUNDS),
+            process: OnceLock::new(),
         })
+    }
+
+    /// Sets the source of [`HostFigures::process`]. Only the first call has an effect.
+    pub fn attach_process(&self, render: impl Fn() -> String + Send + Sync + 'static) {
+        let _ = self.process.set(Box::new(render));
     }
 
     /// Returns the counts that a request on keys belongs to; `None` for others, which may wait as
     /// long as their callers like.
-    fn times(&self, operation: Operation) -> Option<&Times> {
+    fn times(&self, operation: Operation) -> Option<&monitoring::Histogram> {
         match operation {
             Operation::Get | Operation::BatchGet | Operation::Scan => Some(&self.reads),
             Operation::Put
@@ -184,9 +193,21 @@ impl Metrics {
     /// # Errors
     /// A value could not be formatted; no page is returned.
     pub fn render(&self) -> Result<String, fmt::Error> {
+        self.limited.retain(&self.sources.map.load());
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
         Ok(text)
+    }
+
+    /// Does the same, but omits the series of the keyspaces that are private, and of their ranges.
+    ///
+    /// # Errors
+    /// As [`Metrics::render`].
+    pub fn render_public(
+        &self,
+        is_private: impl Fn(&KeyspaceDescriptor) -> bool,
+    ) -> Result<String, fmt::Error> {
+        Ok(tenants::withhold(&self.render()?, &self.sources.map.load(), &is_private))
     }
 }
 
@@ -233,9 +254,22 @@ impl Observer for Metrics {
         self.transactions.count(event);
     }
 
+    fn activities(&self) -> Arc<Activities> {
+        self.sources.activities.clone()
+    }
+
+    fn host_figures(&self) -> HostFigures {
+        let SyncTimes { counts, total } = self.sources.registry.journal().stats().sync_times;
+        HostFigures {
+            syncs: Distribution { bounds: &SYNC_TIMES, counts: counts.to_vec(), total },
+            links: self.sources.transport.links(),
+            process: self.process.get().map(|render| render()).unwrap_or_default(),
+        }
+    }
+
     fn figures(&self) -> Option<v1::NodeFigures> {
-        let reads = self.reads.counts();
-        let writes = self.writes.counts();
+        let reads = self.reads.load().counts;
+        let writes = self.writes.load().counts;
         Some(v1::NodeFigures { reads, writes, ..self.sources.figures() })
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use holdfast_env::lock::Mutex;
+use holdfast_gateway::monitoring::Histogram;
 use holdfast_model::{NodeId, millis};
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
@@ -38,6 +39,17 @@ const MEASURE_AGAIN: Duration = Duration::from_secs(1);
 const SILENCES_MAX: u32 = 4;
 /// The error of a stream that is closed for that reason.
 pub(super) const TIMED_OUT: &str = "the peer has not responded for too long";
+
+/// The buckets of round-trip times: 100 µs, doubled up to 3.3 s, as in etcd.
+pub(super) static ROUND_TRIP_BOUNDS: [Duration; 16] = {
+    let mut bounds = [Duration::ZERO; 16];
+    let mut index = 0;
+    while index < bounds.len() {
+        bounds[index] = Duration::from_micros(100 << index);
+        index += 1;
+    }
+    bounds
+};
 
 /// A node this node talks to.
 #[derive(Debug)]
@@ -75,6 +87,10 @@ pub(super) struct PeerNode {
     pub(super) reset: Notify,
     /// The readings of its wall clock.
     pub(super) wall: PeerWall,
+    /// The times that those readings took on an open connection.
+    pub(super) round_trips: Histogram,
+    /// The number of times that the lead stream broke or could not be opened.
+    pub(super) failures: AtomicU64,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
     pub(super) introduced: Notify,
     pub(super) tasks: holdfast_runtime::Tasks,
@@ -145,6 +161,7 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
                 trouble.note(node.id, problem);
             }
         }
+        node.failures.fetch_add(1, Ordering::Relaxed);
         let introduced =
             holdfast_runtime::timeout(jittered(&inner, wait), node.introduced.notified());
         wait = match stop.or(introduced).await {
@@ -253,6 +270,7 @@ async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Cha
         let shaken = shake(inner, &mut client, cluster, node.id);
         match holdfast_runtime::timeout(MEASURE_INTERVAL, shaken).await {
             Ok(Ok((answer, reading))) => {
+                node.round_trips.count(reading.round_trip);
                 *node.sizes.lock() = answer.sizes;
                 node.map_revision.store(answer.map_revision, Ordering::Relaxed);
                 note_clock(inner, node, reading);

@@ -16,6 +16,8 @@ pub(super) struct Reading {
     pub(super) ahead_ms: i64,
     /// The largest error in either direction: half of the call's duration, in milliseconds.
     doubt_ms: u64,
+    /// The duration of the call.
+    pub(super) round_trip: Duration,
 }
 
 impl Reading {
@@ -23,10 +25,11 @@ impl Reading {
     /// clock and returned `wall_ms`.
     pub(super) fn new(before: Duration, after: Duration, wall_ms: u64) -> Self {
         let middle_ms = i64::try_from(((before + after) / 2).as_millis()).unwrap_or(i64::MAX);
-        let half = after.saturating_sub(before) / 2;
+        let round_trip = after.saturating_sub(before);
         Self {
             ahead_ms: i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(middle_ms),
-            doubt_ms: millis(half),
+            doubt_ms: millis(round_trip / 2),
+            round_trip,
         }
     }
 

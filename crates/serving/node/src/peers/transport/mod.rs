@@ -17,6 +17,7 @@ use holdfast_cluster::versions::{AnnouncedVersions, Versions};
 use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
+use holdfast_gateway::monitoring::{Histogram, LinkFigures};
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, millis};
 pub use holdfast_placement::reactor_of;
@@ -409,6 +410,8 @@ impl Transport {
             silences: watch::Sender::new(0),
             reset: Notify::new(),
             wall: PeerWall::default(),
+            round_trips: Histogram::new(&link::ROUND_TRIP_BOUNDS),
+            failures: AtomicU64::default(),
             introduced: Notify::new(),
             tasks: self.inner.tasks.child(),
         });
@@ -436,6 +439,16 @@ impl Transport {
         let nodes = self.inner.nodes.load();
         let present = nodes.values().filter(|n| n.is_present.load(Ordering::Acquire));
         present.map(|n| n.id).collect()
+    }
+
+    /// Returns the state of the connection to each other node.
+    pub fn links(&self) -> BTreeMap<NodeId, LinkFigures> {
+        let figures = |node: &PeerNode| LinkFigures {
+            is_active: node.is_present.load(Ordering::Acquire),
+            failures: node.failures.load(Ordering::Relaxed),
+            round_trips: node.round_trips.load(),
+        };
+        self.inner.nodes.load().values().map(|node| (node.id, figures(node))).collect()
     }
 
     /// Whether `node` answers now.

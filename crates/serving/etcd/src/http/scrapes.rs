@@ -1,0 +1,60 @@
+//! The routes for metrics under etcd's names.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use holdfast_gateway::api::Gateway;
+use holdfast_model::KeyspaceKind;
+use holdfast_runtime::request::contain;
+use holdfast_runtime::spawn_on;
+
+use super::{Pages, Serving, Target};
+use crate::metrics::{self, Scope};
+
+const FORBIDDEN: &str = "the metrics of a tenant require its client certificate, a token or an API \
+                         key; a port of etcd.listen_metrics must name the tenant";
+const UNKNOWN: &str =
+    "this node knows no etcd keyspace for this port; see `holdfast keyspace list`";
+
+type Scrape = Result<Response, (StatusCode, &'static str)>;
+
+/// Serves the metrics of the connection's keyspace.
+pub(super) async fn of_one(State(pages): State<Arc<Pages>>, head: Parts) -> Scrape {
+    let Target { gateway, keyspace, is_published, call } =
+        pages.target(&head).map_err(unavailable)?;
+    let keyspace = gateway.known_map().keyspace(keyspace).ok().cloned();
+    let keyspace = keyspace.filter(|keyspace| keyspace.kind == KeyspaceKind::Etcd);
+    let keyspace = keyspace.ok_or(unavailable(UNKNOWN))?;
+    if !is_published && !gateway.may_monitor(&call, &keyspace).await {
+        return Err((StatusCode::FORBIDDEN, FORBIDDEN));
+    }
+    render(&pages, gateway.clone(), Scope::One(keyspace)).await
+}
+
+/// Serves the metrics of all etcd keyspaces that the caller may see.
+pub(super) async fn of_all(State(pages): State<Arc<Pages>>, head: Parts) -> Scrape {
+    let Target { gateway, call, .. } = pages.target(&head).map_err(unavailable)?;
+    let scope = if gateway.may_monitor_all(&call.identity) { Scope::All } else { Scope::Public };
+    render(&pages, gateway.clone(), scope).await
+}
+
+async fn render(pages: &Pages, gateway: Gateway, scope: Scope) -> Scrape {
+    let options = pages.options.clone();
+    let page = async move {
+        let kind = [(header::CONTENT_TYPE, metrics::CONTENT_TYPE)];
+        (kind, metrics::render(&gateway, &options, &scope)).into_response()
+    };
+    let thread = pages.threads.metrics().next_handle();
+    let mut serving = Serving(spawn_on(thread, contain(Box::pin(page))));
+    let served = (&mut serving.0).await.map_err(|_| unavailable("the node is stopping"))?;
+    Ok(served.unwrap_or_else(|panicked| {
+        (StatusCode::INTERNAL_SERVER_ERROR, panicked.to_string()).into_response()
+    }))
+}
+
+fn unavailable(reason: &'static str) -> (StatusCode, &'static str) {
+    (StatusCode::SERVICE_UNAVAILABLE, reason)
+}

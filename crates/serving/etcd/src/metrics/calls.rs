@@ -1,0 +1,233 @@
+//! Counts the calls of a service, with their status, latency and size.
+//!
+//! It works on HTTP frames around the whole service, so it also sees the requests that are refused
+//! before they are decoded, and the streams that clients abandon.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::http::{HeaderMap, Request, Response};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use holdfast_gateway::monitoring::{Activity, Attribution};
+use holdfast_grpc::{Splice, identity, timeout};
+use holdfast_wire::names::METHODS;
+use http_body::{Frame, SizeHint};
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+use tonic::server::NamedService;
+use tonic::{Code, Status};
+use tower_service::Service as Tower;
+
+use crate::Service;
+
+type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
+
+/// A service whose calls are counted.
+#[derive(Clone, Debug)]
+pub(crate) struct Counted<S> {
+    inner: S,
+    /// Behind a pointer of its own, so that reactors share no reference count.
+    service: Arc<Service>,
+}
+
+/// The body of a request.
+pub(crate) struct Received {
+    body: Body,
+    activity: Option<Arc<Activity>>,
+}
+
+/// The body of a response.
+struct Sent {
+    body: Body,
+    /// `None` once the call is counted.
+    call: Option<OpenCall>,
+}
+
+/// A call in flight. It counts as finished when this is dropped.
+struct OpenCall {
+    service: Arc<Service>,
+    attribution: Attribution,
+    /// The index in [`METHODS`].
+    method: usize,
+    started: Duration,
+    /// The time that the client allows.
+    limit: Option<Duration>,
+    /// The time at which the only response was ready. A slow reader does not add to the latency.
+    answered: Option<Duration>,
+    code: Option<Code>,
+}
+
+impl<S> Counted<S> {
+    pub(crate) fn new(inner: S, service: Service) -> Self {
+        Self { inner, service: Arc::new(service) }
+    }
+}
+
+impl<S: NamedService> NamedService for Counted<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Tower<Request<Body>> for Counted<S>
+where
+    S: Tower<Request<Received>, Response = Response<Body>, Error = Infallible, Future = Answer>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Answer {
+        let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
+        let call = OpenCall::begin(&self.service, &request, &metadata);
+        *request.headers_mut() = metadata.into_headers();
+        let activity = call.as_ref().and_then(OpenCall::activity).cloned();
+        let answer = self.inner.call(request.map(|body| Received { body, activity }));
+        match call {
+            Some(call) => Box::pin(call.follow(answer)),
+            None => answer,
+        }
+    }
+}
+
+impl OpenCall {
+    /// Returns `None` if the method or the keyspace does not exist.
+    fn begin(
+        service: &Arc<Service>,
+        request: &Request<Body>,
+        metadata: &MetadataMap,
+    ) -> Option<Self> {
+        let path = request.uri().path().strip_prefix('/')?.rsplit_once('/')?;
+        let method = METHODS.iter().position(|one| one.name == path.1 && one.service == path.0)?;
+        let gateway = &service.gateway;
+        let keyspace = service.keyspace_of(metadata, request.extensions());
+        let caller = || identity(gateway, metadata, request.extensions());
+        let call = Self {
+            attribution: gateway.attribute(keyspace, caller)?,
+            service: service.clone(),
+            method,
+            started: gateway.now(),
+            limit: timeout(metadata).ok().flatten(),
+            answered: None,
+            code: None,
+        };
+        call.count_start();
+        Some(call)
+    }
+
+    /// The counters, if this call may move them.
+    fn activity(&self) -> Option<&Arc<Activity>> {
+        self.attribution.is_authorized.then_some(&self.attribution.activity)
+    }
+
+    fn count_start(&self) {
+        if let Some(activity) = self.activity() {
+            activity.method(self.method).started.fetch_add(1, Relaxed);
+        }
+    }
+
+    async fn follow(mut self, answer: Answer) -> Result<Response<Body>, Infallible> {
+        let mut response = answer.await?;
+        self.code = code_in(response.headers());
+        if self.code.is_some() {
+            return Ok(response);
+        }
+        // Anyone can open a stream, so only the success of another call shows that it was allowed.
+        if !METHODS[self.method].returns_stream {
+            self.code = Some(Code::Ok);
+            self.answered = Some(self.service.gateway.now());
+            if !std::mem::replace(&mut self.attribution.is_authorized, true) {
+                self.count_start();
+            }
+        }
+        Splice::apply(&mut response);
+        Ok(response.map(|body| Body::new(Sent { body, call: Some(self) })))
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        let Some(activity) = self.activity() else { return };
+        let finished = self.answered.unwrap_or_else(|| self.service.gateway.now());
+        let elapsed = finished.saturating_sub(self.started);
+        let code = match self.code {
+            Some(code) => code,
+            None if std::thread::panicking() => Code::Internal,
+            // The client's timer has started first, so it cancels a call just before the limit.
+            None if self.limit.is_some_and(|limit| elapsed >= limit - limit / 10) => {
+                Code::DeadlineExceeded
+            }
+            None => Code::Cancelled,
+        };
+        let counts = activity.method(self.method);
+        counts.handled[code as usize].fetch_add(1, Relaxed);
+        counts.latency.count(elapsed);
+    }
+}
+
+fn code_in(headers: &HeaderMap) -> Option<Code> {
+    headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
+}
+
+impl http_body::Body for Received {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some((data, activity)) = frame.data_ref().zip(self.activity.as_ref())
+        {
+            activity.received_bytes.fetch_add(data.len() as u64, Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl http_body::Body for Sent {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let code = match &frame {
+            Some(Ok(frame)) => {
+                let activity = self.call.as_ref().and_then(OpenCall::activity);
+                if let Some((data, activity)) = frame.data_ref().zip(activity) {
+                    activity.sent_bytes.fetch_add(data.len() as u64, Relaxed);
+                }
+                frame.trailers_ref().and_then(code_in)
+            }
+            Some(Err(status)) => Some(status.code()),
+            None => None,
+        };
+        if let Some(call) = &mut self.call.take_if(|_| code.is_some()) {
+            call.code = code;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,60 @@
+//! The requests, size and watches of each keyspace: at most 32 series, and 2 if it is unused.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_gateway::monitoring::Distribution;
+use holdfast_model::ClusterMap;
+use prometheus_client::encoding::NoLabelSet;
+use prometheus_client::metrics::MetricType;
+
+use super::collect::{Encoded, Page, Sources};
+
+/// The number of neighboring buckets that are reported as one, to limit the number of series.
+const BUCKETS_JOINED: usize = 3;
+
+pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
+    let map = sources.map.load();
+    requests(sources, &map, page)?;
+    let labeled = || map.keyspaces.values().map(|one| ([("keyspace", one.name.as_str())], one.id));
+    let watches = sources.watch_budget.open_watches();
+    let watches = labeled().map(|(label, id)| (label, watches.get(&id).copied().unwrap_or(0)));
+    page.gauges("keyspace_open_watches", "Open client watches in the keyspace", watches)?;
+    let mut sizes = BTreeMap::new();
+    for hosted in sources.registry.hosted().values() {
+        *sizes.entry(hosted.range.keyspace).or_insert(0) += hosted.data_bytes();
+    }
+    let sizes = labeled().filter_map(|(label, id)| Some((label, *sizes.get(&id)?)));
+    page.gauges("keyspace_stored_bytes", "Size of the keyspace's replicas on this node", sizes)
+}
+
+fn requests(sources: &Sources, map: &ClusterMap, page: &mut Page<'_>) -> Encoded {
+    let mut used = Vec::new();
+    for keyspace in map.keyspaces.values() {
+        let Some(activity) = sources.activities.get(keyspace.id) else { continue };
+        for (kind, counts) in [("read", &activity.reads), ("write", &activity.writes)] {
+            let labels = [("keyspace", keyspace.name.as_str()), ("kind", kind)];
+            used.push((labels, counts.latency.load(), counts.errors.load(Ordering::Relaxed)));
+        }
+    }
+    used.retain(|(_, latency, _)| latency.counts.iter().any(|count| *count > 0));
+    let errors = used.iter().map(|(labels, _, errors)| (*labels, *errors));
+    page.counters("keyspace_request_errors", "Failed requests on keys of the keyspace", errors)?;
+    let name = "keyspace_request_duration_seconds";
+    let help = "Latency of requests on keys of the keyspace";
+    let mut encoder = page.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+    for (labels, latency, _) in &used {
+        let (sum, count) = (latency.total.as_secs_f64(), latency.counts.iter().sum());
+        let mut series = encoder.encode_family(labels)?;
+        series.encode_histogram::<NoLabelSet>(sum, count, &joined(latency), None)?;
+    }
+    Ok(())
+}
+
+/// Returns the upper bound and the count of each reported bucket.
+fn joined(latency: &Distribution) -> Vec<(f64, u64)> {
+    let bounds = latency.bounds.iter().skip(BUCKETS_JOINED - 1).step_by(BUCKETS_JOINED);
+    let bounds = bounds.map(Duration::as_secs_f64).chain([f64::INFINITY]);
+    bounds.zip(latency.counts.chunks(BUCKETS_JOINED).map(|counts| counts.iter().sum())).collect()
+}
