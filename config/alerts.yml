@@ -249,6 +249,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reload its certificates; its log shows which file is invalid."
 
+      - alert: HoldfastTenantsHidden
+        # The alerts on ranges, quotas and certificates cannot fire for series that are withheld.
+        expr: max by (job) (holdfast_tenants_hidden) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tenants are not monitored because the scrapes have no valid credentials; give Prometheus a key from `holdfast auth key add`."
+
+      - alert: HoldfastTenantCertificateEnds
+        expr: min by (job, keyspace) (holdfast_tenant_certificate_left_seconds) < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A CA or the server certificate of tenant {{ $labels.keyspace }} expires in {{ $value | humanizeDuration }}; replace it with `holdfast tenant alter`."
+
+      - alert: HoldfastTenantConnectionsRefused
+        expr: sum by (job, keyspace) (increase(holdfast_tenant_refused_connections_total[5m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tenant {{ $labels.keyspace }} keeps reaching its connection limit; raise it with `holdfast tenant alter --connections`."
+
       - alert: HoldfastClockSkew
         # The threshold is the default of cluster.max_clock_offset_ms.
         expr: abs(holdfast_clock_offset_seconds) > 0.5

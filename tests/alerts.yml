@@ -249,6 +249,21 @@ tests:
           - { labels: '{alertname="HoldfastCertificateEnds"}', value: 1 }
           - { labels: '{alertname="HoldfastCertificateUnusable"}', value: 1 }
 
+  - name: tenants are hidden from a scrape, or have problems with their connections
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_tenants_hidden{instance="a"}', values: 1 0x4 1x10 }
+      - { series: 'holdfast_tenant_certificate_left_seconds{instance="b",keyspace="prod"}', values: 2592300-60x15 }
+      - { series: 'holdfast_tenant_refused_connections_total{instance="b",keyspace="prod"}', values: 0x4 0+1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 14m
+        exp_samples:
+          - { labels: '{alertname="HoldfastTenantsHidden"}', value: 1 }
+          - { labels: '{alertname="HoldfastTenantCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="HoldfastTenantConnectionsRefused"}', value: 1 }
+
   - name: a host has a wrong clock, few file descriptors and a slow audit log
     interval: 1m
     input_series:

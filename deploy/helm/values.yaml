@@ -70,7 +70,7 @@ tls:
   # `root` always gets one. Only for the sources `chart` and `certManager`.
   clients: []
   # Further host names of the cluster, such as that of a load balancer. They are added to the node
-  # certificate, and the console accepts them.
+  # certificate, and the console accepts them. Do not list the server names of tenants.
   extraNames: []
   # Name of a ConfigMap whose entry `ca.crt` has all trusted CAs. Empty means `ca.crt` in the Secret
   # of each certificate. Replacing or renewing a CA without an outage needs such a bundle.
@@ -93,7 +93,7 @@ tls:
     # contain one of them.
     allowedNames: ["holdfast://node"]
 
-# The Service for clients, with the client port 7401.
+# The Service for clients, with the client port 7401, which all tenants share.
 service:
   type: ClusterIP
   # Also publishes the HTTP port 7421: the console, the REST API, and /metrics, which needs no
@@ -137,7 +137,8 @@ backup:
   keep: ""
   # Name of a Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
-  # Name of a Secret whose entry `backup.key` encrypts the backups.
+  # Name of a Secret whose entry `backup.key` encrypts the backups. Only encrypted backups have
+  # the server keys of tenants.
   keySecret: ""
   # Name of a Secret with the client certificate (`ca.crt`, `tls.crt`, `tls.key`). Empty means that
   # of `root`. Required if `tls.source` is `secret`.
@@ -161,5 +162,10 @@ monitoring:
   dashboard: false
   # Value of the `job` label. Give each cluster that one Prometheus scrapes its own.
   job: holdfast
+  # If set, a second job with this name scrapes all etcd keyspaces under etcd's metric names. The
+  # usual rules for etcd select the jobs whose name contains "etcd".
+  etcdJob: ""
+  # Secret whose key `token` holds an API key of any user. Without it, scrapes omit the tenants.
+  tokenSecret: ""
   # Labels by which your Prometheus selects PodMonitors and PrometheusRules.
   labels: {}

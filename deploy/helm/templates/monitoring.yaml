@@ -9,23 +9,31 @@ spec:
   selector:
     matchLabels: {{- include "holdfast.selector" (list . "node") | nindent 6 }}
   podMetricsEndpoints:
+    {{- range $path, $job := dict "/metrics" $monitoring.job "/metrics/etcd" $monitoring.etcdJob }}
+    {{- if $job }}
     - port: console
-      path: /metrics
-      {{- if ne .Values.tls.source "none" }}
+      path: {{ $path }}
+      {{- with $monitoring.tokenSecret }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- end }}
+      {{- if ne $.Values.tls.source "none" }}
       scheme: https
       tlsConfig:
-        serverName: {{ include "holdfast.serviceHost" . }}
+        serverName: {{ include "holdfast.serviceHost" $ }}
         ca:
-          {{- if .Values.tls.trustBundle }}
-          configMap: {name: {{ quote .Values.tls.trustBundle }}, key: ca.crt}
+          {{- if $.Values.tls.trustBundle }}
+          configMap: {name: {{ quote $.Values.tls.trustBundle }}, key: ca.crt}
           {{- else }}
-          secret: {name: {{ include "holdfast.nodeSecret" . | quote }}, key: ca.crt}
+          secret: {name: {{ include "holdfast.nodeSecret" $ | quote }}, key: ca.crt}
           {{- end }}
       {{- end }}
       relabelings:
-        - {action: replace, targetLabel: job, replacement: {{ quote $monitoring.job }}}
+        - {action: replace, targetLabel: job, replacement: {{ quote $job }}}
         # Unlike its IP address, the name of a pod survives a restart.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+    {{- end }}
+    {{- end }}
 {{- end }}
 {{- if $monitoring.alerts }}
 ---
