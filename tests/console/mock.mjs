@@ -136,7 +136,12 @@ const overview = () => {
       replicas: 3,
       history: kind === "etcd" ? "manual" : "10 min",
       quota_bytes: name === "orders" ? 20 * 2 ** 30 : 0,
+      stored_bytes: 3 * 2 ** 30,
+      traffic: { requests_per_s: 1200, p99_us: 4100, watches: 210 },
     })),
+    tenants: [
+      { name: "etcd", connections: 70, connections_max: 1000, refused: 2, expires_at_s: 1 },
+    ],
   };
 };
 

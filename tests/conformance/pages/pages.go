@@ -32,7 +32,7 @@ type Server struct {
 // request for a page, and what counts of the answer beside its status.
 type request struct {
 	method, path, accept string
-	// isOperators is set for pages that Holdfast has on its HTTP port alone.
+	// isOperators selects the HTTP port of Holdfast instead of its client port.
 	isOperators bool
 	read        func(kind, text string) (string, error)
 }
@@ -43,6 +43,17 @@ var requests = []request{
 	{path: "/health?exclude=NOSPACE&exclude=CORRUPT", read: fields},
 	{path: "/health", method: http.MethodPost, read: nothing},
 	{path: "/version", read: names},
+	{path: "/livez?verbose", read: whole},
+	{path: "/livez/serializable_read", read: whole},
+	{path: "/livez/linearizable_read", read: nothing},
+	{path: "/readyz", read: whole},
+	{path: "/readyz?verbose", read: checks},
+	{path: "/readyz?verbose&exclude=data_corruption&exclude=non_learner&exclude=serializable_read",
+		read: whole},
+	{path: "/readyz/data_corruption?verbose", read: whole},
+	{path: "/readyz/non_learner?verbose", read: whole},
+	{path: "/readyz/linearizable_read?verbose", isOperators: true, read: whole},
+	{path: "/metrics", read: metrics},
 	{path: "/livez", isOperators: true, read: whole},
 	{path: "/readyz", isOperators: true, read: whole},
 	{path: "/livez?verbose", isOperators: true, read: checks},

@@ -31,9 +31,9 @@ const CONSTANT: [&str; 8] = [
 ];
 /// Metrics that change only if a fault meets a change of members halfway, if a replica has other
 /// data than it should, if connections are encrypted, if a clock is wrong, if a sector is bad, if
-/// a recovery or a transaction stops, or if the disk holds up the audit log. Tests of their own
-/// cover them.
-const RARE: [&str; 11] = [
+/// a recovery or a transaction stops, or if the disk holds up the audit log, and those of
+/// tenants. Tests of their own cover them.
+const RARE: [&str; 16] = [
     "holdfast_audit_lost_records",
     "holdfast_blocked_transaction_seconds",
     "holdfast_certificate_left_seconds",
@@ -43,6 +43,11 @@ const RARE: [&str; 11] = [
     "holdfast_joint_membership_seconds",
     "holdfast_refused_handshakes",
     "holdfast_suspended_ranges",
+    "holdfast_tenant_certificate_left_seconds",
+    "holdfast_tenant_connections",
+    "holdfast_tenant_connections_limit",
+    "holdfast_tenant_refused_connections",
+    "holdfast_tenants_hidden",
     "holdfast_unfinished",
     "holdfast_unreadable_replicas",
 ];
