@@ -254,7 +254,8 @@ fn map_json(map: &ClusterMap) -> serde_json::Value {
             })
         })
         .collect();
-    let keyspaces: serde_json::Value = map.keyspaces.values().map(keyspace_json).collect();
+    let keyspaces: serde_json::Value =
+        map.keyspaces.values().map(|one| keyspace_json(map, one)).collect();
     json!({
         "cluster": map.cluster.to_string(), "revision": map.revision.0,
         "nodes": nodes_json(map), "keyspaces": keyspaces, "ranges": ranges,

@@ -134,7 +134,7 @@ pub use follow::Follow;
 pub use guard::Guard;
 pub use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, LeaseId,
-    NodeId, RangeEpoch, RangeId, Revision, Splits,
+    NodeId, RangeEpoch, RangeId, RequestLimits, Revision, Splits,
 };
 pub use lease::{GrantLease, KeepAlive, Lease, LeaseState};
 pub use lock::{Lock, LockGuard, LockState};

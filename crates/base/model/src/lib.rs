@@ -16,6 +16,7 @@ mod map;
 pub mod migration;
 mod position;
 mod prefix;
+mod request_limits;
 pub mod setting;
 mod size;
 mod span;
@@ -33,6 +34,7 @@ pub use map::{
 };
 pub use position::{hashed_part, position};
 pub use prefix::prefix_end;
+pub use request_limits::RequestLimits;
 pub use size::{SIZE_UNITS, SizeError, parse_size};
 pub use span::Span;
 

@@ -21,6 +21,8 @@ pub const ANSWER_BYTES_MAX: usize = 128 * 1024 * 1024;
 pub const BATCH_OPERATIONS_MAX: usize = 1_000;
 /// Maximum number of operations in a transaction, including compares and nested operations.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 128;
+/// The same if an etcd keyspace raises the limit as far as it can.
+pub const TRANSACTION_OPERATIONS_RAISED_MAX: usize = 10_240;
 /// Maximum number of keys of one scan page.
 pub const SCAN_PAGE_KEYS_MAX: usize = 1_000;
 /// Maximum size of one scan page in bytes (at least one key is always returned).
@@ -29,6 +31,8 @@ pub const SCAN_PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const WATCHES_PER_STREAM_MAX: usize = 1_000;
 /// Maximum number of keys one lease revoke or range delete removes in its revision.
 pub const RANGE_DELETE_KEYS_MAX: usize = 100_000;
+/// The same for a range delete if an etcd keyspace raises the limit as far as it can.
+pub const RANGE_DELETE_KEYS_RAISED_MAX: usize = 4_000_000;
 /// Shortest TTL.
 pub const TTL_MIN: Duration = Duration::from_secs(1);
 /// Longest TTL: ten years.

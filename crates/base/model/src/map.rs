@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use crate::{ClusterId, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, Revision, Span};
+use crate::{
+    ClusterId, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, RequestLimits, Revision, Span,
+};
 
 /// The retention of old versions in a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +240,8 @@ pub struct ClusterMap {
     /// Ranges by keyspace and span start; maintained by [`ClusterMap::put_range`].
     by_start: BTreeMap<(KeyspaceId, u64), RangeId>,
     names: Names,
+    /// Only of keyspaces that set one.
+    request_limits: BTreeMap<KeyspaceId, RequestLimits>,
 }
 
 /// The names of a map's keyspaces by id, collected when a keyspace is first looked up by its id.
@@ -276,6 +280,20 @@ impl ClusterMap {
     /// An empty map of `cluster` as of `revision`.
     pub fn new(cluster: ClusterId, revision: Revision) -> Self {
         Self { cluster, revision, ..Self::default() }
+    }
+
+    /// Stores `keyspace` with its limits for requests, replacing an older copy.
+    pub fn put_keyspace(&mut self, keyspace: KeyspaceDescriptor, limits: RequestLimits) {
+        match RequestLimits::default().changed_by(limits) {
+            none if none == RequestLimits::default() => self.request_limits.remove(&keyspace.id),
+            limits => self.request_limits.insert(keyspace.id, limits),
+        };
+        self.keyspaces.insert(keyspace.name.clone(), keyspace);
+    }
+
+    /// Returns the limits that a keyspace sets for requests.
+    pub fn request_limits(&self, keyspace: KeyspaceId) -> RequestLimits {
+        self.request_limits.get(&keyspace).copied().unwrap_or_default()
     }
 
     /// Stores `range`, replacing an older copy; an older or equal copy is ignored.
@@ -337,6 +355,7 @@ impl ClusterMap {
         let shown: BTreeSet<KeyspaceId> = self.keyspaces.values().map(|one| one.id).collect();
         self.ranges.retain(|_, range| shown.contains(&range.keyspace));
         self.by_start.retain(|(keyspace, _), _| shown.contains(keyspace));
+        self.request_limits.retain(|keyspace, _| shown.contains(keyspace));
     }
 
     /// Returns the keyspace called `name` (empty means `default`).

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceId, KeyspaceKind,
     KeyspaceLimits, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch, RangeId,
-    ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span, Splits, millis,
+    ReplicaDescriptor, ReplicaId, ReplicaRole, RequestLimits, Revision, Span, Splits, millis,
 };
 
 use crate::v1;
@@ -149,6 +149,7 @@ impl From<KeyspaceLimits> for v1::KeyspaceLimits {
             keys: given(limits.keys),
             operations_per_second: given(limits.operations_per_second),
             bytes_per_second: given(limits.bytes_per_second),
+            ..Self::default()
         }
     }
 }
@@ -160,6 +161,32 @@ impl From<v1::KeyspaceLimits> for KeyspaceLimits {
             operations_per_second: limits.operations_per_second.unwrap_or(0),
             bytes_per_second: limits.bytes_per_second.unwrap_or(0),
         }
+    }
+}
+
+impl From<v1::KeyspaceLimits> for RequestLimits {
+    fn from(message: v1::KeyspaceLimits) -> Self {
+        let mut limits = Self::default();
+        limits.transaction_operations = message.transaction_operations;
+        limits.deleted_keys = message.deleted_keys;
+        limits.watches = message.watches;
+        limits
+    }
+}
+
+impl v1::KeyspaceLimits {
+    /// Returns the message with these limits for requests; `None` if it has no field then.
+    pub fn with_request_limits(self, limits: RequestLimits) -> Option<Self> {
+        let RequestLimits { transaction_operations, deleted_keys, watches, .. } = limits;
+        let all = Self { transaction_operations, deleted_keys, watches, ..self };
+        (all != Self::default()).then_some(all)
+    }
+}
+
+impl v1::Keyspace {
+    /// Returns the limits for requests, which a [`KeyspaceDescriptor`] does not have.
+    pub fn request_limits(&self) -> RequestLimits {
+        self.limits.unwrap_or_default().into()
     }
 }
 
@@ -275,11 +302,16 @@ impl TryFrom<v1::Range> for RangeDescriptor {
 
 impl From<&ClusterMap> for v1::MapResponse {
     fn from(map: &ClusterMap) -> Self {
+        let keyspace = |one: &KeyspaceDescriptor| {
+            let limits = v1::KeyspaceLimits::from(one.limits);
+            let limits = limits.with_request_limits(map.request_limits(one.id));
+            v1::Keyspace { limits, ..one.into() }
+        };
         Self {
             cluster_id: map.cluster.to_bytes().to_vec().into(),
             revision: map.revision.0,
             nodes: map.nodes.values().map(Into::into).collect(),
-            keyspaces: map.keyspaces.values().map(Into::into).collect(),
+            keyspaces: map.keyspaces.values().map(keyspace).collect(),
             ranges: map.ranges.values().map(Into::into).collect(),
             node_id: 0,
             has_users: map.has_users,
@@ -304,8 +336,8 @@ impl TryFrom<v1::MapResponse> for ClusterMap {
             map.nodes.insert(node.id, node);
         }
         for keyspace in message.keyspaces {
-            let keyspace = KeyspaceDescriptor::try_from(keyspace)?;
-            map.keyspaces.insert(keyspace.name.clone(), keyspace);
+            let limits = keyspace.request_limits();
+            map.put_keyspace(keyspace.try_into()?, limits);
         }
         for range in message.ranges {
             map.put_range(range.try_into()?);
@@ -347,7 +379,8 @@ mod tests {
             range_bytes: 1 << 30,
             ranges_requested: 4,
         };
-        map.keyspaces.insert(keyspace.name.clone(), keyspace);
+        let limits = v1::KeyspaceLimits { watches: Some(4), ..<_>::default() };
+        map.put_keyspace(keyspace, limits.into());
         for (i, span) in Span::split_ring(2).into_iter().enumerate() {
             map.put_range(RangeDescriptor {
                 id: RangeId(i as u64 + 1),

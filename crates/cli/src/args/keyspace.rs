@@ -59,7 +59,7 @@ pub struct SplitArgs {
 }
 
 /// Limits of a keyspace besides its quota in bytes.
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 pub struct LimitArgs {
     /// Maximum number of keys; beyond it, writes that add data are rejected. 0 means no limit.
     #[arg(long, value_name = "N")]
@@ -71,6 +71,17 @@ pub struct LimitArgs {
     /// number of bytes. 0 means no limit.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub rate_bytes: Option<u64>,
+    /// Maximum number of operations in a transaction of the etcd API, like etcd's --max-txn-ops, up
+    /// to 10240. 0 means the default of 128.
+    #[arg(long, value_name = "N")]
+    pub transaction_operations: Option<u64>,
+    /// Maximum number of keys that one request of the etcd API deletes, from 100000 to 4000000.
+    /// 0 means the default of 100000.
+    #[arg(long, value_name = "N")]
+    pub deleted_keys: Option<u64>,
+    /// Maximum number of open watches on each node. 0 means no limit.
+    #[arg(long, value_name = "N")]
+    pub watches: Option<u64>,
 }
 
 /// `holdfast keyspace …`
@@ -126,7 +137,7 @@ pub enum Keyspace {
         #[arg(long, value_parser = history)]
         #[arg(required_unless_present_any = [
             "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges", "splits",
-            "range_size",
+            "range_size", "transaction_operations", "deleted_keys", "watches",
         ])]
         history: Option<holdfast_model::History>,
         /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of

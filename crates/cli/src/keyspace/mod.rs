@@ -13,8 +13,8 @@ use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges, SplitChang
 use holdfast_health::{Kind, awaits_restore, unfinished_keyspaces};
 use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{
-    Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId, RangeDescriptor,
-    ReplicaRole, Splits,
+    ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId,
+    RangeDescriptor, ReplicaRole, RequestLimits, Splits,
 };
 use serde_json::json;
 
@@ -37,7 +37,7 @@ fn duration_text(duration: Duration) -> String {
     }
 }
 
-fn history_text(history: History) -> String {
+pub fn history_text(history: History) -> String {
     match history {
         History::Latest => "latest".into(),
         History::Manual => "manual".into(),
@@ -61,7 +61,7 @@ fn kind_text(kind: KeyspaceKind) -> &'static str {
 }
 
 /// Formats a size as `--quota` accepts it, in the largest exact unit.
-fn size_text(bytes: u64) -> String {
+pub fn size_text(bytes: u64) -> String {
     match args::SIZE_UNITS.iter().find(|(_, unit)| bytes.is_multiple_of(*unit)) {
         _ if bytes == 0 => "none".into(),
         Some((name, unit)) => format!("{}{name}", bytes / unit),
@@ -70,12 +70,19 @@ fn size_text(bytes: u64) -> String {
 }
 
 /// Formats the limits of a keyspace besides its quota in bytes.
-fn limits_text(limits: KeyspaceLimits) -> String {
+fn limits_text(limits: KeyspaceLimits, requests: RequestLimits) -> String {
+    let counted = |limit: Option<u64>, unit: &str| {
+        let limit = limit.unwrap_or(0);
+        (limit, format!("{limit} {unit}"))
+    };
     let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = limits;
     let all = [
         (keys, format!("{keys} keys")),
         (operations_per_second, format!("{operations_per_second}/s")),
         (bytes_per_second, format!("{}/s", size_text(bytes_per_second))),
+        counted(requests.transaction_operations, "operations/transaction"),
+        counted(requests.deleted_keys, "keys/deletion"),
+        counted(requests.watches, "watches/node"),
     ];
     let given = all.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text);
     let given = given.collect::<Vec<_>>().join(", ");
@@ -118,7 +125,15 @@ fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
     voters.map(|replica| replica.node)
 }
 
-pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
+pub fn keyspace_json(map: &ClusterMap, keyspace: &KeyspaceDescriptor) -> serde_json::Value {
+    settings_json(keyspace, Some(map.request_limits(keyspace.id)))
+}
+
+/// Returns the settings of a keyspace. Its limits for `requests` are null if they are unknown.
+fn settings_json(
+    keyspace: &KeyspaceDescriptor,
+    requests: Option<RequestLimits>,
+) -> serde_json::Value {
     let limits = keyspace.limits;
     json!({
         "id": keyspace.id.0, "name": keyspace.name, "ranges": keyspace.ranges,
@@ -131,12 +146,23 @@ pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
         "bytes_per_second": limits.bytes_per_second, "suspended": keyspace.suspended,
         "splits": keyspace.splits.name(), "range_bytes": range_bytes(keyspace),
         "ranges_requested": splits::report::requested(keyspace),
+        "transaction_operations": requests.map(|set| set.transaction_operations.unwrap_or(0)),
+        "deleted_keys": requests.map(|set| set.deleted_keys.unwrap_or(0)),
+        "watches": requests.map(|set| set.watches.unwrap_or(0)),
     })
 }
 
 /// Returns a keyspace that was `created` or `altered`.
-fn changed_json(keyspace: &KeyspaceDescriptor, change: &str) -> serde_json::Value {
-    let mut document = keyspace_json(keyspace);
+async fn changed_json(
+    cli: &Cli,
+    keyspace: &KeyspaceDescriptor,
+    limits: LimitArgs,
+    change: &str,
+) -> serde_json::Value {
+    // The change has been made, so the command must not fail for lack of a map.
+    let map = if cli.output == args::Output::Json { map_to_show(cli).await.ok() } else { None };
+    let requests = map.map(|map| map.request_limits(keyspace.id).changed_by(for_requests(limits)));
+    let mut document = settings_json(keyspace, requests);
     document["keyspace"] = keyspace.name.as_str().into();
     document[change] = true.into();
     document
@@ -161,7 +187,7 @@ impl From<args::KeyspaceKind> for KeyspaceKind {
 }
 
 /// The cells of a keyspace in `holdfast keyspace list`.
-fn cells(keyspace: &KeyspaceDescriptor) -> [String; 8] {
+fn cells(map: &ClusterMap, keyspace: &KeyspaceDescriptor) -> [String; 8] {
     [
         keyspace.name.clone(),
         keyspace.id.0.to_string(),
@@ -169,7 +195,7 @@ fn cells(keyspace: &KeyspaceDescriptor) -> [String; 8] {
         replicas_text(keyspace),
         history_text(keyspace.history),
         size_text(keyspace.quota_bytes),
-        limits_text(keyspace.limits),
+        limits_text(keyspace.limits, map.request_limits(keyspace.id)),
         splits_text(keyspace),
     ]
 }
@@ -197,8 +223,10 @@ async fn list(cli: &Cli) -> Result<Exit> {
     let mut documents = Vec::new();
     for keyspace in map.keyspaces.values() {
         let state = state(keyspace);
-        table.row(cells(keyspace).into_iter().chain(has_state.then(|| state.into())).collect());
-        let mut document = keyspace_json(keyspace);
+        table.row(
+            cells(&map, keyspace).into_iter().chain(has_state.then(|| state.into())).collect(),
+        );
+        let mut document = keyspace_json(&map, keyspace);
         document["state"] = state.into();
         documents.push(document);
     }
@@ -232,8 +260,8 @@ async fn show(cli: &Cli, name: &str) -> Result<Exit> {
         kind_text(keyspace.kind).to_owned(),
         compaction_text(keyspace.compaction).to_owned(),
     ];
-    table.row(cells(keyspace).into_iter().chain(more).collect());
-    let mut document = keyspace_json(keyspace);
+    table.row(cells(&map, keyspace).into_iter().chain(more).collect());
+    let mut document = keyspace_json(&map, keyspace);
     document["data_bytes"] = size.data_bytes.into();
     document["live_bytes"] = size.live_bytes.into();
     document["live_keys"] = size.live_keys.into();
@@ -250,12 +278,21 @@ fn given(limits: LimitArgs) -> KeyspaceLimits {
 }
 
 /// The changes to the limits of a keyspace.
-fn changed(limits: LimitArgs) -> LimitChanges {
+pub fn changed(limits: LimitArgs) -> LimitChanges {
     LimitChanges {
         keys: limits.quota_keys,
         operations_per_second: limits.rate,
         bytes_per_second: limits.rate_bytes,
     }
+}
+
+/// The limits for requests, of a new keyspace or as a change.
+fn for_requests(given: LimitArgs) -> RequestLimits {
+    let mut limits = RequestLimits::default();
+    limits.transaction_operations = given.transaction_operations;
+    limits.deleted_keys = given.deleted_keys;
+    limits.watches = given.watches;
+    limits
 }
 
 /// The changes to the way a keyspace splits.
@@ -323,8 +360,32 @@ async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
     }
 }
 
+/// Creates a keyspace, and reports the settings that did not take effect.
+pub async fn create(
+    cli: &Cli,
+    name: &str,
+    options: KeyspaceOptions,
+    quota: u64,
+    limits: LimitArgs,
+    splitting: SplitArgs,
+) -> Result<KeyspaceDescriptor> {
+    let replication_factor = options.replication_factor;
+    let cluster = changes(cli, CREATE_LIMIT).await?.quota(quota).limits(given(limits));
+    let cluster = cluster.request_limits(for_requests(limits));
+    let keyspace = with_splits(cluster, splitting).create_keyspace_with(name, options).await?;
+    note_range_size(&keyspace, splitting.range_size);
+    note_unless(keyspace.quota_bytes == quota, "quota");
+    note_unless(has_limits(&keyspace, limits), "limit");
+    let requested = keyspace.replication_factor_requested;
+    warn_of_two_replicas(name, requested.unwrap_or(replication_factor));
+    if requested == Some(replication_factor) {
+        note_replicas(cli, replication_factor, keyspace.replication_factor).await;
+    }
+    Ok(keyspace)
+}
+
 /// Changes a keyspace, and reports the settings that did not take effect.
-async fn alter(
+pub async fn alter(
     cli: &Cli,
     name: &str,
     altered: KeyspaceChanges,
@@ -334,7 +395,7 @@ async fn alter(
 ) -> Result<KeyspaceDescriptor> {
     let quota = altered.quota_bytes;
     let factor = altered.replication_factor;
-    let cluster = changes(cli, cli.timeout()).await?;
+    let cluster = changes(cli, cli.timeout()).await?.request_limits(for_requests(limits));
     if let Some(factor) = factor.filter(|_| !is_confirmed) {
         lowering::confirm(cli, name, factor).await?;
     }
@@ -353,6 +414,7 @@ async fn alter(
 async fn say_altered(
     cli: &Cli,
     mut keyspace: KeyspaceDescriptor,
+    limits: LimitArgs,
     awaited: Option<u32>,
 ) -> Result<Exit> {
     if let Some(ranges) = awaited {
@@ -362,7 +424,7 @@ async fn say_altered(
         format!("; it is being split into {ranges} ranges: see `holdfast cluster status`")
     });
     let sentence = format!("keyspace {} altered{}", keyspace.name, progress.unwrap_or_default());
-    say(cli, &sentence, &changed_json(&keyspace, "altered"))
+    say(cli, &sentence, &changed_json(cli, &keyspace, limits, "altered").await)
 }
 
 /// Runs `holdfast keyspace …`.
@@ -389,18 +451,8 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
                 compaction: (*compaction).into(),
                 kind: (*kind).into(),
             };
-            let cluster = changes(cli, CREATE_LIMIT).await?.quota(*quota).limits(given(*limits));
-            let keyspace =
-                with_splits(cluster, *splitting).create_keyspace_with(name, options).await?;
-            note_range_size(&keyspace, splitting.range_size);
-            note_unless(keyspace.quota_bytes == *quota, "quota");
-            note_unless(has_limits(&keyspace, *limits), "limit");
-            let requested = keyspace.replication_factor_requested;
-            warn_of_two_replicas(name, requested.unwrap_or(*replication_factor));
-            if requested == Some(*replication_factor) {
-                note_replicas(cli, *replication_factor, keyspace.replication_factor).await;
-            }
-            let document = changed_json(&keyspace, "created");
+            let keyspace = create(cli, name, options, *quota, *limits, *splitting).await?;
+            let document = changed_json(cli, &keyspace, *limits, "created").await;
             say(cli, &format!("keyspace {name} created"), &document)
         }
         Keyspace::List => list(cli).await,
@@ -427,7 +479,7 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             };
             let splitting = split_changes(*splitting, *ranges);
             let keyspace = alter(cli, name, altered, splitting, *limits, *yes).await?;
-            say_altered(cli, keyspace, ranges.filter(|_| *wait)).await
+            say_altered(cli, keyspace, *limits, ranges.filter(|_| *wait)).await
         }
         Keyspace::Drop { name, force, .. } => drop_keyspace(cli, name, *force).await,
     }

@@ -36,7 +36,7 @@ pub async fn run(cli: &Cli, name: &str, with: &str, confirmation: Confirmation) 
              `holdfast restore` command again to complete it, or drop the keyspace"
         )));
     }
-    if !confirmation.ask(cli.output, &plan(name, replaced, successor))? {
+    if !confirmation.ask(cli.output, &plan(&map, name, replaced, successor))? {
         return Ok(Exit::Done);
     }
     let id = successor.id.0;
@@ -95,14 +95,21 @@ fn check(
     }
 }
 
-fn plan(name: &str, replaced: Option<&KeyspaceDescriptor>, successor: &KeyspaceDescriptor) -> Plan {
+fn plan(
+    map: &ClusterMap,
+    name: &str,
+    replaced: Option<&KeyspaceDescriptor>,
+    successor: &KeyspaceDescriptor,
+) -> Plan {
     let with = &successor.name;
     let heads: Vec<_> = CELLS.into_iter().chain(["becomes"]).collect();
     let mut table = Table::of(&heads);
-    table.row(cells(successor).into_iter().chain([name.to_owned()]).collect());
+    table.row(cells(map, successor).into_iter().chain([name.to_owned()]).collect());
     let effects = match replaced {
         Some(replaced) => {
-            table.row(cells(replaced).into_iter().chain([format!("{with} (suspended)")]).collect());
+            table.row(
+                cells(map, replaced).into_iter().chain([format!("{with} (suspended)")]).collect(),
+            );
             format!(
                 "Clients of {name} will see the keys, leases, locks and settings of {with}.\n\
                  Writes pause briefly, and watches have to start over."

@@ -11,7 +11,7 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits,
-    NodeId, RangeId, Splits,
+    NodeId, RangeId, RequestLimits, Splits,
 };
 use holdfast_runtime::sleep;
 use holdfast_wire::v1::{self, ErrorCode};
@@ -82,11 +82,9 @@ pub struct LimitChanges {
 }
 
 impl LimitChanges {
-    /// Returns the message of the changes; `None` if there are none.
-    fn message(self) -> Option<v1::KeyspaceLimits> {
+    fn message(self) -> v1::KeyspaceLimits {
         let Self { keys, operations_per_second, bytes_per_second } = self;
-        let is_changed = self != Self::default();
-        is_changed.then_some(v1::KeyspaceLimits { keys, operations_per_second, bytes_per_second })
+        v1::KeyspaceLimits { keys, operations_per_second, bytes_per_second, ..<_>::default() }
     }
 }
 
@@ -104,7 +102,14 @@ impl Client {
     pub fn cluster(&self) -> Cluster {
         let limits = KeyspaceLimits::default();
         let splitting = SplitChanges::default();
-        Cluster { client: self.clone(), patience: None, quota_bytes: 0, limits, splitting }
+        Cluster {
+            client: self.clone(),
+            patience: None,
+            quota_bytes: 0,
+            limits,
+            request_limits: RequestLimits::default(),
+            splitting,
+        }
     }
 }
 
@@ -115,6 +120,7 @@ pub struct Cluster {
     patience: Option<Duration>,
     quota_bytes: u64,
     limits: KeyspaceLimits,
+    request_limits: RequestLimits,
     /// The settings for splits that the caller has chosen for new keyspaces.
     splitting: SplitChanges,
 }
@@ -205,6 +211,25 @@ impl Cluster {
     #[must_use]
     pub fn limits(mut self, limits: KeyspaceLimits) -> Self {
         self.limits = limits;
+        self
+    }
+
+    /// Sets the limits for requests of keyspaces that are created or altered through this handle.
+    /// [`ClusterMap::request_limits`] returns those of a keyspace. If a node of an older version
+    /// ignores them, the change returns [`Error::Unimplemented`].
+    ///
+    /// ```no_run
+    /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+    /// let mut limits = holdfast_client::RequestLimits::default();
+    /// limits.transaction_operations = Some(4_096);
+    /// let cluster = client.cluster().request_limits(limits);
+    /// cluster.alter_keyspace_with("etcd", Default::default()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn request_limits(mut self, limits: RequestLimits) -> Self {
+        self.request_limits = limits;
         self
     }
 
@@ -398,14 +423,14 @@ impl Cluster {
             compaction: v1::Compaction::from(options.compaction).into(),
             kind: v1::KeyspaceKind::from(options.kind).into(),
             quota_bytes: self.quota_bytes,
-            limits: (self.limits != KeyspaceLimits::default()).then(|| self.limits.into()),
+            limits: v1::KeyspaceLimits::from(self.limits).with_request_limits(self.request_limits),
             suspended: false,
             splits: chosen.or(preferred).map_or(v1::Splits::Unspecified, Into::into).into(),
             range_bytes: self.splitting.range_bytes.unwrap_or_default(),
             splits_optional: chosen.is_none() && preferred.is_some(),
         };
         let answer = self.change(&method::KEYSPACE_CREATE, &request, Kind::Once).await?;
-        self.splitting.confirm(descriptor(answer.keyspace)?, "created")
+        self.splitting.confirm(self.descriptor(answer.keyspace, "created")?, "created")
     }
 
     /// Changes how long a keyspace retains old versions.
@@ -425,8 +450,8 @@ impl Cluster {
     /// Applies `changes` to the settings of a keyspace.
     ///
     /// # Errors
-    /// Returns the errors of [`Cluster::alter_keyspace`], or [`Error::Invalid`] if `changes` is
-    /// empty.
+    /// Returns the errors of [`Cluster::alter_keyspace`], or [`Error::Invalid`] if `changes` and
+    /// [`Cluster::request_limits`] are empty.
     pub async fn alter_keyspace_with(
         &self,
         name: &str,
@@ -465,6 +490,24 @@ impl Cluster {
     /// See [`Cluster::map`].
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceDescriptor>, Error> {
         Ok(self.map().await?.keyspaces.into_values().collect())
+    }
+
+    /// Converts the keyspace of a response, which must have the limits that were asked for.
+    fn descriptor(
+        &self,
+        keyspace: Option<v1::Keyspace>,
+        done: &str,
+    ) -> Result<KeyspaceDescriptor, Error> {
+        let keyspace = keyspace.ok_or_else(|| unreadable("no keyspace"))?;
+        let limits = keyspace.request_limits();
+        if limits.changed_by(self.request_limits) != limits {
+            return Err(Error::Unimplemented(format!(
+                "keyspace {:?} was {done}, but its limits for transactions, deletions and watches \
+                 were ignored; upgrade the cluster, and then alter the keyspace",
+                keyspace.name
+            )));
+        }
+        KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)
     }
 
     fn change_limit(&self) -> Limit {
@@ -534,11 +577,6 @@ fn judge(failure: &Failure, kind: Kind) -> (Error, bool) {
             },
         },
     }
-}
-
-fn descriptor(keyspace: Option<v1::Keyspace>) -> Result<KeyspaceDescriptor, Error> {
-    let keyspace = keyspace.ok_or_else(|| unreadable("no keyspace"))?;
-    KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)
 }
 
 /// Returns the error of a change whose response cannot be understood, although it reports success.

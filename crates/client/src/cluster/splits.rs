@@ -3,7 +3,7 @@
 use holdfast_model::{KeyspaceDescriptor, RangeEpoch, RangeId, Splits};
 use holdfast_wire::v1;
 
-use super::{Cluster, KeyspaceChanges, Moves, descriptor, unreadable};
+use super::{Cluster, KeyspaceChanges, Moves, unreadable};
 use crate::call::Kind;
 use crate::error::Error;
 use crate::method;
@@ -78,14 +78,14 @@ impl Cluster {
             history: changes.history.map(Into::into),
             quota_bytes: changes.quota_bytes,
             replication_factor: changes.replication_factor,
-            limits: changes.limits.message(),
+            limits: changes.limits.message().with_request_limits(self.request_limits),
             splits: splitting.splits.map(|splits| v1::Splits::from(splits).into()),
             range_bytes: splitting.range_bytes,
             ranges: splitting.ranges,
         };
         // Repeating the change has no further effect.
         let answer = self.change(&method::KEYSPACE_ALTER, &request, Kind::Recognised).await?;
-        let keyspace = descriptor(answer.keyspace)?;
+        let keyspace = self.descriptor(answer.keyspace, "changed")?;
         splitting.confirm(keyspace, "changed")
     }
 

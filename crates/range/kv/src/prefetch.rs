@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{LeaseId, Revision, Span};
 
 use crate::command::{
@@ -100,6 +101,8 @@ struct Again {
     /// Whether apply must read a long value, one that is not held in memory, or one of an
     /// older revision; or look up a key with a long value again.
     has_value: bool,
+    /// Whether apply may take seconds, because a keyspace has raised its limits.
+    is_bulk: bool,
 }
 
 impl Again {
@@ -108,12 +111,13 @@ impl Again {
             keys: self.keys.saturating_add(other.keys),
             bytes: self.bytes.saturating_add(other.bytes),
             has_value: self.has_value || other.has_value,
+            is_bulk: self.is_bulk || other.is_bulk,
         }
     }
 
     fn is_long(self) -> bool {
         let keys_max = holdfast_env::squeezed!("short entries", SHORT_KEYS_MAX, 0);
-        self.has_value || self.keys > keys_max || self.bytes > SHORT_BYTES_MAX
+        self.is_bulk || self.has_value || self.keys > keys_max || self.bytes > SHORT_BYTES_MAX
     }
 }
 
@@ -248,7 +252,13 @@ impl Prepared {
     /// Whether the entries examine so many keys that they should be applied one by one, so that the
     /// caller of the first need not wait for the last.
     pub fn is_heavy(&self) -> bool {
-        self.again.keys >= WALK_MAX
+        self.again.keys >= WALK_MAX || self.again.is_bulk
+    }
+
+    /// Whether applying the entries may take seconds and much memory: use a thread that not even
+    /// the long entries of other ranges wait for.
+    pub fn is_bulk(&self) -> bool {
+        self.again.is_bulk
     }
 
     /// Whether applying the entries takes long or waits for the disk: use a thread on which no
@@ -290,6 +300,19 @@ fn repeats_from_history(command: &Command, sessions: &Sessions) -> bool {
         _ => false,
     };
     command.items.iter().filter(returns_entry).any(|item| sessions.has_answer(client, item.seq))
+}
+
+/// Returns the number of all compares and steps of a transaction, and of those with an interval.
+fn size_of_etcd(txn: &EtcdTxn) -> (usize, usize) {
+    let one = |range_end: &Bytes| (1, usize::from(!range_end.is_empty()));
+    let steps = txn.success.iter().chain(&txn.failure).map(|step| match &step.operation {
+        Some(EtcdOperation::Range(range)) => one(&range.range_end),
+        Some(EtcdOperation::DeleteRange(delete)) => one(&delete.range_end),
+        Some(EtcdOperation::Txn(nested)) => size_of_etcd(nested),
+        Some(EtcdOperation::Put(_)) | None => (1, 0),
+    });
+    let compares = txn.compares.iter().map(|compare| one(&compare.range_end));
+    steps.chain(compares).fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
 }
 
 /// A lookup of records, in memory only or also on the disk.
@@ -346,7 +369,7 @@ impl<'a> Look<'a> {
             Operation::Prepare(prepare) => self.txn(&prepare.share.txn),
             Operation::Decide(decide) => self.txn(&decide.share.txn),
             Operation::Finish(finish) => self.finish(finish, parts, clock_ms),
-            Operation::Etcd(txn) => self.etcd(txn),
+            Operation::Etcd(txn) => self.outermost_etcd(txn),
             Operation::LeaseGrant(grant) => self.lease_of(grant.id),
             Operation::LeaseRevoke(revoke) => {
                 self.lease_of(revoke.id)?;
@@ -451,6 +474,23 @@ impl<'a> Look<'a> {
             Some(TxnOperation::Txn(txn)) => self.txn(txn),
             None => Ok(()),
         }
+    }
+
+    /// A transaction above the default limits reads its records itself, on the thread that applies
+    /// it. Other ranges need the threads that would read them ahead.
+    fn outermost_etcd(&mut self, txn: &EtcdTxn) -> Result<()> {
+        let (operations, intervals) = size_of_etcd(txn);
+        // The limit is for each of the compares and the two branches.
+        let default_max = 3 * TRANSACTION_OPERATIONS_MAX;
+        if txn.bulk_keys_max > 0 || intervals > default_max {
+            self.again.is_bulk = true;
+        } else if operations > default_max {
+            self.again.has_value = true;
+            self.again.keys += operations;
+        } else {
+            self.etcd(txn)?;
+        }
+        Ok(())
     }
 
     fn etcd(&mut self, txn: &EtcdTxn) -> Result<()> {

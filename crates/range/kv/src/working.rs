@@ -9,10 +9,11 @@
 //! * A cleared interval contains only records that were set after the clearing, none of
 //!   the engine's.
 //! * Reads of internal families never return a foreign record. Callers check keys of data.
+//! * A run hides the engine's attachments of its keys, like the keys themselves.
 //! * After [`Working::roll_back`] every read returns the same as at the savepoint.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,10 +33,12 @@ use crate::key_map::KeyMap;
 use crate::live::record_lengths;
 use crate::loose::Loose;
 use crate::prefetch::Known;
-use crate::records::{Class, Due, Floors, family_name, unseal};
+use crate::records::{
+    Attachment, Class, Due, Floors, attachment_from_key, attachment_key, family_name, unseal,
+};
 use crate::swept::Swept;
 use crate::tally::{Sum, Tally};
-use crate::{Entry, Error, Event, EventKind, Previous, Result};
+use crate::{Entry, Error, Event, EventKind, KeyRun, Previous, Result};
 
 /// Longest previous value kept in memory for watchers while its key is changed, bytes. A longer one
 /// is read on demand; otherwise a request of a few hundred bytes that changes many keys would load
@@ -169,8 +172,33 @@ struct Order {
     /// Whether the key's newest version before it is a put, expired or not. The engine counts keys
     /// by it, and never corrects it.
     existed: bool,
-    /// The preceding write of the same key in this call.
+    /// The preceding write of the same key in this call, apart from runs.
     before: Option<usize>,
+}
+
+/// The engine's version of a key that a run deletes; all 0 if this call had replaced it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Removed {
+    pub record_bytes: usize,
+    pub lease: LeaseId,
+}
+
+/// A write that deletes many keys.
+struct Run {
+    /// Its index among the writes.
+    at: usize,
+    revision: Revision,
+    keys: KeyRun,
+    /// One for each key.
+    removed: Vec<Removed>,
+}
+
+/// The written keys in order, for scans. It may have keys whose writes were rolled back.
+#[derive(Default)]
+struct SortedKeys {
+    keys: BTreeSet<Bytes>,
+    /// The number of writes that it covers. The next scan adds the others.
+    writes: usize,
 }
 
 /// Returns the version that a write leaves.
@@ -245,7 +273,10 @@ pub(crate) struct Working<'a> {
     writes: Vec<Event>,
     /// One for each of `writes`.
     orders: SmallVec<[Order; 1]>,
+    /// The last write of each key, apart from runs.
     latest: KeyMap<usize>,
+    runs: Vec<Run>,
+    sorted: RefCell<SortedKeys>,
     internal: BTreeMap<(Family, Bytes), Option<Bytes>>,
     /// Intervals of internal families whose stored records are deleted.
     cleared: Vec<Interval>,
@@ -295,6 +326,8 @@ impl<'a> Working<'a> {
             writes: Vec::with_capacity(keys),
             orders: SmallVec::with_capacity(keys),
             latest,
+            runs: Vec::new(),
+            sorted: RefCell::default(),
             internal: BTreeMap::new(),
             cleared: Vec::new(),
             undo: None,
@@ -302,6 +335,27 @@ impl<'a> Working<'a> {
             scanned: counts.then(RefCell::default),
             scan_limit: None,
         }
+    }
+
+    /// Returns the last write of `key` in this call.
+    fn last_write(&self, key: &Bytes) -> Option<&Event> {
+        self.write_upto(key, Revision(u64::MAX))
+    }
+
+    /// Returns the last write of `key` in this call that is not after `revision`.
+    #[inline]
+    fn write_upto(&self, key: &Bytes, revision: Revision) -> Option<&Event> {
+        let mut own = self.latest.get(key).copied();
+        while let Some(later) = own.filter(|at| self.writes[*at].entry.revision > revision) {
+            own = self.orders[later].before;
+        }
+        let run = self.runs.iter().rfind(|run| run.revision <= revision && run.keys.contains(key));
+        self.writes.get(own.max(run.map(|run| run.at))?)
+    }
+
+    /// Whether this call has written `key`, other than in a run.
+    pub fn has_own_write(&self, key: &Bytes) -> bool {
+        self.latest.contains_key(key)
     }
 
     /// Returns the newest versions of those of `keys` that exist, in the order of `keys`, for their
@@ -313,8 +367,8 @@ impl<'a> Working<'a> {
         // Never added to `fetched`, whose versions later writes rely on.
         let stored: KeyMap<Option<Version>> =
             newest_of(self.engine, unknown, self.base, Some(unread_record), Version::bare)?.into();
-        let newest = |key: &Bytes| match self.latest.get(key) {
-            Some(at) => self.writes.get(*at).and_then(live).cloned(),
+        let newest = |key: &Bytes| match self.last_write(key) {
+            Some(write) => live(write).cloned(),
             None => {
                 let known = self.fetched.get(key).or_else(|| stored.get(key));
                 known.and_then(Option::as_ref).map(|version| version.entry.clone())
@@ -325,9 +379,8 @@ impl<'a> Working<'a> {
 
     /// Returns the newest version of `key`, expired or not; [`Working::complete`] reads its value.
     pub fn newest(&mut self, key: &Bytes) -> Result<Option<Version>> {
-        if let Some(at) = self.latest.get(key) {
-            let write = self.writes.get(*at);
-            return Ok(write.and_then(live).cloned().map(Version::whole));
+        if let Some(write) = self.last_write(key) {
+            return Ok(live(write).cloned().map(Version::whole));
         }
         if let Some(known) = self.fetched.get(key) {
             return Ok(known.clone());
@@ -360,14 +413,8 @@ impl<'a> Working<'a> {
 
     /// Returns the version of `key` at `revision`, which must not be compacted.
     pub fn at(&self, key: &Bytes, revision: Revision) -> Result<Option<Entry>> {
-        let mut next = self.latest.get(key).copied();
-        while let Some((write, order)) =
-            next.and_then(|at| self.writes.get(at).zip(self.orders.get(at)))
-        {
-            if write.entry.revision <= revision {
-                return Ok(live(write).cloned());
-            }
-            next = order.before;
+        if let Some(write) = self.write_upto(key, revision) {
+            return Ok(live(write).cloned());
         }
         let point = self.base.at_revision(self.base.revision.min(revision));
         let record = self.engine.get(Family::Data, key, point)?;
@@ -386,18 +433,17 @@ impl<'a> Working<'a> {
         if !end.is_empty() && start >= end {
             return Ok(());
         }
-        let inside = |key: &Bytes| key >= start && (end.is_empty() || key < end);
-        let mut overlay: BTreeMap<Bytes, Option<Entry>> = BTreeMap::new();
-        for write in &self.writes {
-            let entry = &write.entry;
-            if entry.revision <= revision && inside(&entry.key) {
-                overlay.insert(entry.key.clone(), live(write).cloned());
-            }
-        }
+        let overlay = self.overlay(start, end, revision);
+        let hides = |run: &&Run| run.revision <= revision && run.keys.overlaps(start, end);
+        let runs: Vec<&Run> = self.runs.iter().filter(hides).collect();
         let point = self.base.at_revision(self.base.revision.min(revision));
         let stored = self.stored(Family::Data, start, end, point)?;
         let scanned = self.scanned.as_ref().filter(|_| point.revision == self.base.revision);
         merge(stored, overlay, |key, value| {
+            if matches!(value, Merged::Stored(_)) && runs.iter().any(|run| run.keys.contains(&key))
+            {
+                return Ok(Visit::On);
+            }
             visit(match value {
                 Merged::Stored(record) => {
                     if let Some(scanned) = scanned {
@@ -408,6 +454,22 @@ impl<'a> Working<'a> {
                 Merged::Overlaid(entry) => entry,
             })
         })
+    }
+
+    /// Returns the versions at `revision` of those keys of `[start, end)` that have own writes.
+    fn overlay(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        revision: Revision,
+    ) -> BTreeMap<Bytes, Option<Entry>> {
+        let sorted = &mut *self.sorted.borrow_mut();
+        let unsorted = self.writes.iter().skip(sorted.writes);
+        sorted.keys.extend(unsorted.map(|write| write.entry.key.clone()));
+        sorted.writes = self.writes.len();
+        let version =
+            |key: &Bytes| Some((key.clone(), live(self.write_upto(key, revision)?).cloned()));
+        sorted.keys.range::<Bytes, _>(interval(start, end)).filter_map(version).collect()
     }
 
     /// Returns the engine's live records of `[start, end)`.
@@ -434,7 +496,7 @@ impl<'a> Working<'a> {
         revision: Revision,
         asks_engine: bool,
     ) -> Result<bool> {
-        if let Some(write) = self.latest.get(key).and_then(|at| self.writes.get(*at)) {
+        if let Some(write) = self.last_write(key) {
             return Ok(write.entry.revision >= revision);
         }
         if !asks_engine || revision > self.base.revision {
@@ -457,9 +519,11 @@ impl<'a> Working<'a> {
                 None => low = probe,
             }
         }
-        let mut unstored = self.writes.iter().map(|write| &write.entry);
-        let is_next = |entry: &&Entry| entry.revision > after && entry.key == *key;
-        Ok(next.or_else(|| unstored.find(is_next).map(|entry| entry.revision)))
+        let has_key = |write: &&Event| {
+            write.run.as_ref().map_or(write.entry.key == *key, |run| run.contains(key))
+        };
+        let mut unstored = self.writes.iter().filter(has_key).map(|write| write.entry.revision);
+        Ok(next.or_else(|| unstored.find(|revision| *revision > after)))
     }
 
     /// Records a version under its own revision, without an event. It must be newer than all
@@ -467,7 +531,7 @@ impl<'a> Working<'a> {
     pub fn import(&mut self, kind: EventKind, entry: Entry, ordinal: u32, existed: bool) {
         self.revision = self.revision.max(entry.revision);
         let order = Order { ordinal, is_imported: true, existed, before: None };
-        self.push(Event { kind, entry, previous: Previous::OnDemand }, order);
+        self.push(Event { kind, entry, previous: Previous::OnDemand, run: None }, order);
     }
 
     /// Records one change of a key under `entry.revision`. A removal needs only the key and
@@ -483,7 +547,23 @@ impl<'a> Working<'a> {
         assert!(entry.revision > self.base.revision, "a change is newer than what is applied");
         let previous = self.held_in_events.previous(previous);
         let order = Order { ordinal, is_imported: false, existed, before: None };
-        self.push(Event { kind, entry, previous }, order);
+        self.push(Event { kind, entry, previous, run: None }, order);
+    }
+
+    /// Records the deletion of existing keys, and of the attachments that `removed` names. Their
+    /// ordinals count up from `ordinal`.
+    pub fn delete_run(
+        &mut self,
+        keys: KeyRun,
+        removed: Vec<Removed>,
+        revision: Revision,
+        ordinal: u32,
+    ) {
+        assert!(revision > self.base.revision, "a change is newer than what is applied");
+        let Some(write) = Event::of_run(keys.clone(), revision) else { return };
+        self.runs.push(Run { at: self.writes.len(), revision, keys, removed });
+        self.writes.push(write);
+        self.orders.push(Order { ordinal, is_imported: false, existed: true, before: None });
     }
 
     #[inline]
@@ -501,10 +581,16 @@ impl<'a> Working<'a> {
     pub fn count_changes(&self, tally: &mut Tally) -> Result<()> {
         let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(()) };
         let mut unknown = Vec::new();
-        let writes = self.writes.iter().zip(&self.orders);
-        for (write, _) in writes.filter(|(_, order)| order.before.is_none()) {
+        for (key, removed) in self.removed_by_runs().filter(|(_, old)| old.record_bytes > 0) {
+            tally.add(self.span, &key, Sum::removed(&key, removed.record_bytes));
+        }
+        for (at, (write, order)) in self.writes.iter().zip(&self.orders).enumerate() {
+            if order.before.is_some() || write.run.is_some() {
+                continue;
+            }
             let key = &write.entry.key;
             match (self.fetched.get(key), scanned.get(key)) {
+                _ if self.runs.iter().any(|run| run.at < at && run.keys.contains(key)) => {}
                 (Some(Some(old)), _) => {
                     let bytes = old.entry.record_bytes(old.value_bytes);
                     tally.add(self.span, key, Sum::removed(key, bytes));
@@ -513,7 +599,7 @@ impl<'a> Working<'a> {
                 (None, Some(bytes)) => tally.add(self.span, key, Sum::removed(key, bytes)),
                 (None, None) => unknown.push(key.clone()),
             }
-            let newest = self.latest.get(key).and_then(|at| self.writes.get(*at));
+            let newest = self.last_write(key);
             if let Some(entry) = newest.and_then(live) {
                 tally.add(self.span, key, Sum::added(key, entry.record_bytes(entry.value.len())));
             }
@@ -529,6 +615,10 @@ impl<'a> Working<'a> {
         Ok(())
     }
 
+    fn removed_by_runs(&self) -> impl Iterator<Item = (Bytes, &Removed)> {
+        self.runs.iter().flat_map(|run| run.keys.keys().zip(&run.removed))
+    }
+
     /// Whether the changes of the entry at `index` may be in the engine: it precedes this call.
     pub fn is_stored(&self, index: u64) -> bool {
         index <= self.base.index.0
@@ -542,7 +632,7 @@ impl<'a> Working<'a> {
 
     /// Whether `key` was changed under `revision`.
     pub fn is_written(&self, key: &Bytes, revision: Revision) -> bool {
-        let write = self.latest.get(key).and_then(|at| self.writes.get(*at));
+        let write = self.last_write(key);
         write.is_some_and(|write| write.entry.revision == revision)
     }
 
@@ -591,7 +681,12 @@ impl<'a> Working<'a> {
     }
 
     fn is_cleared(&self, family: Family, key: &Bytes) -> bool {
+        let detaches = |run: &Run| match attachment_from_key(key) {
+            Ok(Attachment::Key(key)) => run.keys.contains(&key),
+            _ => false,
+        };
         self.cleared.iter().any(|interval| interval.contains(family, key))
+            || family == Family::Lease && self.runs.iter().any(detaches)
     }
 
     /// Returns at most `limit` records of `[start, end)` in an internal family, in key order.
@@ -689,9 +784,13 @@ impl<'a> Working<'a> {
         // Removed keys are visible again.
         self.swept = Swept::default();
         self.cleared.truncate(savepoint.cleared);
+        self.runs.retain(|run| run.at < savepoint.writes);
+        let sorted = self.sorted.get_mut();
+        sorted.writes = sorted.writes.min(savepoint.writes);
         while self.writes.len() > savepoint.writes {
             let Some((write, order)) = self.writes.pop().zip(self.orders.pop()) else { break };
             match order.before {
+                _ if write.run.is_some() => None,
                 Some(before) => self.latest.insert(write.entry.key, before),
                 None => self.latest.remove(&write.entry.key),
             };
@@ -708,13 +807,26 @@ impl<'a> Working<'a> {
     /// and their events.
     pub fn into_batch(mut self, index: u64) -> (Batch, Vec<Event>) {
         assert!(self.undo.is_none(), "changes that may be rolled back are never stored");
-        let mut batch = Batch::with_capacity(self.writes.len() + self.internal.len());
+        let removed = self.runs.iter().flat_map(|run| &run.removed);
+        let of_runs: usize = removed.map(|old| 1 + usize::from(old.lease.0 != 0)).sum();
+        let mut batch = Batch::with_capacity(self.writes.len() + of_runs + self.internal.len());
         self.arena.reserve(self.writes.iter().filter_map(live).map(Entry::record_bytes_max));
         for (write, &Order { ordinal, existed, .. }) in self.writes.iter().zip(&self.orders) {
             let Entry { key, revision, .. } = &write.entry;
+            if let Some(run) = &write.run {
+                for (key, ordinal) in run.keys().zip(ordinal..) {
+                    batch.change(key, revision.0, ordinal, None, existed);
+                }
+                continue;
+            }
             let record = live(write)
                 .map(|live| self.arena.cut(live.record_bytes_max(), |to| live.encode(to)));
             batch.change(key.clone(), revision.0, ordinal, record, existed);
+        }
+        // A key may have been attached again since. That record follows, and wins.
+        for (key, removed) in self.removed_by_runs().filter(|(_, old)| old.lease.0 != 0) {
+            let attachment = attachment_key(removed.lease, &Attachment::Key(key));
+            batch.delete(Family::Lease, attachment, index, 0);
         }
         // A range tombstone does not hide records of the same index and ordinal.
         for Interval { family, start, end } in &self.cleared {

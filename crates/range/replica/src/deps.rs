@@ -64,12 +64,14 @@ pub struct ApplyPools {
     pub reads: Pool,
     /// Applies batches that touch many keys.
     pub long: Pool,
+    /// Applies batches above the default limits, which can take seconds.
+    pub bulk: Pool,
 }
 
 impl ApplyPools {
     /// Returns pools without threads, for simulation: jobs run on the caller, at once.
     pub fn inline() -> Self {
-        Self { reads: Pool::inline(), long: Pool::inline() }
+        Self { reads: Pool::inline(), long: Pool::inline(), bulk: Pool::inline() }
     }
 }
 

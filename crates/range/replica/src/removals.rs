@@ -109,6 +109,7 @@ fn sum(
         Operation::LeaseRevoke(revoke) => attached(LeaseId(revoke.id)),
         Operation::DeleteRange(_) => Some(of_interval),
         Operation::Txn(txn) if removes_interval(txn) => Some(of_interval),
+        Operation::Etcd(txn) if txn.bulk_keys_max > 0 => Some(txn.bulk_keys_max),
         Operation::Etcd(txn) if etcd_removes_interval(txn) => Some(of_interval),
         Operation::Finish(finish) => {
             Some(of_share(parts().get(finish.attempt).map(|part| &part.share)))

@@ -1,9 +1,9 @@
 //! The filter of a watch.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
-use holdfast_kv::{Event, EventKind, Previous, RevisionEvents};
+use holdfast_kv::{Event, EventKind, KeyRun, Previous, RevisionEvents};
 use holdfast_model::Revision;
 
 /// The events that a watch delivers.
@@ -47,7 +47,16 @@ impl WatchFilter {
             EventKind::Put => !self.no_puts,
             EventKind::Delete => !self.no_deletes,
         };
-        !self.is_before(key) && !self.is_behind(key) && kind
+        match &event.run {
+            Some(run) => kind && !self.positions_in(run).is_empty(),
+            None => kind && !self.is_before(key) && !self.is_behind(key),
+        }
+    }
+
+    /// Returns the positions of the watched keys in a run.
+    fn positions_in(&self, run: &KeyRun) -> Range<usize> {
+        let first = run.partition_point(|key| self.is_before(key));
+        first..run.partition_point(|key| !self.is_behind(key))
     }
 
     /// Whether `key` sorts before the first watched key.
@@ -73,10 +82,14 @@ impl WatchFilter {
         let wanted = revision.events.iter().filter(|event| self.wants(event));
         // Most revisions have one event, for which a growing list would allocate four.
         let mut events = Vec::with_capacity(wanted.clone().count());
-        events.extend(wanted.map(|event| Event {
-            kind: event.kind,
-            entry: event.entry.clone(),
-            previous: if self.previous { event.previous.clone() } else { Previous::OnDemand },
+        events.extend(wanted.filter_map(|event| match &event.run {
+            Some(run) => event.slice(self.positions_in(run)),
+            None => Some(Event {
+                kind: event.kind,
+                entry: event.entry.clone(),
+                previous: if self.previous { event.previous.clone() } else { Previous::OnDemand },
+                run: None,
+            }),
         }));
         (!events.is_empty()).then_some(RevisionEvents { revision: revision.revision, events })
     }

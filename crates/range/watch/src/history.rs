@@ -123,6 +123,8 @@ struct HistoryPart {
     /// Every event, sorted by key, as its indexes in `revisions` and in the events of
     /// that revision.
     by_key: Vec<(u32, u32)>,
+    /// Whether `by_key` lacks keys, because it has only the first one of a run.
+    has_runs: bool,
     bytes: usize,
 }
 
@@ -145,7 +147,8 @@ impl HistoryPart {
         by_key.sort_by(|a, b| key_at(&revisions, *a).cmp(key_at(&revisions, *b)));
         let bytes = revisions.iter().map(|outline| outline.revision.weight()).sum::<usize>();
         let bytes = bytes + by_key.len() * EVENT_BYTES;
-        Self { owner, epoch, since, complete_to, revisions, by_key, bytes }
+        let has_runs = revisions.iter().any(|outline| outline.revision.has_runs());
+        Self { owner, epoch, since, complete_to, revisions, by_key, has_runs, bytes }
     }
 
     /// Returns the changes that `filter` accepts of the revisions after `since`: about `bytes_max`
@@ -154,7 +157,7 @@ impl HistoryPart {
         let first = self.revisions.partition_point(|outline| outline.revision.revision <= since);
         let left = self.revisions.get(first..).unwrap_or_default();
         let wanted = self.wanted(filter);
-        if wanted.len() > self.by_key.len() / SPARSE_SHARE {
+        if self.has_runs || wanted.len() > self.by_key.len() / SPARSE_SHARE {
             return self.fill(left.iter(), filter, bytes_max);
         }
         let mut places: Vec<usize> =

@@ -9,7 +9,9 @@
 //! Must never know: the watches that the events wait for.
 
 use bytes::Bytes;
-use holdfast_kv::{At, Entry, Error, Event, EventKind, Previous, Reader, RevisionEvents};
+use holdfast_kv::{
+    At, Entry, Error, Event, EventKind, Previous, Reader, RevisionEvents, UNPACKED_EVENTS_MAX,
+};
 use holdfast_model::Revision;
 
 use crate::filter::WatchFilter;
@@ -65,18 +67,19 @@ impl Outline {
         Self { revision: detached(self.revision.revision, &self.revision.events), ..*self }
     }
 
-    /// Whether long values were left out.
+    /// Whether long values were left out, or keys are packed into runs.
     pub(crate) fn is_bare(&self) -> bool {
-        self.is_bare
+        self.is_bare || self.revision.has_runs()
     }
 
     /// Whether nothing has to be read for a watch with this filter.
     pub(crate) fn is_complete(&self, filter: &WatchFilter) -> bool {
         let is_known = |event: &Event| event.previous != Previous::OnDemand;
-        !self.is_bare && (!filter.previous || self.revision.events.iter().all(is_known))
+        !self.is_bare() && (!filter.previous || self.revision.events.iter().all(is_known))
     }
 
-    /// Reads what was left out, and the previous versions if the watch wants them.
+    /// Reads what was left out, and the previous versions if the watch wants them. Runs stay
+    /// packed, and without previous versions, if there are too many keys for separate events.
     ///
     /// # Errors
     /// [`Error::Compacted`]: history has lost a value. Others: those of the engine.
@@ -86,6 +89,10 @@ impl Outline {
         filter: &WatchFilter,
     ) -> holdfast_kv::Result<RevisionEvents> {
         let mut revision = self.revision;
+        if revision.has_runs() && revision.count() <= UNPACKED_EVENTS_MAX {
+            revision =
+                RevisionEvents { revision: revision.revision, events: revision.unpack().collect() };
+        }
         if self.is_bare {
             for event in revision.events.iter_mut().filter(|event| may_lack_value(event)) {
                 let key = &event.entry.key;
@@ -137,7 +144,7 @@ pub(crate) fn fill_previous(
 ) -> holdfast_kv::Result<(RevisionEvents, bool)> {
     let mut bytes_left = bytes_max;
     for event in &mut events.events {
-        if event.previous == Previous::OnDemand {
+        if event.previous == Previous::OnDemand && event.run.is_none() {
             let previous = match bytes_left {
                 0 => None,
                 _ => reader.previous(event)?,
@@ -162,6 +169,7 @@ fn detached(revision: Revision, events: &[Event]) -> RevisionEvents {
             Previous::Loaded(Some(entry)) => Previous::Loaded(Some(detached_entry(entry))),
             other => other.clone(),
         },
+        run: event.run.clone(),
     });
     RevisionEvents { revision, events: events.collect() }
 }
@@ -181,7 +189,7 @@ mod tests {
     use super::*;
 
     fn put(entry: Entry, previous: Previous) -> RevisionEvents {
-        let event = Event { kind: EventKind::Put, entry, previous };
+        let event = Event { kind: EventKind::Put, entry, previous, run: None };
         RevisionEvents { revision: Revision(2), events: vec![event] }
     }
 

@@ -71,6 +71,12 @@ impl SharedRevision {
         Self::new(outline, buffered, room)
     }
 
+    /// Returns a share with all events. It does not fill the buffer of a watch, which may want none
+    /// of them.
+    pub(crate) fn whole(self: &Arc<Self>) -> Share {
+        Share { revision: self.clone(), bytes: size_of::<Event>() }
+    }
+
     /// Returns the events, from which each watch extracts its own.
     pub(crate) fn outline(&self) -> &Outline {
         &self.outline

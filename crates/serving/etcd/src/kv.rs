@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
-    Answer, AnswerHeld, ApiError, EtcdRead, Get, GetResult, Header, Operation, ReadOptions, Write,
+    Answer, AnswerHeld, ApiError, EtcdRead, Get, GetResult, Header, Operation, ReadOptions,
+    RequiredRole, Write,
 };
 use holdfast_kv::command::{Compact, ETCD_DEPTH_MAX, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
@@ -120,7 +121,7 @@ impl kv_server::Kv for Service {
         let started = self.gateway.now();
         let asked = self.asked(&request)?;
         let reads = reads_of(request.get_ref());
-        let most = self.gateway.limits().transaction_operations_max;
+        let most = self.operations_max(&asked, request.get_ref()).await;
         if reads.is_none() {
             self.check_size(request.get_ref())?;
         }
@@ -159,6 +160,18 @@ impl kv_server::Kv for Service {
 }
 
 impl Service {
+    /// Returns the limit of operations for `txn`. A caller that must not know of the keyspace gets
+    /// that of the node, as for a keyspace that does not exist.
+    async fn operations_max(&self, asked: &KeyspaceCall, txn: &TxnRequest) -> usize {
+        let KeyspaceCall { call, keyspace, .. } = asked;
+        let of_node = self.gateway.limits().transaction_operations_max;
+        let Some(own) = self.gateway.etcd_operations_max(keyspace) else { return of_node };
+        let applies = operations_of(txn) <= own.min(of_node)
+            || self.gateway.may_know_of(call, keyspace)
+            || self.gateway.require(call, keyspace, RequiredRole::User).await.is_ok();
+        if applies { own } else { of_node }
+    }
+
     /// Reserves memory for an answer that may contain what a write has replaced, if it is large and
     /// there is some. The answer is sent in any case.
     fn written<T: Message>(&self, response: T) -> Reply<T> {
@@ -407,6 +420,15 @@ fn depth_of(txn: &EtcdTxn) -> usize {
         _ => 0,
     });
     1 + nested.max().unwrap_or(0)
+}
+
+/// Returns the lowest limit of operations that allows a transaction; see [`request::txn`].
+fn operations_of(txn: &TxnRequest) -> usize {
+    let nested = txn.success.iter().chain(&txn.failure).map(|step| match &step.request {
+        Some(Step::RequestTxn(nested)) => operations_of(nested),
+        _ => 0,
+    });
+    txn.compare.len().max(txn.success.len()).max(txn.failure.len()) + nested.max().unwrap_or(0)
 }
 
 /// Returns the read options of a read-only transaction; `None` if it writes or nests another one.

@@ -77,6 +77,7 @@ impl Queue {
             compares: vec![created_at(&key, 0)],
             success: vec![put, first()],
             failure: vec![found.into(), first()],
+            bulk_keys_max: 0,
         };
         let (header, outcome) = self.service.run(&self.now(), txn, None).await?;
         let EtcdOutcome { succeeded, revision, mut results, .. } = outcome;
@@ -219,8 +220,12 @@ impl Follow {
     /// Returns the next change; `None` if it was compacted before it was read: start again.
     pub async fn next(&mut self) -> Result<Option<(Header, Event)>, Failure> {
         loop {
-            if let Some(event) = self.waiting.pop_front() {
-                return Ok(Some(event));
+            if let Some((header, event)) = self.waiting.pop_front() {
+                if let Some(rest) = event.slice(1..usize::MAX) {
+                    self.waiting.push_front((header, rest));
+                    tokio::task::coop::consume_budget().await;
+                }
+                return Ok(event.unpack().next().map(|first| (header, first)));
             }
             match self.items.next().await {
                 Some(Ok(WatchItem::Events { header, revisions, .. })) => {

@@ -102,6 +102,7 @@ pub fn txn(request: TxnRequest, operations_max: usize) -> Result<EtcdTxn, EtcdEr
         compares: compare.into_iter().map(question).collect(),
         success: steps(success, left)?,
         failure: steps(failure, left)?,
+        bulk_keys_max: 0,
     })
 }
 

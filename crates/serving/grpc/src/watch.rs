@@ -15,6 +15,7 @@ use holdfast_gateway::api::{
     ApiError, Call, Gateway, Items, Observer, Operation, Watch, WatchItem,
 };
 use holdfast_gateway::{answer_by, convert};
+use holdfast_kv::{RevisionEvents, UNPACKED_EVENTS_MAX};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{spawn, yield_now};
@@ -35,6 +36,8 @@ const PART_BYTES: usize = 1024 * 1024;
 const ITEMS_PER_TURN: usize = 4;
 
 type Answer = Result<v1::WatchResponse, Status>;
+/// Responses that are made when they can be sent.
+type Responses = Box<dyn Iterator<Item = v1::WatchResponse> + Send>;
 /// The room that an answer takes until it has been sent.
 type Room = Option<OwnedSemaphorePermit>;
 
@@ -156,7 +159,7 @@ impl Multiplexer {
             let is_full = self.answers.is_full();
             let answers = tokio::select! {
                 request = requests.next(), if reading => match request {
-                    Some(Ok(request)) => self.asked(request).into_iter().collect(),
+                    Some(Ok(request)) => single(self.asked(request)),
                     Some(Err(status)) => {
                         // The stream broke or was refused, so this is its last answer.
                         let _ = self.answers.send(Err(status)).await;
@@ -165,11 +168,11 @@ impl Multiplexer {
                     // A client that sends no more requests keeps its watches.
                     None => {
                         reading = false;
-                        Vec::new()
+                        single(None)
                     }
                 },
                 // The next event may be as large, and is not in memory before it is asked for.
-                () = self.answers.have_room(), if is_full => Vec::new(),
+                () = self.answers.have_room(), if is_full => single(None),
                 Some(given) = self.items.next(), if !is_full && !self.items.is_empty() => {
                     in_a_row = if given.id == last_id { in_a_row + 1 } else { 1 };
                     last_id = given.id;
@@ -178,8 +181,12 @@ impl Multiplexer {
                 () = self.answers.closed() => return,
             };
             for answer in answers {
+                let more = answer.more;
                 if self.answers.send(Ok(answer)).await.is_err() {
                     return;
+                }
+                if more {
+                    yield_now().await;
                 }
             }
             if in_a_row == ITEMS_PER_TURN {
@@ -237,10 +244,11 @@ impl Multiplexer {
     }
 
     /// The answers for an item; none if the client has cancelled its watch.
-    fn given(&mut self, given: Given) -> Vec<v1::WatchResponse> {
+    fn given(&mut self, given: Given) -> Responses {
         let Given { id, item } = given;
         // The client has cancelled this watch and was answered; nothing may follow that.
-        let Some(parts) = self.watches.get(&id).map(|open| open.parts) else { return Vec::new() };
+        let Some(parts) = self.watches.get(&id).map(|open| open.parts) else { return single(None) };
+        let item = if parts { item } else { item.map(in_one_message) };
         let error = match &item {
             Ok(WatchItem::Canceled { error, .. }) | Err(error) => Some(error),
             Ok(_) => None,
@@ -251,11 +259,27 @@ impl Multiplexer {
             self.watches.remove(&id);
         }
         match item {
-            Ok(item) if parts => in_parts(response(id, item)),
-            Ok(item) => vec![response(id, item)],
-            Err(error) => vec![refused(id, &error)],
+            Ok(item) => responses(id, item, if parts { PART_BYTES } else { usize::MAX }),
+            Err(error) => single(Some(refused(id, &error))),
         }
     }
+}
+
+fn single(response: Option<v1::WatchResponse>) -> Responses {
+    Box::new(response.into_iter())
+}
+
+/// Cancels a watch at a bulk deletion, which only a response in parts sends in bounded memory.
+fn in_one_message(item: WatchItem) -> WatchItem {
+    let WatchItem::Events { revisions, .. } = &item else { return item };
+    let Some(bulk) = revisions.iter().find(|changes| changes.has_runs()) else { return item };
+    let error = ApiError::Invalid(format!(
+        "revision {} has {} events, which exceeds the limit of {UNPACKED_EVENTS_MAX} for one \
+         message; create the watch with `parts`",
+        bulk.revision.0,
+        bulk.count()
+    ));
+    WatchItem::Canceled { error, resume_token: <_>::default() }
 }
 
 fn with_id(id: u64, items: Abortable<Items<WatchItem>>) -> BoxStream<'static, Given> {
@@ -293,9 +317,11 @@ fn refused(watch_id: u64, error: &ApiError) -> v1::WatchResponse {
     }
 }
 
-fn response(watch_id: u64, item: WatchItem) -> v1::WatchResponse {
+/// Returns the response to an item, in parts if its events exceed `part_bytes`. Only the last part
+/// has the token, so that a client that loses one of them asks for all of them again.
+fn responses(watch_id: u64, item: WatchItem, part_bytes: usize) -> Responses {
     let answer = v1::WatchResponse { watch_id, ..Default::default() };
-    match item {
+    single(Some(match item {
         WatchItem::Created { header, resume_token } => v1::WatchResponse {
             header: Some(convert::header(&header)),
             created: true,
@@ -303,13 +329,17 @@ fn response(watch_id: u64, item: WatchItem) -> v1::WatchResponse {
             ..answer
         },
         WatchItem::Events { header, revisions, resume_token } => {
-            let events = revisions.into_iter().flat_map(|revision| revision.events);
-            v1::WatchResponse {
+            let is_bulk = revisions.iter().any(RevisionEvents::has_runs);
+            let part_bytes = if is_bulk { convert::BULK_PART_BYTES } else { part_bytes };
+            let events = revisions.into_iter().flat_map(RevisionEvents::unpack);
+            let part = move |(events, more): (_, bool)| v1::WatchResponse {
                 header: Some(convert::header(&header)),
-                events: events.map(convert::event).collect(),
-                resume_token,
-                ..answer
-            }
+                events,
+                more,
+                resume_token: if more { <_>::default() } else { resume_token.clone() },
+                ..answer.clone()
+            };
+            return Box::new(convert::event_parts(events, part_bytes).map(part));
         }
         WatchItem::Progress { header, resume_token } => v1::WatchResponse {
             header: Some(convert::header(&header)),
@@ -323,33 +353,7 @@ fn response(watch_id: u64, item: WatchItem) -> v1::WatchResponse {
             resume_token,
             ..answer
         },
-    }
-}
-
-/// Splits an answer whose events are too large for one message. Only the last part has the token,
-/// so that a client that loses one of them asks for all of them again.
-fn in_parts(mut answer: v1::WatchResponse) -> Vec<v1::WatchResponse> {
-    let watch_id = answer.watch_id;
-    let header = answer.header.clone();
-    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
-    for event in std::mem::take(&mut answer.events) {
-        let length = event.encoded_len();
-        if !part.is_empty() && bytes + length > PART_BYTES {
-            parts.push(v1::WatchResponse {
-                watch_id,
-                header: header.clone(),
-                events: std::mem::take(&mut part),
-                more: true,
-                ..Default::default()
-            });
-            bytes = 0;
-        }
-        bytes += length;
-        part.push(event);
-    }
-    answer.events = part;
-    parts.push(answer);
-    parts
+    }))
 }
 
 #[cfg(test)]
@@ -383,27 +387,25 @@ mod tests {
 
     #[test]
     fn an_answer_too_large_for_a_message_comes_in_parts_and_its_token_last() {
+        use holdfast_kv::{Entry, Event, EventKind, Previous};
         let event = |bytes: usize| {
-            let entry = v1::Entry { value: vec![0; bytes].into(), ..Default::default() };
-            v1::WatchEvent { entry: Some(entry), ..Default::default() }
+            let entry = Entry { value: vec![0; bytes].into(), ..Default::default() };
+            Event { kind: EventKind::Put, entry, previous: Previous::OnDemand, run: None }
         };
-        let sizes = [10, 700 * 1024, 700 * 1024, 3 * PART_BYTES, 10];
-        let events: Vec<_> = sizes.into_iter().map(event).collect();
-        let token = "t".into();
-        let answer = v1::WatchResponse {
-            watch_id: 7,
-            events: events.clone(),
-            resume_token: token,
-            ..Default::default()
+        let events = [10, 700 * 1024, 700 * 1024, 3 * PART_BYTES, 10].map(event);
+        let item = || WatchItem::Events {
+            header: <_>::default(),
+            revisions: vec![RevisionEvents { revision: Revision(2), events: events.to_vec() }],
+            resume_token: "t".into(),
         };
-        let parts = in_parts(answer.clone());
+        let parts: Vec<_> = responses(7, item(), PART_BYTES).collect();
+        assert_eq!(responses(7, item(), usize::MAX).count(), 1);
+        let events = events.map(convert::event);
         let (last, before) = parts.split_last().unwrap();
         assert_eq!(before.len(), 3);
         assert!(before.iter().all(|part| part.more && part.resume_token.is_empty()));
         assert!(!last.more && last.resume_token == "t");
         assert!(parts.iter().all(|part| part.watch_id == 7));
         assert_eq!(parts.into_iter().flat_map(|part| part.events).collect::<Vec<_>>(), events);
-        let small = v1::WatchResponse { events: vec![event(1)], ..answer };
-        assert_eq!(in_parts(small.clone()), [small]);
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, Guard};
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterMap, KeyspaceId, KeyspaceLimits, RangeId, Revision};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Time for which a rate may be used ahead.
 const BURST: Duration = Duration::from_secs(1);
@@ -48,6 +49,8 @@ pub struct Budget {
     limits: KeyspaceLimits,
     ranges: Vec<RangeId>,
     used: Mutex<Used>,
+    /// One permit; see [`Budget::list_turn`].
+    lists: Semaphore,
 }
 
 /// The times up to which a budget is used up.
@@ -127,6 +130,7 @@ impl Budgets {
                     limits: keyspace.limits,
                     ranges: ranges.clone(),
                     used: Mutex::new(known.map(|known| known.debt()).unwrap_or_default()),
+                    lists: Semaphore::new(1),
                 }),
             };
             let charged = ranges.into_iter().chain(children);
@@ -141,6 +145,13 @@ impl Budget {
     /// Returns the name of the keyspace.
     pub fn keyspace(&self) -> &str {
         &self.keyspace
+    }
+
+    /// Waits until no other list of the keyspace is read on this node. The size of a list is known
+    /// only afterwards, so lists that ran together would all be admitted before one is charged.
+    pub async fn list_turn(&self) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        self.lists.acquire().await.ok()
     }
 
     /// Admits an operation of at least these amounts if there is something left at `now`; it is
@@ -262,6 +273,7 @@ mod tests {
             limits: KeyspaceLimits { keys: 0, operations_per_second, bytes_per_second },
             ranges: (0..ranges).map(RangeId).collect(),
             used: Mutex::default(),
+            lists: Semaphore::new(1),
         }
     }
 

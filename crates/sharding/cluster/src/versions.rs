@@ -15,7 +15,8 @@
 //! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
-//! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace.
+//! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace,
+//! and range 0 can store tenants.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -42,6 +43,8 @@ pub(crate) const MOVES: u32 = 3;
 pub(crate) const USERS: u32 = 4;
 /// The first version in which keyspaces have limits besides their quota.
 pub(crate) const LIMITS: u32 = 4;
+/// The first version in which keyspaces set limits for transactions, deletions and watches.
+pub(crate) const REQUEST_LIMITS: u32 = 6;
 /// The first version in which each user and role has its own record.
 pub(crate) const USER_RECORDS: u32 = 5;
 /// The first version in which nodes store the plan of a recovery, and refuse its lost nodes.

@@ -132,6 +132,7 @@ pub fn point(range: RangeId, point: Point) -> v1::ReadPoint {
 
 /// Converts a change of a key. A previous entry that was not loaded is left out.
 pub fn event(event: kv::Event) -> v1::WatchEvent {
+    debug_assert!(event.run.is_none(), "a run is unpacked first");
     let kind = match event.kind {
         kv::EventKind::Put => v1::watch_event::Kind::Put,
         kv::EventKind::Delete => v1::watch_event::Kind::Delete,
@@ -141,6 +142,34 @@ pub fn event(event: kv::Event) -> v1::WatchEvent {
         kv::Previous::OnDemand => None,
     };
     v1::WatchEvent { kind: kind.into(), entry: Some(entry(event.entry)), previous }
+}
+
+/// The size of a part of a bulk deletion. Its events are small and many, and other tasks of the
+/// reactor run only between the parts.
+pub const BULK_PART_BYTES: usize = 64 << 10;
+
+/// Converts `events` in parts that have one event or at most `bytes_max`, each when it is asked
+/// for. Also returns whether another part follows. There is at least one.
+pub fn event_parts(
+    events: impl Iterator<Item = kv::Event>,
+    bytes_max: usize,
+) -> impl Iterator<Item = (Vec<v1::WatchEvent>, bool)> {
+    let mut events = events.peekable();
+    let mut more = true;
+    std::iter::from_fn(move || {
+        if !more {
+            return None;
+        }
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        while let Some(next) =
+            events.next_if(|next| bytes == 0 || bytes + next.weight() <= bytes_max)
+        {
+            bytes += next.weight();
+            part.push(event(next));
+        }
+        more = events.peek().is_some();
+        Some((part, more))
+    })
 }
 
 pub(crate) fn event_from(message: v1::WatchEvent) -> Option<kv::Event> {
@@ -153,6 +182,7 @@ pub(crate) fn event_from(message: v1::WatchEvent) -> Option<kv::Event> {
         kind,
         entry: entry_from(message.entry?),
         previous: kv::Previous::Loaded(message.previous.map(entry_from)),
+        run: None,
     })
 }
 

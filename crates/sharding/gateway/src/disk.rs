@@ -21,7 +21,7 @@ const WALK_THREADS_PER_REACTOR: usize = 2;
 const THREADS_MIN: usize = 4;
 /// Maximum number of threads for one kind of read.
 const THREADS_MAX: usize = 128;
-/// Threads for the pages of backups.
+/// Threads for the pages of backups, and other work in the background.
 pub(crate) const BACKUP_THREADS: usize = 2;
 /// Reads of one kind that may wait for a thread.
 pub const READS_MAX: usize = 4_096;
@@ -75,6 +75,17 @@ impl DiskReader {
     /// Returns the number of reads that wait for a thread.
     pub fn queued(&self) -> usize {
         [&self.lookups, &self.walks, &self.everything, &self.backups].map(Pool::queued).iter().sum()
+    }
+
+    /// Serves [`crate::api::Gateway::in_background`].
+    pub(crate) async fn in_background<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        self.backups.answer(move |_| job()).await.map_err(|error| match error {
+            PoolError::Panicked => ApiError::Defect(RequestId::current_or_new()),
+            error => ApiError::NotReady(format!("cannot encode the response: {error}")),
+        })
     }
 
     fn of(&self, effort: Effort) -> &Pool {

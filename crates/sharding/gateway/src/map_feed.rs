@@ -84,8 +84,9 @@ impl Log {
         let changed = self.changed.iter().rev().take_while(|(version, _)| *version > sent);
         for range in changed.filter_map(|(_, id)| self.map.ranges.get(id)) {
             part.put_range(range.clone());
-            let keyspace = self.map.keyspace_with_id(range.keyspace);
-            part.keyspaces.extend(keyspace.map(|one| (one.name.clone(), one.clone())));
+            if let Some(keyspace) = self.map.keyspace_with_id(range.keyspace) {
+                part.put_keyspace(keyspace.clone(), self.map.request_limits(keyspace.id));
+            }
         }
         part
     }
@@ -98,6 +99,10 @@ fn has_difference(old: &ClusterMap, new: &ClusterMap) -> bool {
     (old.cluster, old.has_users, old.recoveries) == (new.cluster, new.has_users, new.recoveries)
         && old.nodes == new.nodes
         && old.keyspaces.values().map(settings).eq(new.keyspaces.values().map(settings))
+        && new
+            .keyspaces
+            .values()
+            .all(|one| old.request_limits(one.id) == new.request_limits(one.id))
         && old.ranges.keys().all(|id| new.ranges.contains_key(id))
 }
 

@@ -15,11 +15,16 @@ pub(crate) struct Validator {
     pub limits: Limits,
     /// The rules of single operations, derived from the limits once.
     rules: kv::Limits,
+    /// The same for etcd's transactions. Their number of operations depends on the keyspace, and
+    /// is checked by the etcd API of the node that the client has asked.
+    etcd_rules: kv::Limits,
 }
 
 impl Validator {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { rules: limits.operations(), limits }
+        let transaction_operations_max = limits::TRANSACTION_OPERATIONS_RAISED_MAX;
+        let etcd_rules = kv::Limits { transaction_operations_max, ..limits.operations() };
+        Self { rules: limits.operations(), etcd_rules, limits }
     }
 
     /// Builds a command and checks it against the limits.
@@ -61,6 +66,10 @@ impl Validator {
     }
 
     pub(crate) fn validate(&self, who: &Identity, command: &kv::Command) -> Result<(), ApiError> {
+        let is_etcd = |item: &kv::Item| matches!(item.operation, Some(kv::Operation::Etcd(_)));
+        if !who.is_system() && command.items.iter().all(is_etcd) {
+            return kv::validate(command, &self.etcd_rules).map_err(invalid);
+        }
         kv::validate(command, &self.rules(who)).map_err(invalid)
     }
 }

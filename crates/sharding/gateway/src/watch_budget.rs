@@ -1,11 +1,16 @@
-//! The limit on the memory of a node's open watches.
+//! The limits on a node's open watches: their memory, and their number in each keyspace.
 //!
-//! It covers the state that a watch holds while it is idle, and the logs of shared feeds. Other
+//! Memory covers the state that a watch holds while it is idle, and the logs of shared feeds. Other
 //! events that wait for delivery have their own bounds.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::{ClusterMap, KeyspaceId};
 
 use crate::api::ApiError;
 
@@ -17,6 +22,16 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub struct WatchBudget {
     used_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
+    open: OpenWatches,
+}
+
+/// The number of clients' watches by keyspace. A lock, since they open and close on all threads.
+type OpenWatches = Arc<Mutex<BTreeMap<KeyspaceId, u64>>>;
+
+/// Counts a watch for its keyspace until this is dropped.
+pub(crate) struct WatchPlace {
+    open: OpenWatches,
+    keyspace: KeyspaceId,
 }
 
 /// A part of the budget, which is returned when this is dropped.
@@ -31,12 +46,37 @@ impl WatchBudget {
     pub fn new(bytes_max: u64) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let bytes_max = holdfast_env::squeezed!("watches", bytes_max, 128 << 10);
-        Self { used_bytes: Arc::default(), bytes_max }
+        Self { used_bytes: Arc::default(), bytes_max, open: Arc::default() }
     }
 
     /// Returns the bytes that are charged.
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of watches that clients have open, for each keyspace that has any.
+    pub fn open_watches(&self) -> BTreeMap<KeyspaceId, u64> {
+        self.open.lock().clone()
+    }
+
+    /// Counts a watch that a client opens in the keyspace called `name`.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`] if the keyspace has reached its limit.
+    pub(crate) fn admit(&self, map: &ClusterMap, name: &str) -> Result<WatchPlace, ApiError> {
+        let known = map.keyspace(name).map_err(|_| ApiError::UnknownKeyspace(name.into()))?;
+        let mut open = self.open.lock();
+        let count = open.entry(known.id).or_default();
+        if let Some(limit) = map.request_limits(known.id).watches.filter(|limit| *count >= *limit) {
+            let name = &known.name;
+            let what = format!(
+                "keyspace {name:?} has reached its limit of {limit} watches on this node; close \
+                 watches, or run `holdfast keyspace alter {name} --watches N`"
+            );
+            return Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER });
+        }
+        *count += 1;
+        Ok(WatchPlace { open: self.open.clone(), keyspace: known.id })
     }
 
     /// Charges `bytes` for a watch that is being opened.
@@ -62,6 +102,17 @@ impl WatchBudget {
     pub(crate) fn charge_anyway(&self, bytes: usize) -> WatchCharge {
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         WatchCharge { used_bytes: self.used_bytes.clone(), bytes }
+    }
+}
+
+impl Drop for WatchPlace {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut count) = self.open.lock().entry(self.keyspace) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
     }
 }
 

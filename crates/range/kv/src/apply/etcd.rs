@@ -18,10 +18,10 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::data::SWEPT_KEYS_MIN;
 use super::transaction::{Live, TxnState as _};
-use super::{Applier, OrStop, Stop};
+use super::{Applier, Doomed, OrStop, Stop};
 use crate::command::{
-    Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys, EtcdOperation, EtcdOrder,
-    EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
+    BULK_APPLY_VERSION, Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys,
+    EtcdOperation, EtcdOrder, EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
 };
 use crate::reader::successor;
 use crate::working::Visit;
@@ -31,6 +31,11 @@ use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 const HELD_MIN: usize = 64;
 /// Entries of a range with a limit for which memory is allocated at once.
 const RESERVED_MAX: usize = 1_024;
+/// Maximum size of the keys that a bulk transaction deletes. With their number, it bounds memory.
+const BULK_KEY_BYTES_MAX: usize = 512 << 20;
+const BULK_TOO_LARGE: Refusal = Refusal::Malformed {
+    what: "the keys to delete exceed the limit of 512 MiB; delete them in several requests",
+};
 
 /// The parts of entries that a visit needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,11 +84,16 @@ pub(crate) trait EtcdTxnState {
     fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize);
     /// Removes a visited entry; `previous` is for its event.
     fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()>;
+    /// Removes the visited entries of an interval from `start`, and returns their number.
+    fn delete_all(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64>;
 }
 
 impl Applier<'_> {
     pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> OrStop<Outcome> {
-        self.configured()?;
+        if self.configured()?.apply_version < BULK_APPLY_VERSION && txn.bulk_keys_max > 0 {
+            // Replicas of earlier releases do not know the field.
+            return self.etcd(&EtcdTxn { bulk_keys_max: 0, ..txn.clone() });
+        }
         let savepoint = self.work.savepoint();
         match self.run_etcd(txn) {
             Ok(outcome) => {
@@ -196,6 +206,10 @@ impl EtcdTxnState for Live<'_, '_> {
         self.applier.remove(entry, revision, ordinal, previous)?;
         Ok(())
     }
+
+    fn delete_all(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64> {
+        self.delete_run(start, doomed)
+    }
 }
 
 /// Runs a transaction. Returns whether its compares held, and the results of the branch that
@@ -205,8 +219,15 @@ pub(crate) fn etcd_walk<G: EtcdTxnState>(
     state: &mut G,
     txn: &EtcdTxn,
 ) -> OrStop<Option<(bool, Vec<EtcdResult>)>> {
-    let keys_left = state.keys_max();
-    let mut walk = Walk { state, keys_left, bytes_left: REQUEST_BYTES_MAX };
+    let bulk_keys_max = usize::try_from(txn.bulk_keys_max).ok().filter(|keys| *keys > 0);
+    let keys_max = bulk_keys_max.unwrap_or(state.keys_max());
+    let mut walk = Walk {
+        state,
+        keys_max,
+        keys_left: keys_max,
+        bytes_left: REQUEST_BYTES_MAX,
+        bulk_key_bytes: bulk_keys_max.map(|_| 0),
+    };
     let path = walk.choose(txn, 1)?;
     if !walk.check(&path)? {
         return Ok(None);
@@ -238,8 +259,11 @@ struct Gathered {
 /// The walk over a transaction, with the remaining budgets of keys and result bytes.
 struct Walk<'g, G> {
     state: &'g mut G,
+    keys_max: usize,
     keys_left: usize,
     bytes_left: usize,
+    /// The size of the keys that were deleted in runs; `None` unless it is a bulk transaction.
+    bulk_key_bytes: Option<usize>,
 }
 
 impl<G: EtcdTxnState> Walk<'_, G> {
@@ -374,7 +398,28 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(EtcdResult::Put { previous, revision: self.revision() })
     }
 
+    fn delete_in_bulk(&mut self, delete: &EtcdDelete, mut key_bytes: usize) -> OrStop<EtcdResult> {
+        let mut doomed = Doomed::default();
+        self.visit(&delete.keys(), None, Needs::Values, |entry| {
+            doomed.push(&entry);
+            key_bytes += entry.key.len();
+            if key_bytes > BULK_KEY_BYTES_MAX { Visit::Stop } else { Visit::On }
+        })?;
+        if key_bytes > BULK_KEY_BYTES_MAX {
+            return Err(BULK_TOO_LARGE.into());
+        }
+        self.bulk_key_bytes = Some(key_bytes);
+        let count = self.state.delete_all(&delete.key, doomed)?;
+        Ok(EtcdResult::DeleteRange { count, previous: Vec::new(), revision: self.revision() })
+    }
+
     fn delete_range(&mut self, delete: &EtcdDelete) -> OrStop<EtcdResult> {
+        if let Some(key_bytes) = self.bulk_key_bytes
+            && !delete.return_previous
+            && !delete.range_end.is_empty()
+        {
+            return self.delete_in_bulk(delete, key_bytes);
+        }
         let mut doomed = Vec::new();
         let mut bytes = 0;
         let bytes_left = self.bytes_left;
@@ -530,14 +575,14 @@ impl<G: EtcdTxnState> Walk<'_, G> {
             left = left.and_then(|left| left.checked_sub(1));
             if left.is_some() { each(entry) } else { Visit::Stop }
         })?;
-        let limit = self.state.keys_max() as u64;
+        let limit = self.keys_max as u64;
         self.keys_left = left.ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }
 
     /// Counts a key that was examined without a visit.
     fn look_at_one(&mut self) -> OrStop<()> {
-        let limit = self.state.keys_max() as u64;
+        let limit = self.keys_max as u64;
         self.keys_left = self.keys_left.checked_sub(1).ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }

@@ -12,6 +12,7 @@
 mod alarm;
 mod auth;
 mod backup;
+mod bulk;
 mod commit;
 mod confined;
 mod data;
@@ -49,6 +50,7 @@ use crate::swept::Swept;
 use crate::tally::Tally;
 use crate::transactions::Transactions;
 use crate::working::Working;
+pub(crate) use bulk::Doomed;
 use commit::CommitChanges;
 pub use confined::KeyEighths;
 pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};

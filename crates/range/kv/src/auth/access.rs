@@ -144,6 +144,7 @@ mod tests {
             compares: vec![EtcdCompare { key: "n".into(), ..EtcdCompare::default() }],
             success: vec![put("p", true).into()],
             failure: vec![put("q", false).into()],
+            bulk_keys_max: 0,
         };
         let range = EtcdRange { key: "r".into(), range_end: "\0".into(), ..EtcdRange::default() };
         let delete = EtcdDelete { key: "d".into(), range_end: "e".into(), return_previous: true };
@@ -154,6 +155,7 @@ mod tests {
                 EtcdOperation::DeleteRange(delete).into(),
                 EtcdOperation::Txn(nested).into(),
             ],
+            bulk_keys_max: 0,
         };
         let mut seen = Vec::new();
         let _ = etcd_accesses::<Infallible>(&txn, &mut |access| {

@@ -30,6 +30,11 @@ pub struct EtcdTxn {
     /// Steps to run if one does not.
     #[prost(message, repeated, tag = "3")]
     pub failure: Vec<EtcdStep>,
+    /// If not 0, this is a *bulk* transaction, which may examine and delete this many keys instead
+    /// of the default. Only the leader sets it, for the outermost transaction, and from
+    /// [`BULK_APPLY_VERSION`](super::BULK_APPLY_VERSION) on.
+    #[prost(uint64, tag = "4")]
+    pub bulk_keys_max: u64,
 }
 
 /// A comparison for one key, or for every key of an interval.

@@ -72,7 +72,7 @@ pub use transaction::{
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
-/// | 4 | transactions across ranges; larger sessions; live data by arc; times of deletions |
+/// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
 pub const APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range may split.
@@ -83,6 +83,9 @@ pub const SPLIT_LIMITS_APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour with transactions across ranges.
 pub const TRANSACTIONS_APPLY_VERSION: u32 = 4;
+
+/// The first apply behaviour with [bulk transactions](EtcdTxn::bulk_keys_max).
+pub const BULK_APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range records the times of its deletions.
 pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;

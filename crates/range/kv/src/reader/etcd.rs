@@ -5,7 +5,7 @@ use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{At, Reader, ScanRequest, View, shown};
-use crate::apply::{EtcdTxnState, Needs, OrStop, Stop, etcd_walk};
+use crate::apply::{Doomed, EtcdTxnState, Needs, OrStop, Stop, etcd_walk};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
 use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
@@ -129,6 +129,10 @@ impl EtcdTxnState for Sight<'_> {
     }
 
     fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
+
+    fn delete_all(&mut self, _start: &Bytes, _doomed: Doomed) -> OrStop<u64> {
+        Err(READ_ONLY.into())
+    }
 
     fn delete(&mut self, _entry: &Entry, _previous: Previous) -> OrStop<()> {
         Err(READ_ONLY.into())

@@ -7,7 +7,9 @@ use holdfast_model::Revision;
 
 use super::{At, Reader, View};
 use crate::working::decode;
-use crate::{Entry, Error, Event, EventKind, Previous, RangeConfig, Result, RevisionEvents};
+use crate::{
+    Entry, Error, Event, EventKind, EventPacker, Previous, RangeConfig, Result, RevisionEvents,
+};
 
 /// Changes in order, up to a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,19 +127,18 @@ impl Reader {
         }
         let found = self.engine.changes(since, upto, bytes_max)?;
         let mut page = ChangesPage { revisions: Vec::new(), complete_to: found.complete_to };
-        for change in found.changes {
-            if !config.owns(&change.key) {
-                continue;
+        let owned = found.changes.into_iter().filter(|change| config.owns(&change.key));
+        let mut changes = owned.peekable();
+        while let Some(revision) = changes.peek().map(|first| first.revision) {
+            let mut events = EventPacker::default();
+            while let Some(change) = changes.next_if(|next| next.revision == revision) {
+                let mut event = event(change)?;
+                if previous {
+                    event.previous = Previous::Loaded(self.read_previous(&event)?);
+                }
+                events.push(event);
             }
-            let revision = change.revision;
-            let mut event = event(change)?;
-            if previous {
-                event.previous = Previous::Loaded(self.read_previous(&event)?);
-            }
-            match page.revisions.last_mut() {
-                Some(last) if last.revision == revision => last.events.push(event),
-                _ => page.revisions.push(RevisionEvents { revision, events: vec![event] }),
-            }
+            page.revisions.push(RevisionEvents { revision, events: events.finish() });
         }
         Ok(page)
     }
@@ -177,5 +178,5 @@ fn event(change: Change) -> Result<Event> {
         Some(value) => (EventKind::Put, Entry::decode(key, revision, value)?),
         None => (EventKind::Delete, Entry { key, revision, ..Entry::default() }),
     };
-    Ok(Event { kind, entry, previous: Previous::OnDemand })
+    Ok(Event { kind, entry, previous: Previous::OnDemand, run: None })
 }

@@ -87,11 +87,11 @@ impl Reader {
     /// Whether one of `keys` may have a version or a deletion after `since`, up to `upto`.
     fn may_have_versions(&self, keys: &KeySet, since: ReadPoint, upto: Revision) -> Result<bool> {
         let page = self.changes(since.revision, upto, EXAMINED_BYTES_MAX, false)?;
-        let events = page.revisions.iter().flat_map(|revision| &revision.events);
-        let mut changed = events.map(|event| &event.entry.key).filter(|key| keys.contains(key));
+        let events = page.revisions.into_iter().flat_map(crate::RevisionEvents::unpack);
+        let mut changed = events.map(|event| event.entry.key).filter(|key| keys.contains(key));
         if defect!(READ_COMPARES_VALUES) {
-            let value = |key, at| self.get(key, at).ok().flatten().map(|entry| entry.value);
-            return Ok(changed.any(|key| value(key, At::Point(since)) != value(key, At::Current)));
+            let value = |key: &_, at| self.get(key, at).ok().flatten().map(|entry| entry.value);
+            return Ok(changed.any(|key| value(&key, At::Point(since)) != value(&key, At::Current)));
         }
         Ok(page.complete_to < upto || changed.next().is_some())
     }

@@ -136,13 +136,17 @@ impl<'t> Writes<'t> {
         Ok(writes)
     }
 
+    /// Cost: a few lookups for each write of `other`, however many writes there are here.
     fn collides(&self, other: &Self) -> bool {
-        let stores_over = |a: &Self, b: &Self| {
-            let removed = |key: &&[u8]| b.removed.contains(*key) || b.is_cleared(key);
-            a.stored.iter().any(removed)
+        let is_stored = |key: &&[u8]| self.stored.contains(*key);
+        let is_removed = |key: &&[u8]| self.removed.contains(*key) || self.is_cleared(key);
+        let has_stored = |(start, end): (&&'t [u8], &Option<&'t [u8]>)| {
+            let first = self.stored.range(*start..).next();
+            first.is_some_and(|first| end.is_none_or(|end| *first < end))
         };
-        let both = |key: &&[u8]| self.stored.contains(*key);
-        other.stored.iter().any(both) || stores_over(self, other) || stores_over(other, self)
+        other.stored.iter().any(|key| is_stored(key) || is_removed(key))
+            || other.removed.iter().any(is_stored)
+            || other.cleared.iter().any(has_stored)
     }
 
     fn is_cleared(&self, key: &[u8]) -> bool {

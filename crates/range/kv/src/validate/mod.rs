@@ -98,8 +98,8 @@ type Checked = Result<(), Invalid>;
 
 /// Checks a command against `limits` and the rules of its operations.
 ///
-/// Cost: one pass over the command without reading values; for transactions, the square of the
-/// number of steps.
+/// Cost: one pass over the command without reading values; for native transactions, the square of
+/// the number of steps.
 ///
 /// # Errors
 /// The first violated rule. Report it to the client; the command must not be proposed.

@@ -320,8 +320,9 @@ fn step(leases: &'static [u64]) -> impl Strategy<Value = EtcdStep> {
 
 fn txn_of(step: impl Strategy<Value = EtcdStep> + Clone) -> impl Strategy<Value = EtcdTxn> {
     let branch = || prop::collection::vec(step.clone(), 0..4);
-    (prop::collection::vec(compare(), 0..3), branch(), branch())
-        .prop_map(|(compares, success, failure)| EtcdTxn { compares, success, failure })
+    (prop::collection::vec(compare(), 0..3), branch(), branch()).prop_map(
+        |(compares, success, failure)| EtcdTxn { compares, success, failure, bulk_keys_max: 0 },
+    )
 }
 
 /// Generates transactions over a few keys whose puts have one of `leases`, where 0 means none.
@@ -340,6 +341,7 @@ fn reads_of(txn: &EtcdTxn) -> EtcdTxn {
         compares: txn.compares.clone(),
         success: txn.success.iter().filter_map(reads).collect(),
         failure: txn.failure.iter().filter_map(reads).collect(),
+        bulk_keys_max: 0,
     }
 }
 
@@ -410,7 +412,7 @@ fn delete_of(key: &'static str, range_end: &'static str) -> EtcdStep {
 }
 
 fn either(success: Vec<EtcdStep>, failure: Vec<EtcdStep>) -> EtcdStep {
-    EtcdOperation::Txn(EtcdTxn { compares: Vec::new(), success, failure }).into()
+    EtcdOperation::Txn(EtcdTxn { compares: Vec::new(), success, failure, bulk_keys_max: 0 }).into()
 }
 
 fn valid(steps: Vec<EtcdStep>) -> Result<(), Invalid> {
@@ -493,7 +495,12 @@ fn nested_compares_see_the_state_before_the_first_step() {
         target: Some(EtcdTarget::Version(0)),
         ..EtcdCompare::default()
     }];
-    let nested = EtcdTxn { compares, success: vec![put_of("b", "1")], failure: Vec::new() };
+    let nested = EtcdTxn {
+        compares,
+        success: vec![put_of("b", "1")],
+        failure: Vec::new(),
+        bulk_keys_max: 0,
+    };
     let success = vec![put_of("a", "1"), EtcdOperation::Txn(nested).into()];
     let Outcome::Etcd(outcome) = world.one(EtcdTxn { success, ..EtcdTxn::default() }) else {
         panic!("not carried out");

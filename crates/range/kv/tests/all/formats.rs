@@ -248,6 +248,7 @@ fn etcd_transaction() -> EtcdTxn {
             EtcdOperation::DeleteRange(delete).into(),
             EtcdOperation::Txn(EtcdTxn::default()).into(),
         ],
+        bulk_keys_max: 0,
     }
 }
 

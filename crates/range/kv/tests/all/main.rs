@@ -5,6 +5,7 @@ mod alarms;
 mod backups;
 mod batching;
 mod bounds;
+mod bulk;
 mod clearing;
 mod counts;
 mod deletion_times;

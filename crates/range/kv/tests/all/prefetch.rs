@@ -141,6 +141,7 @@ fn etcd() -> EtcdTxn {
             EtcdOperation::DeleteRange(delete).into(),
         ],
         failure: Vec::new(),
+        bulk_keys_max: 0,
     }
 }
 

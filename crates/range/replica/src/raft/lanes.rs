@@ -61,7 +61,8 @@ fn with_removal(test: impl AsyncFnOnce(&mut Machine, Entry)) {
     let (_guard, _log, suited) = stores.open();
     let mut machine = suited.machine;
     machine.pool = pool("clients");
-    machine.apply_pools = ApplyPools { reads: pool("reads"), long: pool("long") };
+    machine.apply_pools =
+        ApplyPools { reads: pool("reads"), long: pool("long"), bulk: pool("bulk") };
     runtime.block_on(async {
         let range = RangeId(1);
         let keyspace = KeyspaceId(1);
@@ -93,6 +94,24 @@ fn a_long_batch_leaves_the_reactor_to_others() {
             assert!(applied.as_mut().now_or_never().is_none(), "applied on the reactor");
             holdfast_runtime::yield_now().await;
         }
+        drop(busy);
+        applied.await;
+    });
+}
+
+#[test]
+fn a_bulk_deletion_needs_no_thread_that_other_ranges_wait_for() {
+    use holdfast_kv::command::{EtcdDelete, EtcdOperation, EtcdTxn};
+    with_removal(async |machine, _| {
+        let ApplyPools { reads, long, bulk } = machine.apply_pools.clone();
+        let _others = [occupy(&reads), occupy(&long)];
+        let busy = occupy(&bulk);
+        let all = EtcdDelete { key: "k".into(), range_end: "l".into(), return_previous: false };
+        let success = vec![EtcdOperation::DeleteRange(all).into()];
+        let txn = EtcdTxn { success, bulk_keys_max: 1_000_000, ..EtcdTxn::default() };
+        let mut applied = Box::pin(apply(machine, entry(3, [txn.into()])));
+        assert!(applied.as_mut().now_or_never().is_none(), "applied on the reactor");
+        assert_eq!([reads.queued(), long.queued(), bulk.queued()], [0, 0, 1]);
         drop(busy);
         applied.await;
     });

@@ -346,7 +346,7 @@ impl Machine {
         Ok(prepared)
     }
 
-    /// Applies entries as one engine batch: here, or on the thread for long batches. Also
+    /// Applies entries as one engine batch: here, or on the thread for long or bulk batches. Also
     /// returns whether the batch was long.
     async fn apply_entries(
         &self,
@@ -354,7 +354,8 @@ impl Machine {
         mut prepared: Box<Prepared>,
         is_answered: bool,
     ) -> io::Result<(ApplyResult, bool)> {
-        let long = &self.apply_pools.long;
+        let pools = &self.apply_pools;
+        let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
         loop {
             let gate = self.journal.logical_end();
             let state = self.state.clone();

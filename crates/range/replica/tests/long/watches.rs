@@ -78,7 +78,7 @@ impl Busy {
     fn removed(&self, revision: Revision, keys: usize) {
         let event = |i| {
             let entry = Entry { key: format!("k{i}").into(), revision, ..Entry::default() };
-            Event { kind: EventKind::Delete, entry, previous: Previous::OnDemand }
+            Event { kind: EventKind::Delete, entry, previous: Previous::OnDemand, run: None }
         };
         let events: Vec<_> = (0..keys).map(event).collect();
         self.hub.publish(&events, Vec::new(), self.reader.point().at_revision(revision));

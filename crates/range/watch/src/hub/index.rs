@@ -79,6 +79,14 @@ impl Index {
         node.children[RIGHT].find(keys, found);
     }
 
+    /// Adds every feed to `found`.
+    pub(super) fn all<'a>(&'a self, found: &mut Vec<&'a Arc<Feed>>) {
+        let Some(node) = &self.0 else { return };
+        node.children[LEFT].all(found);
+        found.push(&node.feed);
+        node.children[RIGHT].all(found);
+    }
+
     /// Removes all feeds, and passes each to `removed`.
     pub(super) fn drain(&mut self, removed: &impl Fn(&Feed)) {
         let Some(mut node) = self.0.take() else { return };

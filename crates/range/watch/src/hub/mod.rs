@@ -148,7 +148,11 @@ impl Hub {
     /// Adds a revision to the buffers of the watches that want it; returns their number.
     fn deliver(&self, state: &mut HubState, number: Revision, events: &[Event]) -> usize {
         let mut interested = Vec::new();
-        if let [event] = events {
+        // Each watch searches the runs for its keys when it is read.
+        let has_runs = events.iter().any(|event| event.run.is_some());
+        if has_runs {
+            state.live.all(&mut interested);
+        } else if let [event] = events {
             state.live.find(&[&event.entry.key], &mut interested);
         } else {
             let mut keys: Vec<_> = events.iter().map(|event| &*event.entry.key).collect();
@@ -166,7 +170,8 @@ impl Hub {
         let mut reached = 0;
         let mut full = Vec::new();
         for feed in interested {
-            let Some(share) = by_key.share(&feed.filter) else { continue };
+            let share = if has_runs { Some(revision.whole()) } else { by_key.share(&feed.filter) };
+            let Some(share) = share else { continue };
             // The total already includes the shared copy.
             let fits = self.buffered_bytes() <= self.limits.total_bytes_max;
             if feed.offer(share, if fits { self.limits.buffer_bytes_max } else { 0 }) {

@@ -1,11 +1,15 @@
-//! Watch responses with more previous versions than a replica delivers with one revision.
+//! Watch responses with more events or previous versions than a watch holds in memory.
 //!
 //! A deletion of a range or the expiry of a lease can remove gigabytes in one revision. The
-//! versions that the replica has left out are read here, at the revision before their event.
+//! versions that the replica has left out are read here, at the revision before their event. The
+//! keys of a bulk deletion arrive packed into runs, and are unpacked a few at a time.
+
+use std::ops::Range;
 
 use holdfast_gateway::api::Header;
 use holdfast_gateway::auth::Identity;
 use holdfast_grpc::LongMessages;
+use holdfast_kv::{Event as Change, RevisionEvents};
 use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::Event;
 use prost::Message;
@@ -18,6 +22,8 @@ use crate::key_value;
 
 /// Number of the field `WatchResponse.events`.
 const WATCH_EVENTS: u32 = 11;
+/// Keys of a run that are unpacked at a time.
+const UNPACKED_KEYS_MAX: usize = 1_024;
 
 impl Service {
     /// Whether an event lacks a previous version that the history may still have.
@@ -41,24 +47,98 @@ impl Service {
         let reader = Reader::new(&self, &asked, header, false);
         let held = self.gateway.hold_answer(WORKING_BYTES, reader.deadline()).await?;
         let events = std::mem::take(&mut response.events);
-        let fragment = WatchResponse { fragment: true, ..response.clone() };
-        let part_bytes = fragment_bytes.unwrap_or(usize::MAX).min(PART_BYTES);
-        let part_bytes = part_bytes.saturating_sub(fragment.encoded_len() + 1);
+        let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for events in events.chunk_by(is_same_revision) {
             for (part, measure) in split(measure(&reader, events).await?.into_iter(), part_bytes) {
                 parts.push((Source::Events(events[part].to_vec()), measure));
             }
         }
-        let fragments = if fragment_bytes.is_some() { parts.len().saturating_sub(1) } else { 0 };
-        let last = parts.split_off(fragments);
-        let mut layout = Layout::default();
-        for part in parts {
-            layout.append(message(&fragment, vec![part])?);
-        }
-        layout.append(message(&response, last)?);
-        Ok(layout.send(reader, held))
+        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held))
     }
+
+    /// Returns `response` with the events of `revisions`, some of which are packed into runs.
+    pub(crate) async fn with_runs(
+        self,
+        mut asked: KeyspaceCall,
+        header: Header,
+        response: WatchResponse,
+        revisions: Vec<RevisionEvents>,
+        previous: bool,
+        fragment_bytes: Option<usize>,
+    ) -> Result<LongMessages, Failure> {
+        asked.call.identity = Identity::system();
+        let reader = Reader::new(&self, &asked, header, false);
+        let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
+        let held = self.gateway.hold_answer(working_bytes, reader.deadline()).await?;
+        let part_bytes = part_bytes(&response, fragment_bytes);
+        let mut parts = Vec::new();
+        for revision in revisions {
+            for first in (0..revision.count()).step_by(UNPACKED_KEYS_MAX) {
+                let chunk = slice(&revision.events, first..first + UNPACKED_KEYS_MAX);
+                let measures = measure_packed(&reader, chunk.clone(), previous).await?;
+                for (part, measure) in split(measures.into_iter(), part_bytes) {
+                    parts
+                        .push((Source::Packed { changes: slice(&chunk, part), previous }, measure));
+                }
+            }
+        }
+        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held))
+    }
+}
+
+/// Returns the changes of the keys at these positions, without unpacking runs.
+fn slice(changes: &[Change], mut positions: Range<usize>) -> Vec<Change> {
+    let mut found = Vec::with_capacity(1);
+    for change in changes {
+        let count = change.count();
+        if positions.start < count.min(positions.end) {
+            found.extend(change.slice(positions.clone()));
+        }
+        positions = positions.start.saturating_sub(count)..positions.end.saturating_sub(count);
+    }
+    found
+}
+
+async fn measure_packed(
+    reader: &Reader,
+    changes: Vec<Change>,
+    previous: bool,
+) -> Result<Vec<Measure>, Failure> {
+    if previous {
+        return measure(reader, &unpacked(&changes)).await;
+    }
+    let of_event = |event| Measure::of(WATCH_EVENTS, &event);
+    let of_all = move || unpacked(&changes).into_iter().map(of_event).collect();
+    Ok(reader.gateway().in_background(of_all).await?)
+}
+
+/// Returns an event for each key of `changes`.
+pub(super) fn unpacked(changes: &[Change]) -> Vec<Event> {
+    changes.iter().cloned().flat_map(Change::unpack).map(crate::watch::event).collect()
+}
+
+/// Returns the size of the events in one part of `response`.
+fn part_bytes(response: &WatchResponse, fragment_bytes: Option<usize>) -> usize {
+    let fragment = WatchResponse { fragment: true, ..response.clone() };
+    let bytes = fragment_bytes.unwrap_or(usize::MAX).min(PART_BYTES);
+    bytes.saturating_sub(fragment.encoded_len() + 1)
+}
+
+/// Returns `response` with the events of `parts`: in one message, or in a fragment for each.
+fn messages(
+    response: &WatchResponse,
+    mut parts: Vec<(Source, Measure)>,
+    is_fragmented: bool,
+) -> Result<Layout, Failure> {
+    let fragment = WatchResponse { fragment: true, ..response.clone() };
+    let last = parts.split_off(if is_fragmented { parts.len().saturating_sub(1) } else { 0 });
+    let mut layout = Layout::default();
+    for part in parts {
+        layout.append(message(&fragment, vec![part])?);
+    }
+    layout.append(message(response, last)?);
+    Ok(layout)
 }
 
 /// Adds the missing previous versions to events of one revision. As in etcd, a version that has

@@ -17,7 +17,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, message};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::events::with_previous;
+use super::events::{unpacked, with_previous};
 use super::reader::{Reader, history_changed};
 use crate::call::Failure;
 use crate::key_value;
@@ -58,6 +58,8 @@ pub(super) enum Source {
     Entries(Vec<Entry>),
     /// Adding the previous versions to events of one revision.
     Events(Vec<Event>),
+    /// Unpacking changes of one revision, and adding their previous versions if they are wanted.
+    Packed { changes: Vec<holdfast_kv::Event>, previous: bool },
 }
 
 /// The encoded length of items, and a hash of their keys and revisions.
@@ -169,6 +171,15 @@ impl Part {
                 reader.look_up(&keys, revision).await?.into_iter().flatten().collect()
             }
             Source::Entries(entries) => entries,
+            Source::Packed { changes, previous: false } => {
+                let encode = move || measure.encode_checked(field, &unpacked(&changes));
+                return reader.gateway().in_background(encode).await?;
+            }
+            Source::Packed { changes, previous: true } => {
+                let events = with_previous(reader, unpacked(&changes)).await?;
+                let encode = move || measure.encode_checked(field, &events);
+                return reader.gateway().in_background(encode).await?;
+            }
             Source::Events(events) => {
                 return measure.encode_checked(field, &with_previous(reader, events).await?);
             }

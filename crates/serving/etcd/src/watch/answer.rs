@@ -55,7 +55,8 @@ pub(super) fn happened(
     WatchResponse { header: Some(header), watch_id, events, ..WatchResponse::default() }
 }
 
-fn event(change: Change) -> Event {
+pub(crate) fn event(change: Change) -> Event {
+    debug_assert!(change.run.is_none(), "a run is unpacked first");
     let kind = match change.kind {
         EventKind::Put => EventType::Put,
         EventKind::Delete => EventType::Delete,
@@ -115,13 +116,13 @@ mod tests {
         let key = "k".into();
         let entry = Entry { key, version, revision: Revision(7), ..Entry::default() };
         let before = Entry { value: "before".into(), ..entry.clone() };
-        Change { kind, entry, previous: Previous::Loaded(Some(before)) }
+        Change { kind, entry, previous: Previous::Loaded(Some(before)), run: None }
     }
 
     fn answer(values: &[usize]) -> WatchResponse {
         let events = values.iter().map(|bytes| {
             let entry = Entry { value: vec![7; *bytes].into(), ..Entry::default() };
-            event(Change { kind: EventKind::Put, entry, previous: Previous::OnDemand })
+            event(Change { kind: EventKind::Put, entry, previous: Previous::OnDemand, run: None })
         });
         let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
         WatchResponse { header, watch_id: 4, events: events.collect(), ..WatchResponse::default() }

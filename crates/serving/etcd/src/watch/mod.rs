@@ -41,6 +41,7 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 use crate::Answers;
 use crate::call::{Failure, KeyspaceCall, Service, VERSION_HEADER};
 use crate::http::Translated;
+pub(crate) use answer::event;
 use answer::{ended, fragments, happened, refused};
 use open::{Given, OpenWatch, Opened, RequestedWatch, open};
 use progress::Round;
@@ -307,8 +308,16 @@ impl Multiplexer {
                 watch.is_quiet = false;
                 let sent = answers.header(&header);
                 watch.sent = sent.revision;
-                let happened = happened(sent, id, revisions);
                 let limit = watch.fragment.then(|| self.service.message_bytes_max());
+                if revisions.iter().any(holdfast_kv::RevisionEvents::has_runs) {
+                    let (service, asked) = (self.service.clone(), self.asked.clone());
+                    let empty = happened(sent, id, Vec::new());
+                    let long =
+                        service.with_runs(asked, header, empty, revisions, watch.previous, limit);
+                    self.long = Some((id, Box::pin(long)));
+                    return Ok(Vec::new());
+                }
+                let happened = happened(sent, id, revisions);
                 if watch.previous && self.service.lacks_previous(&self.asked, &happened) {
                     let (service, asked) = (self.service.clone(), self.asked.clone());
                     let long = service.with_all_previous(asked, header, happened, limit);

@@ -510,6 +510,8 @@ fn apply_pools(workers: &Workers, reactors: usize) -> io::Result<ApplyPools> {
             long_threads,
             APPLY_QUEUE_MAX,
         )?,
+        // One at a time, which bounds their memory however many keyspaces there are.
+        bulk: workers.pool_with_priority("apply-bulk", Priority::Low, 1, APPLY_QUEUE_MAX)?,
     })
 }
 

@@ -75,7 +75,7 @@ async fn what_a_transaction_wrote_is_read_at_its_revision() {
     let (key, range_end) = ("a".into(), "\0".into());
     let delete = EtcdDelete { key, range_end, return_previous: true };
     let success = vec![EtcdOperation::DeleteRange(delete).into()];
-    let txn = EtcdTxn { compares, success, failure: vec![put("a", "never")] };
+    let txn = EtcdTxn { compares, success, failure: vec![put("a", "never")], bulk_keys_max: 0 };
     let Outcome::Etcd(deleted) = write(&running, "etcd", txn).await.unwrap() else {
         panic!("not carried out");
     };

@@ -207,6 +207,7 @@ mod tests {
             kind,
             entry: Entry::default(),
             previous: Previous::Loaded(Some(Entry { expires_at_ms, ..Entry::default() })),
+            run: None,
         };
         assert_eq!(name_of(&event(EventKind::Delete, 500), 500), "expire");
         assert_eq!(name_of(&event(EventKind::Delete, 501), 500), "delete");

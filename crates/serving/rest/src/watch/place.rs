@@ -133,26 +133,30 @@ impl Place {
     }
 
     /// Returns the events of `revisions`, all of span `at`, that were not delivered yet.
-    pub fn steps(&self, at: usize, revisions: Vec<RevisionEvents>) -> Vec<Step> {
+    pub fn steps(
+        &self,
+        at: usize,
+        revisions: Vec<RevisionEvents>,
+    ) -> impl Iterator<Item = Step> + use<> {
         let (mut skipped, cut) =
             self.reached.get(at).map_or((0, None), |one| (one.events, one.cut));
-        let mut steps = Vec::new();
-        for changes in revisions {
+        let may_split = self.may_split;
+        revisions.into_iter().flat_map(move |changes| -> Box<dyn Iterator<Item = Step> + Send> {
+            let revision = changes.revision;
             // A revision that was delivered in part keeps the order in which it began.
-            if cut.is_some() || self.may_split && skipped == 0 {
-                let cut = cut.filter(|cut| cut.revision == changes.revision);
-                steps.extend(in_ring_order(changes, cut.map(|cut| (cut.position, skipped))));
-                continue;
+            if cut.is_some() || may_split && skipped == 0 {
+                let cut = cut.filter(|cut| cut.revision == revision);
+                let steps = in_ring_order(changes, cut.map(|cut| (cut.position, skipped)));
+                return Box::new(steps.into_iter());
             }
-            let RevisionEvents { revision, events } = changes;
-            let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
-            for (number, event) in (1..).zip(events).filter(|(number, _)| *number > skipped) {
-                let events = if number == count { 0 } else { number };
-                steps.push(Step { event, revision, events, cut: None });
-            }
-            skipped = 0;
-        }
-        steps
+            let count = u32::try_from(changes.count()).unwrap_or(u32::MAX);
+            let skipped = std::mem::take(&mut skipped);
+            let rest = (skipped..count).zip(changes.unpack_from(skipped as usize));
+            Box::new(rest.map(move |(before, event)| {
+                let events = if before + 1 == count { 0 } else { before + 1 };
+                Step { event, revision, events, cut: None }
+            }))
+        })
     }
 
     /// Moves span `at` behind the event of `step`.
@@ -283,9 +287,8 @@ impl Place {
 /// Returns the events of one revision by position; those of one `{tag}` keep their order. Leaves
 /// out what was delivered: everything up to a position and a number of events there.
 fn in_ring_order(changes: RevisionEvents, delivered: Option<(u64, u32)>) -> Vec<Step> {
-    let RevisionEvents { revision, events } = changes;
-    let mut placed: Vec<_> =
-        events.into_iter().map(|one| (position(&one.entry.key), one)).collect();
+    let revision = changes.revision;
+    let mut placed: Vec<_> = changes.unpack().map(|one| (position(&one.entry.key), one)).collect();
     placed.sort_by_key(|(position, _)| *position);
     let (mut last, mut steps) = ((0, 0), Vec::new());
     for (position, event) in placed {
@@ -393,6 +396,7 @@ mod tests {
             kind: EventKind::Put,
             entry: Entry { key: key.to_string().into(), ..Entry::default() },
             previous: Previous::OnDemand,
+            run: None,
         };
         RevisionEvents { revision: Revision(revision), events: (0..events).map(event).collect() }
     }
@@ -406,11 +410,11 @@ mod tests {
         let begin =
             Place { may_split: false, fingerprint: 1, reached: spans.iter().map(begin).collect() };
         let all = || vec![revision(5, 1), revision(7, 3), revision(9, 2)];
-        let whole: Vec<_> = begin.steps(1, all()).into_iter().map(|step| step.event).collect();
+        let whole: Vec<_> = begin.steps(1, all()).map(|step| step.event).collect();
         for broken_after in 0..=whole.len() {
             let mut place = begin.clone();
             let mut told = Vec::new();
-            for step in begin.steps(1, all()).into_iter().take(broken_after) {
+            for step in begin.steps(1, all()).take(broken_after) {
                 place.pass(1, &step);
                 told.push(step.event);
             }
@@ -419,7 +423,7 @@ mod tests {
             again.continue_from(&place);
             let seen = place.reached[1].revision;
             let left = all().into_iter().filter(|one| one.revision > seen).collect();
-            told.extend(again.steps(1, left).into_iter().map(|step| step.event));
+            told.extend(again.steps(1, left).map(|step| step.event));
             assert_eq!(told, whole, "after {broken_after} events");
         }
     }
@@ -434,11 +438,11 @@ mod tests {
         let (begin, halves) = (at(&[Span::ALL], [4, 0]), Span::split_ring(2));
         let all = || vec![revision(7, 9), revision(9, 4)];
         let name = |step: &Step| (step.revision, step.event.entry.key.clone());
-        let mut whole: Vec<_> = begin.steps(0, all()).iter().map(name).collect();
+        let mut whole: Vec<_> = begin.steps(0, all()).map(|step| name(&step)).collect();
         whole.sort();
         for broken_after in 0..9 {
             let (mut place, mut delivered) = (begin.clone(), Vec::new());
-            for step in begin.steps(0, all()).iter().take(broken_after) {
+            for step in &begin.steps(0, all()).take(broken_after).collect::<Vec<_>>() {
                 place.pass(0, step);
                 delivered.push(name(step));
             }
@@ -449,7 +453,7 @@ mod tests {
                     one.events.retain(|event| halves[half].contains(position(&event.entry.key)));
                 }
                 assert_eq!(place.span_of(&changes, &next), Some(half));
-                delivered.extend(place.steps(half, changes).iter().map(name));
+                delivered.extend(place.steps(half, changes).map(|step| name(&step)));
                 place.finish(half);
                 place.reach(next);
             }
@@ -490,13 +494,13 @@ mod tests {
         };
         // It reports the revisions 5 and 6, in which no watched key was changed, before it has 7.
         place.reach(at(Revision(6)));
-        let steps = place.steps(1, vec![revision(7, 3), revision(9, 1)]);
+        let steps: Vec<_> = place.steps(1, vec![revision(7, 3), revision(9, 1)]).collect();
         let told: Vec<_> = steps.iter().map(|step| (step.revision.0, step.events)).collect();
         assert_eq!(told, [(7, 0), (9, 0)]);
         // Fewer events than were delivered say nothing about the revision after them.
-        assert!(place.steps(1, vec![revision(7, 2)]).is_empty());
+        assert!(place.steps(1, vec![revision(7, 2)]).next().is_none());
         place.finish(1);
         place.reach(at(Revision(7)));
-        assert_eq!(place.steps(1, vec![revision(9, 2)]).len(), 2);
+        assert_eq!(place.steps(1, vec![revision(9, 2)]).count(), 2);
     }
 }

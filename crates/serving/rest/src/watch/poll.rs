@@ -183,7 +183,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_wait_gets_past_a_revision_that_takes_long_to_read() {
         let entry = Entry { key: "k".into(), ..Entry::default() };
-        let event = Event { kind: EventKind::Put, entry, previous: Previous::Loaded(None) };
+        let event =
+            Event { kind: EventKind::Put, entry, previous: Previous::Loaded(None), run: None };
         let revisions = vec![RevisionEvents { revision: Revision(5), events: vec![event] }];
         let header = Header::default();
         let item = WatchItem::Events { header, revisions, resume_token: token(5) };

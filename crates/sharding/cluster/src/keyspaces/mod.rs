@@ -20,7 +20,7 @@ use std::time::Duration;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
-use holdfast_model::{History, Splits};
+use holdfast_model::{History, RequestLimits, Splits};
 use holdfast_placement::{ClusterView, homes};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
@@ -41,7 +41,7 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS, SPLITS};
+use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS, REQUEST_LIMITS, SPLITS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
@@ -85,6 +85,7 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         self.can_see_changes()?;
+        check_kind(request.kind(), request.limits)?;
         self.check_limits(request.quota_bytes, request.limits, deadline).await?;
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
@@ -172,6 +173,9 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         let (what, needed) = match with_limits(None, limits) {
+            Some(set) if RequestLimits::from(set) != RequestLimits::default() => {
+                ("a limit of transaction operations, deleted keys or watches", REQUEST_LIMITS)
+            }
             Some(_) => ("a key quota or rate limit", LIMITS),
             None if quota_bytes > 0 => ("a quota", QUOTAS),
             None => return Ok(()),
@@ -314,6 +318,7 @@ impl Keyspaces {
                 check_factor(factor, records.replicas_wanted(record))?;
             }
             let keyspace = record.keyspace.get_or_insert_default();
+            check_kind(keyspace.kind(), request.limits)?;
             keyspace.history = request.history.or(keyspace.history);
             keyspace.quota_bytes = request.quota_bytes.unwrap_or(keyspace.quota_bytes);
             keyspace.limits = with_limits(keyspace.limits, request.limits);
@@ -325,7 +330,23 @@ impl Keyspaces {
             Ok(())
         };
         let record = self.update_keyspace(&request.name, deadline, change).await?;
-        Ok(described(&records, record))
+        let keyspace = described(&records, record);
+        if RequestLimits::from(request.limits.unwrap_or_default()) != RequestLimits::default() {
+            self.await_request_limits(&keyspace, deadline).await;
+        }
+        Ok(keyspace)
+    }
+
+    /// Waits briefly for the nodes to learn of changed limits, since the request that needed them
+    /// is likely to follow. A node that takes longer learns of them later.
+    async fn await_request_limits(&self, keyspace: &v1::Keyspace, deadline: Deadline) {
+        let deadline = Deadline::after(RECONNECT_TIMEOUT.min(deadline.remaining() / 2));
+        let id = holdfast_model::KeyspaceId(keyspace.id);
+        let is_known = || self.map.peek().request_limits(id) == keyspace.request_limits();
+        while !is_known() && !deadline.has_passed() {
+            holdfast_runtime::sleep(POLL).await;
+        }
+        self.follower.await_others(deadline).await;
     }
 
     async fn update_keyspace(
@@ -378,8 +399,22 @@ fn with_limits(
         keys: limit(|limits| limits.keys),
         operations_per_second: limit(|limits| limits.operations_per_second),
         bytes_per_second: limit(|limits| limits.bytes_per_second),
+        transaction_operations: limit(|limits| limits.transaction_operations),
+        deleted_keys: limit(|limits| limits.deleted_keys),
+        watches: limit(|limits| limits.watches),
     };
     (limits != v1::KeyspaceLimits::default()).then_some(limits)
+}
+
+/// Refuses limits of the etcd API for a keyspace that does not offer it.
+fn check_kind(kind: v1::KeyspaceKind, limits: Option<v1::KeyspaceLimits>) -> Result<(), ApiError> {
+    let set = with_limits(None, limits).unwrap_or_default();
+    if kind != v1::KeyspaceKind::Etcd && set.transaction_operations.or(set.deleted_keys).is_some() {
+        let text = "the limits of transaction operations and deleted keys apply to the etcd API, \
+                    so a native keyspace cannot set them; use a keyspace of the kind etcd";
+        return Err(ApiError::Invalid(text.into()));
+    }
+    Ok(())
 }
 
 /// Refuses a change to two replicas: both would have to vote, and a range with two voters needs

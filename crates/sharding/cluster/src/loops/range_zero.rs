@@ -136,7 +136,7 @@ impl RangeZero {
                 EventKind::Put => entries.insert(entry.key.clone(), entry.clone()),
                 EventKind::Delete => entries.remove(&entry.key),
             };
-            Event { kind, entry, previous: Previous::OnDemand }
+            Event { kind, entry, previous: Previous::OnDemand, run: None }
         };
         let events = steps.into_iter().map(event).collect();
         self.log.send_modify(|log| log.push(RevisionEvents { revision, events }));

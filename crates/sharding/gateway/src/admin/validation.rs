@@ -33,6 +33,7 @@ pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(),
     request.history.map_or(Ok(()), history_of)?;
     compaction_of(request.compaction)?;
     range_bytes(request.range_bytes)?;
+    request_limits(request.limits)?;
     let may_split = splits_of(request.splits)?;
     if may_split && !request.splits_optional && request.kind() == v1::KeyspaceKind::Etcd {
         let text = "an etcd keyspace always has exactly 1 range; set splits to never";
@@ -57,10 +58,27 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
             return Err(ApiError::Invalid(text.into()));
         }
     }
+    request_limits(request.limits)?;
     request.splits.map(splits_of).transpose()?;
     request.range_bytes.map_or(Ok(()), range_bytes)?;
     request.ranges.map_or(Ok(()), ranges_after_splits)?;
     request.replication_factor.map_or(Ok(()), check_factor)
+}
+
+fn request_limits(given: Option<v1::KeyspaceLimits>) -> Result<(), ApiError> {
+    let check = |what: &str, given: Option<u64>, min: usize, max: usize| match given {
+        Some(given) if given > 0 && !(min as u64..=max as u64).contains(&given) => {
+            Err(ApiError::Invalid(format!(
+                "the limit of {what} must be from {min} to {max}, or 0 for the default, got {given}"
+            )))
+        }
+        _ => Ok(()),
+    };
+    let given = given.unwrap_or_default();
+    let operations_max = limits::TRANSACTION_OPERATIONS_RAISED_MAX;
+    check("transaction operations", given.transaction_operations, 1, operations_max)?;
+    let keys_max = limits::RANGE_DELETE_KEYS_RAISED_MAX;
+    check("deleted keys", given.deleted_keys, limits::RANGE_DELETE_KEYS_MAX, keys_max)
 }
 
 /// Checks a replacement. A keyspace that always exists can be replaced, but not give up its name.
@@ -127,6 +145,7 @@ fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
         }
         ranges(keyspace.ranges)?;
         history_of(keyspace.history.unwrap_or_default())?;
+        request_limits(keyspace.limits)?;
         kind_of(keyspace.kind, keyspace.ranges)?;
         let replicas = keyspace.replication_factor.max(keyspace.replication_factor_requested);
         at_most("replication factor", REPLICATION_FACTOR_MAX as usize, replicas as usize)?;

@@ -4,6 +4,7 @@
 //! Nothing here can reach another node, so a forwarded operation is never forwarded again.
 
 mod backup;
+mod bulk;
 mod claims;
 mod epochs;
 mod gathering;

@@ -14,7 +14,9 @@ use holdfast_env::Clock;
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
 use holdfast_replica::grows;
+use holdfast_runtime::Deadline;
 use prost::Message;
+use tokio::sync::SemaphorePermit;
 
 use crate::api::{ApiError, Observer};
 use crate::auth::Identity;
@@ -91,6 +93,25 @@ impl RateLimiter {
     ) -> Result<Option<Admitted>, ApiError> {
         let budget = budget.filter(|_| !spec.is_admitted && !query.is_about_users());
         budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
+    }
+
+    /// Waits until the earlier lists of a keyspace are charged, and admits this one again. Keep the
+    /// result until it is charged too.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`], [`ApiError::Deadline`].
+    pub(super) async fn admit_list<'a>(
+        &self,
+        budget: &'a Arc<Budget>,
+        spec: &ReadSpec,
+        deadline: Deadline,
+    ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
+        let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
+        let turn = deadline.limit(budget.list_turn()).await.map_err(late)?;
+        if !spec.is_admitted {
+            self.admit(budget, [0, 0])?;
+        }
+        Ok(turn)
     }
 
     /// Charges for a command that was carried out with these `results`. A delete is admitted
@@ -176,6 +197,15 @@ fn amounts_of(command: &kv::Command) -> [u64; 2] {
 
 fn first_operation(command: &kv::Command) -> Option<&kv::Operation> {
     command.items.first()?.operation.as_ref()
+}
+
+/// Whether a query reads an interval for the etcd API. Unlike a scan, it need not have pages.
+pub(super) fn is_list(query: &Query) -> bool {
+    let Query::Etcd(txn) = query else { return false };
+    txn.success.iter().chain(&txn.failure).any(|step| match &step.operation {
+        Some(kv::command::EtcdOperation::Range(range)) => !range.range_end.is_empty(),
+        _ => false,
+    })
 }
 
 /// Returns the operations that a query counts as.

@@ -88,6 +88,10 @@ impl Executor {
             .flatten()
             .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
         let range = replica.options().range;
+        let _turn = match budget.as_ref().filter(|_| super::rates::is_list(query)) {
+            Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
+            None => None,
+        };
         let answer = self.judged_answer(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;

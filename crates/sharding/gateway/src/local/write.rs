@@ -9,6 +9,7 @@ use holdfast_replica::{ProposeError, Recheck, Replica, Waited, ends_transactions
 use holdfast_runtime::Deadline;
 
 use super::backup::is_fill;
+use super::bulk::is_etcd;
 use super::epochs::logged_epoch;
 use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped};
 use crate::api::{ApiError, Header};
@@ -90,10 +91,18 @@ impl Executor {
             // A deletion makes room at once, not only when sizes are compared again.
             proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         }
+        if let Ok(first) = &proposed
+            && let Some(bulk) = self.as_bulk(replica, command, &first.outcomes)
+        {
+            proposed = replica.propose_items(&bulk, deadline, &mut waited, recheck).await;
+        }
         self.note_wait(waited.time);
         let result = |outcome| match (&waited.error, outcome) {
             (Some(error), kv::Outcome::Refused(kv::Refusal::Claimed { .. })) => {
                 Err(self.proposal_error(range, ProposeError::clone(error), deadline))
+            }
+            (_, kv::Outcome::Refused(kv::Refusal::TooManyKeys { limit })) if is_etcd(command) => {
+                Err(self.too_many_keys(replica, limit))
             }
             (_, outcome) => sorted(outcome),
         };

@@ -175,6 +175,7 @@ impl State {
                 kind: kv::EventKind::Put,
                 entry: entry(key),
                 previous: previous(),
+                run: None,
             };
             let events = keys.map(event).map(convert::event).into_iter().collect();
             let header = Some(convert::header(&header));

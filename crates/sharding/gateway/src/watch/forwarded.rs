@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::Either::{Left, Right};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use holdfast_access::Interval;
@@ -33,7 +34,7 @@ pub(super) struct Remote {
     range: RangeId,
     answers: BoxStream<'static, ForwardWatchResponse>,
     /// Events of a revision whose last part has not arrived yet.
-    parts: Vec<kv::Event>,
+    parts: kv::EventPacker,
     /// The last change of the cluster's users that the other node has reported.
     pub users_revision: u64,
     pub backlog: Backlog,
@@ -87,7 +88,10 @@ pub(super) async fn open(
     let (answers, header) = opened.map_err(late)??;
     let _charge = service.budget.charge_anyway(STREAM_BYTES);
     let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
-    Ok((Remote { range, answers, parts: Vec::new(), users_revision: 0, backlog, _charge }, header))
+    Ok((
+        Remote { range, answers, parts: <_>::default(), users_revision: 0, backlog, _charge },
+        header,
+    ))
 }
 
 fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
@@ -114,13 +118,14 @@ impl Remote {
                 self.parts.push(convert::event_from(event).ok_or_else(|| broken(self.range))?);
             }
             if more {
+                holdfast_runtime::yield_now().await;
                 continue;
             }
-            if self.parts.is_empty() {
+            let events = std::mem::take(&mut self.parts).finish();
+            if events.is_empty() {
                 self.backlog = Backlog::None;
                 return Ok(ArmItem::Progress { header });
             }
-            let events = std::mem::take(&mut self.parts);
             let revisions = vec![kv::RevisionEvents { revision: header.revision, events }];
             return Ok(ArmItem::Events { header, revisions });
         }
@@ -166,26 +171,27 @@ pub(crate) fn serve_forwarded(
     let rest = stream::unfold(state, |state| async move {
         let mut state = state?;
         let (service, local, beat, _) = &mut *state;
+        let few = |answers: Vec<_>| Right(stream::iter(answers));
         let answers = match local.next(service, &mut None, beat).await {
-            Ok(ArmItem::Events { header, revisions }) => parts_of(&header, revisions),
+            Ok(ArmItem::Events { header, revisions }) => Left(parts_of(header, revisions)),
             Ok(ArmItem::Progress { header } | ArmItem::Passed { header }) => {
-                vec![answer(&header, Vec::new(), false)]
+                few(vec![answer(&header, Vec::new(), false)])
             }
             Err(error) if error.is_split() && !local.is_distrusted() => {
                 // Otherwise the halves of a quiet watch would need history that may be compacted.
                 let delivered = Revision(local.resume().0.saturating_sub(1));
                 let progress = answer(&local.header(service, delivered), Vec::new(), false);
-                return Some((vec![progress, failed(&error)], None));
+                return Some((few(vec![progress, failed(&error)]), None));
             }
             // Only an arm is divided, and this is a source.
             Ok(ArmItem::Divided { .. }) => return None,
             Ok(ArmItem::Unled { error, .. } | ArmItem::Failed(error)) | Err(error) => {
-                return Some((vec![failed(&error)], None));
+                return Some((few(vec![failed(&error)]), None));
             }
         };
         Some((answers, Some(state)))
     });
-    let answers = stream::iter([first]).chain(rest).flat_map(stream::iter);
+    let answers = stream::iter(first).chain(rest.flatten());
     answers.map(move |answer| ForwardWatchResponse { users_revision: roles.revision(), ..answer })
 }
 
@@ -201,23 +207,23 @@ fn filter_of(request: ForwardWatchRequest) -> Filter {
 }
 
 /// Encodes whole revisions, each split into parts that fit into a message.
-fn parts_of(header: &Header, revisions: Vec<kv::RevisionEvents>) -> Vec<ForwardWatchResponse> {
-    let mut answers = Vec::new();
-    for kv::RevisionEvents { revision, events } in revisions {
-        let header = Header { revision, ..*header };
-        let (mut part, mut bytes) = (Vec::new(), 0);
-        for event in events {
-            let weight = event.weight();
-            if !part.is_empty() && bytes + weight > ANSWER_BYTES {
-                answers.push(answer(&header, std::mem::take(&mut part), true));
-                bytes = 0;
-            }
-            bytes += weight;
-            part.push(convert::event(event));
+fn parts_of(
+    header: Header,
+    revisions: Vec<kv::RevisionEvents>,
+) -> BoxStream<'static, ForwardWatchResponse> {
+    let parts = revisions.into_iter().flat_map(move |changes| {
+        let header = Header { revision: changes.revision, ..header };
+        let bytes_max = if changes.has_runs() { convert::BULK_PART_BYTES } else { ANSWER_BYTES };
+        convert::event_parts(changes.unpack(), bytes_max)
+            .map(move |(events, more)| answer(&header, events, more))
+    });
+    let paced = stream::iter(parts).then(|part| async move {
+        if part.more {
+            holdfast_runtime::yield_now().await;
         }
-        answers.push(answer(&header, part, false));
-    }
-    answers
+        part
+    });
+    paced.boxed()
 }
 
 fn answer(header: &Header, events: Vec<v1::WatchEvent>, more: bool) -> ForwardWatchResponse {
@@ -240,7 +246,12 @@ mod tests {
     fn event(key: usize, value: usize) -> kv::Event {
         let key = Bytes::from(key.to_string());
         let entry = kv::Entry { key, value: vec![0; value].into(), ..Default::default() };
-        kv::Event { kind: kv::EventKind::Put, entry, previous: kv::Previous::Loaded(None) }
+        kv::Event {
+            kind: kv::EventKind::Put,
+            entry,
+            previous: kv::Previous::Loaded(None),
+            run: None,
+        }
     }
 
     async fn received(answers: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
@@ -248,7 +259,7 @@ mod tests {
         let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
         let (range, backlog) = (RangeId(1), Backlog::None);
         let mut remote =
-            Remote { range, answers, parts: Vec::new(), users_revision: 0, backlog, _charge };
+            Remote { range, answers, parts: <_>::default(), users_revision: 0, backlog, _charge };
         let mut revisions = Vec::new();
         while let Ok(ArmItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);
@@ -265,7 +276,7 @@ mod tests {
             revision(6, (0..5).map(|key| event(key, 700 * 1024)).collect()),
             revision(9, vec![event(1, 3 * ANSWER_BYTES), event(2, 1)]),
         ];
-        let answers = parts_of(&Header::default(), revisions.clone());
+        let answers: Vec<_> = parts_of(Header::default(), revisions.clone()).collect().await;
         assert!(answers.len() > revisions.len());
         assert!(answers.iter().all(|answer| answer.events.len() <= 2));
         assert_eq!(received(answers).await, revisions);
@@ -277,7 +288,7 @@ mod tests {
             revision: Revision(6),
             events: vec![event(1, 1), event(2, 2 * ANSWER_BYTES)],
         }];
-        let mut answers = parts_of(&Header::default(), revisions);
+        let mut answers: Vec<_> = parts_of(Header::default(), revisions).collect().await;
         answers.pop();
         assert!(received(answers).await.is_empty());
     }

@@ -112,6 +112,8 @@ async fn open(
     }
     let question = question(&service, &call, &request).await?;
     let Interval { start, end } = &question.filter.interval;
+    let admit = || service.budget.admit(&service.topology.map.peek(), &request.keyspace);
+    let place = (!call.identity.is_system()).then(admit).transpose()?;
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
     let counted = shared::Counted::new(&service.sharing, question.fingerprint);
     let fingerprint = (!request.no_tokens).then_some(question.fingerprint);
@@ -146,7 +148,7 @@ async fn open(
     let is_here = move |range| service.topology.voter(range).is_some();
     let items = stream::iter([created]).chain(merged(items, delivered, is_here));
     Ok(Box::pin(items.map(move |item| {
-        let _held_while_open = (&charge, &counted);
+        let _held_while_open = (&place, &charge, &counted);
         Ok(item)
     })))
 }

@@ -38,7 +38,17 @@ pub(crate) fn collect_changes(
             source.advance()?;
         }
     }
-    let changes = kept.changes.into_values().collect();
+    let mut changes = Vec::new();
+    for mut revision in kept.revisions.into_values() {
+        revision.sort_unstable_by(|a, b| (a.ordinal, &a.key).cmp(&(b.ordinal, &b.key)));
+        revision.dedup_by(|a, b| (a.ordinal, &a.key) == (b.ordinal, &b.key));
+        // Only the first revision can exceed `bytes_max`, so it is not copied.
+        if changes.is_empty() {
+            changes = revision;
+        } else {
+            changes.append(&mut revision);
+        }
+    }
     let range_deletions = join(ranges, kept.upto);
     Ok(Changes { changes, range_deletions, complete_to: Revision(kept.upto) })
 }
@@ -65,7 +75,8 @@ fn join(mut pieces: Vec<RangeTombstone>, upto: u64) -> Vec<RangeDeletion> {
 
 #[derive(Default)]
 struct Kept {
-    changes: BTreeMap<(u64, u32, Bytes), Change>,
+    /// The changes of each revision, in the order in which they were found.
+    revisions: BTreeMap<u64, Vec<Change>>,
     bytes: usize,
     upto: u64,
 }
@@ -77,23 +88,19 @@ impl Kept {
         self.bytes += cost(&key, value.as_ref());
         let revision = source.seq();
         let ordinal = source.ordinal();
-        let change = Change { revision: Revision(revision), ordinal, key: key.clone(), value };
-        self.changes.insert((revision, ordinal, key), change);
+        let change = Change { revision: Revision(revision), ordinal, key, value };
+        self.revisions.entry(revision).or_insert_with(|| Vec::with_capacity(1)).push(change);
         while self.bytes > bytes_max && self.give_up_newest() {}
         Ok(())
     }
 
     /// Drops all changes of the newest revision held; false if it is the only one.
     fn give_up_newest(&mut self) -> bool {
-        let (Some(first), Some(last)) = (self.changes.keys().next(), self.changes.keys().last())
-        else {
-            return false;
-        };
-        let newest = last.0;
-        if first.0 == newest {
+        if self.revisions.len() < 2 {
             return false;
         }
-        for change in self.changes.split_off(&(newest, 0, Bytes::new())).into_values() {
+        let Some((newest, changes)) = self.revisions.pop_last() else { return false };
+        for change in changes {
             self.bytes -= cost(&change.key, change.value.as_ref());
         }
         self.upto = newest - 1;

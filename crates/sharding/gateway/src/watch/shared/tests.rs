@@ -54,7 +54,8 @@ impl ForwardSender for Host {
             let header = Header { range, revision: Revision(revision), ..Header::default() };
             let entry = kv::Entry { value: Bytes::from_static(&VALUE), ..<_>::default() };
             let previous = kv::Previous::Loaded(None);
-            let event = convert::event(kv::Event { kind: kv::EventKind::Put, entry, previous });
+            let event =
+                convert::event(kv::Event { kind: kv::EventKind::Put, entry, previous, run: None });
             peer::ForwardWatchResponse {
                 header: Some(convert::header(&header)),
                 events: has_event.then_some(event).into_iter().collect(),

@@ -1,0 +1,75 @@
+//! The deletion of an interval by a bulk transaction.
+//!
+//! It has the same effect as deleting each key, but records one [run](crate::KeyRun), and changes
+//! each lease once.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_model::LeaseId;
+
+use super::OrStop;
+use super::transaction::Live;
+use crate::Entry;
+use crate::key_run::RunBuilder;
+use crate::records::Attachment;
+use crate::working::Removed;
+
+/// The parts of the entries of an interval that their deletion needs.
+#[derive(Default)]
+pub(crate) struct Doomed {
+    keys: RunBuilder,
+    /// One for each key.
+    versions: Vec<Removed>,
+    /// The expiry times of those that have one, by position.
+    expiries: BTreeMap<usize, u64>,
+}
+
+impl Doomed {
+    /// Adds an entry that was read with its value.
+    pub fn push(&mut self, entry: &Entry) {
+        if entry.expires_at_ms != 0 {
+            self.expiries.insert(self.versions.len(), entry.expires_at_ms);
+        }
+        self.keys.push(&entry.key);
+        let record_bytes = entry.record_bytes(entry.value.len());
+        self.versions.push(Removed { record_bytes, lease: entry.lease });
+    }
+}
+
+impl Live<'_, '_> {
+    /// Deletes all visible keys from `start` to the last doomed one, and returns their number.
+    pub(super) fn delete_run(&mut self, start: &Bytes, doomed: Doomed) -> OrStop<u64> {
+        let Doomed { keys, mut versions, expiries } = doomed;
+        let run = keys.finish();
+        let Some(last) = run.keys().next_back() else { return Ok(0) };
+        let first_ordinal = self.ordinal;
+        let mut detached: BTreeMap<LeaseId, u64> = BTreeMap::new();
+        for (position, (key, version)) in run.keys().zip(&mut versions).enumerate() {
+            self.next_ordinal();
+            let lease = version.lease;
+            if let Some(expires_at_ms) = expiries.get(&position) {
+                self.applier.reindex(&key, (*expires_at_ms, lease), (0, LeaseId(0)));
+            }
+            if self.applier.work.has_own_write(&key) {
+                self.write_once(&key)?;
+                self.applier.reattach(&key, lease, LeaseId(0))?;
+                *version = Removed::default();
+            } else if lease.0 != 0 {
+                self.applier.count_loose(lease, &Attachment::Key(key), -1);
+                *detached.entry(lease).or_default() += 1;
+            }
+        }
+        for (id, keys) in detached {
+            if let Some(mut lease) = self.applier.lease(id)? {
+                lease.attached = lease.attached.saturating_sub(keys);
+                self.applier.set_lease(id, Some(&lease));
+            }
+        }
+        let count = run.count() as u64;
+        let revision = self.revision();
+        self.applier.work.delete_run(run, versions, revision, first_ordinal);
+        self.applier.work.swept.sweep(start, &Bytes::copy_from_slice(&last));
+        Ok(count)
+    }
+}

@@ -1,0 +1,125 @@
+//! A bulk transaction differs from an ordinary one only in its limit of keys.
+
+use holdfast_kv::command::{
+    BULK_APPLY_VERSION, Command, Configure, EtcdDelete, EtcdOperation, EtcdTxn, Expire, LeaseGrant,
+    LeaseRevoke, Operation, Put,
+};
+use holdfast_kv::{
+    ApplyResult, Entry, Event, EventKind, EventPacker, Outcome, Previous, Refusal, RevisionEvents,
+    UNPACKED_EVENTS_MAX,
+};
+use holdfast_model::{History, Revision, Span};
+use proptest::prelude::*;
+
+use crate::stream::cases;
+use crate::world::{World, configure};
+
+/// Returns a range that counts its live data, with the leases 7 and 8.
+fn world(apply_version: u32) -> World {
+    let mut world = World::bare();
+    world.one(Configure { apply_version, ..configure(Span::ALL, 1, History::Manual) });
+    let mut count = world.machine.count_live().expect("counted");
+    while !count.read_on(100).expect("counted") {}
+    world.machine.end_count(&count);
+    world.command(Command::batch([7, 8].map(|id| LeaseGrant::new(id, 1_000_000).into())));
+    world
+}
+
+fn deletion(start: &'static str, end: &'static str) -> EtcdTxn {
+    let keys = EtcdDelete { key: start.into(), range_end: end.into(), return_previous: false };
+    EtcdTxn { success: vec![EtcdOperation::DeleteRange(keys).into()], ..EtcdTxn::default() }
+}
+
+fn operation() -> impl Strategy<Value = Operation> {
+    let key = || prop::sample::select(vec!["a", "b", "c", "d", "e"]);
+    let life = prop::sample::select(vec![(0, 0), (7, 0), (8, 0), (0, 3_000)]);
+    let put = (key(), life).prop_map(|(key, (lease, ttl_ms))| Put {
+        key: key.into(),
+        value: key.into(),
+        lease,
+        ttl_ms,
+        ..Put::default()
+    });
+    // Steps after the deletion see its run, or fail and roll it back.
+    let txn = (key(), key(), crate::etcd::txn(&[0, 7, 8])).prop_map(|(start, end, mut txn)| {
+        txn.success.splice(..0, deletion(start, end).success);
+        txn
+    });
+    prop_oneof![
+        12 => put.prop_map(Operation::from),
+        6 => txn.prop_map(Operation::from),
+        3 => key().prop_map(|start| deletion(start, "z").into()),
+        1 => Just(LeaseRevoke { id: 7 }.into()),
+        2 => Just(LeaseGrant::new(7, 1_000_000).into()),
+        1 => Just(Expire { keys_max: 100 }.into()),
+    ]
+}
+
+fn changes(result: ApplyResult) -> Vec<(EventKind, Entry)> {
+    let events = result.events.into_iter().flat_map(Event::unpack);
+    events.map(|event| (event.kind, event.entry)).collect()
+}
+
+proptest! {
+    #![proptest_config(cases(256))]
+
+    #[test]
+    fn runs_leave_the_same_outcomes_events_and_state(
+        entries in prop::collection::vec(prop::collection::vec(operation(), 1..10), 1..6),
+    ) {
+        let [mut plain, mut bulk] = [BULK_APPLY_VERSION; 2].map(world);
+        for operations in entries {
+            let apply = |world: &mut World, bulk_keys_max| {
+                let operations = operations.iter().cloned().map(|operation| match operation {
+                    Operation::Etcd(txn) => EtcdTxn { bulk_keys_max, ..txn }.into(),
+                    other => other,
+                });
+                world.clock_ms += 1_000;
+                world.apply(vec![world.envelope(vec![Command::batch(operations)])])
+            };
+            let (expected, found) = (apply(&mut plain, 0), apply(&mut bulk, 1_000_000));
+            prop_assert_eq!(&found.outcomes, &expected.outcomes);
+            prop_assert_eq!(changes(found), changes(expected));
+            prop_assert_eq!(bulk.reader().live(), plain.reader().live());
+        }
+        let bulk = bulk.after_power_cut(3);
+        bulk.flush();
+        prop_assert_eq!(bulk.reader().state_hash()?, plain.reader().state_hash()?);
+        let history = |world: &World| {
+            world.machine.engine().changes(Revision(0), world.reader().point().revision, 1 << 20)
+        };
+        prop_assert_eq!(history(&bulk)?.changes, history(&plain)?.changes);
+    }
+}
+
+#[test]
+fn limit_in_the_log_counts_only_from_its_apply_behaviour_on() {
+    for (version, limit, is_refused) in [(4, 2, true), (4, 3, false), (3, 2, false)] {
+        let mut world = world(version);
+        let put = |key: &'static str| Put { key: key.into(), ..Put::default() }.into();
+        world.command(Command::batch(["a", "b", "c"].map(put)));
+        let outcome = world.one(EtcdTxn { bulk_keys_max: limit, ..deletion("a", "z") });
+        assert_eq!(outcome == Outcome::Refused(Refusal::TooManyKeys { limit }), is_refused);
+        assert_eq!(world.reader().live().unwrap().keys, if is_refused { 3 } else { 0 });
+    }
+}
+
+#[test]
+fn packed_revision_unpacks_in_order_from_any_position() {
+    const COUNT: usize = UNPACKED_EVENTS_MAX + 10;
+    let revision = Revision(2);
+    let event = |at: usize| {
+        let kind = if at == 50 { EventKind::Put } else { EventKind::Delete };
+        let key = ((at + 1_000) % COUNT).to_be_bytes().to_vec().into();
+        let entry = Entry { key, revision, ..Entry::default() };
+        Event { kind, entry, previous: Previous::OnDemand, run: None }
+    };
+    let mut packer = EventPacker::default();
+    (0..COUNT).for_each(|at| packer.push(event(at)));
+    let packed = RevisionEvents { revision, events: packer.finish() };
+    assert_eq!((packed.events.len(), packed.count()), (4, COUNT));
+    assert!(packed.weight() < 17 * COUNT);
+    for skipped in [0, 49, 50, 51, COUNT - 1, COUNT] {
+        assert!(packed.clone().unpack_from(skipped).eq((skipped..COUNT).map(event)), "{skipped}");
+    }
+}
