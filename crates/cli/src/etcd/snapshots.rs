@@ -46,7 +46,8 @@ pub async fn import(
     let plan = migrate::plan_import(keyspace, snapshot, is_exact, &progress).await;
     let plan = plan.map_err(failure)?;
     progress.clear();
-    let (name, contents, warnings) = (&cli.keyspace, plan.contents, warnings(&plan.contents));
+    let (name, contents) = (&cli.keyspace, plan.contents);
+    let warnings = [warnings(&contents), plan.warnings.clone()].concat();
     let (existing, state) = existing_words(plan.existing);
     let mut document = json!({
         "keyspace": name, "existing": existing, "exact": is_exact,

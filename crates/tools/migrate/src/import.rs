@@ -17,6 +17,8 @@ pub struct ImportPlan {
     pub contents: Contents,
     /// The state of the keyspace.
     pub existing: Existing,
+    /// The ways in which the keyspace's settings fall short of what the data shows of etcd's.
+    pub warnings: Vec<String>,
     snapshot: Snapshot,
     survey: Survey,
 }
@@ -40,7 +42,8 @@ pub async fn plan_import(
     if existing != Existing::Copy {
         check_disks(survey.contents.bytes, &state.settings(), &free_bytes)?;
     }
-    Ok(ImportPlan { contents: survey.contents, existing, snapshot, survey })
+    let warnings = survey.settings.warnings(destination.name(), &state.settings());
+    Ok(ImportPlan { contents: survey.contents, existing, warnings, snapshot, survey })
 }
 
 /// Carries out the plan, or continues an interrupted import of the same data. Returns the revision

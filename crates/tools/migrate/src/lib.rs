@@ -28,6 +28,7 @@ mod limits;
 mod load;
 mod progress;
 mod retry;
+mod settings;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -35,7 +36,7 @@ mod undo;
 
 pub use copy::{Existing, existing};
 pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_cut_over};
-pub use destination::{ClusterFacts, ClusterKeyspace, Destination, Place};
+pub use destination::{ClusterFacts, ClusterKeyspace, Destination, Place, Tenancy};
 pub use error::{Error, ErrorKind, Result};
 pub use etcd::{
     AuthState, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks, Presence, Reception,
@@ -46,5 +47,6 @@ pub use follow::{FollowPlan, Followed, Migration, follow, plan_follow};
 pub use holdfast_etcdfile::{Snapshot, Source};
 pub use import::{ImportPlan, import, plan_import};
 pub use progress::{Observer, Step};
+pub use settings::SourceSettings;
 pub use survey::Contents;
 pub use undo::{Aborted, abort, resume};

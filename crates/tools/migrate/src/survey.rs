@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::error::quoted;
 use crate::limits::{Offenders, Usage, size};
+use crate::settings::{COMPACTOR_KEY, SourceSettings};
 use crate::{Error, Result};
 
 /// The number of versions after which the pass lets signals and timers be handled.
@@ -47,6 +48,8 @@ pub struct Contents {
 /// The result of the first pass.
 pub struct Survey {
     pub contents: Contents,
+    /// The settings that the data shows.
+    pub settings: SourceSettings,
     /// Identifies the data and the selection.
     pub fingerprint: u64,
     /// Whether each version of the snapshot is imported.
@@ -86,6 +89,10 @@ struct Pass {
     superseded: u64,
     /// The positions of the versions that exceed a limit.
     offending: Vec<usize>,
+    /// The revision of the last put, and the number and size of its puts so far.
+    puts: (u64, Usage),
+    /// The highest number and size of the puts of one revision, which came in one request.
+    puts_max: Usage,
 }
 
 /// Returns the hash of a version. A digest is the wrapping sum of such hashes.
@@ -135,6 +142,9 @@ impl Pass {
         self.fingerprint = chain(self.fingerprint, hash);
         self.is_selected.push(has_history || is_put);
         self.bytes += size(version) as u64;
+        if is_put {
+            self.count_put(version);
+        }
         if is_put && revision > compacted {
             self.history = self.history.wrapping_add(hash);
         }
@@ -153,6 +163,16 @@ impl Pass {
             *keys_max = (*keys_max).max(*keys);
         }
         Ok(())
+    }
+
+    fn count_put(&mut self, version: &KeyVersion) {
+        if self.puts.0 != version.revision {
+            self.puts = (version.revision, Usage::default());
+        }
+        let (_, puts) = &mut self.puts;
+        puts.add(version);
+        self.puts_max.keys = self.puts_max.keys.max(puts.keys);
+        self.puts_max.bytes = self.puts_max.bytes.max(puts.bytes);
     }
 
     fn replace(&mut self, old: &Newest, is_superseded: bool, has_history: bool, compacted: u64) {
@@ -215,6 +235,15 @@ impl Pass {
         let facts = leases.iter().flat_map(|lease| [lease.id, lease.ttl_ms]).chain(facts);
         let survey = Survey {
             contents,
+            settings: SourceSettings {
+                transaction_operations: self.puts_max.keys,
+                request_bytes: self.puts_max.bytes,
+                quota_bytes: 0,
+                used_bytes: usage.bytes,
+                keys: usage.keys,
+                is_compacted: snapshot.compacted() > 1,
+                has_compactor: self.newest.contains_key(&xxh3_128(COMPACTOR_KEY.as_bytes())),
+            },
             fingerprint: facts.chain(hashes).fold(self.fingerprint, chain),
             is_selected: self.is_selected,
             past_leases: past.iter().filter(|_| has_history).map(|(id, _)| **id).collect(),

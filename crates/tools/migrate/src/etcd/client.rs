@@ -25,10 +25,10 @@ use super::link::{
 };
 use super::shutdown::{Monitor, listening};
 use super::{
-    ALL_KEYS, AuthState, Etcd, Identity, Presence, Reception, WatchStream, probe, rehearsal,
-    version_of,
+    ALL_KEYS, AuthState, Etcd, Identity, Presence, Reception, WatchStream, inquiry, probe,
+    rehearsal, version_of,
 };
-use crate::{Error, Result};
+use crate::{Error, Result, SourceSettings};
 
 /// The time limit of a whole snapshot. Each of its parts has a shorter one.
 const SNAPSHOT_MAX: Duration = Duration::from_secs(6 * 3_600);
@@ -56,6 +56,8 @@ pub struct EtcdClient<F> {
     /// The peer URLs in the last member list.
     peers: RefCell<Vec<String>>,
     monitor: OnceCell<Monitor>,
+    /// A server name of the tenant that replaces etcd.
+    server_name: OnceCell<String>,
     temporary_file: fn() -> io::Result<F>,
 }
 
@@ -91,6 +93,7 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
             login: Mutex::new(()),
             peers: RefCell::default(),
             monitor: OnceCell::new(),
+            server_name: OnceCell::new(),
             temporary_file,
         })
     }
@@ -206,6 +209,10 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         Ok(Identity { cluster_id, urls, peers })
     }
 
+    fn expect_server_name(&self, host: &str) {
+        self.server_name.get_or_init(|| host.to_owned());
+    }
+
     fn pin(&self, identity: &Identity) {
         self.cluster_id.set(identity.cluster_id);
         self.peers.replace(identity.peers.clone());
@@ -245,12 +252,12 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         }
     }
 
-    async fn watch(&self, revision: u64) -> Result<WatchStream> {
+    async fn watch(&self, revision: u64, fragment: bool) -> Result<WatchStream> {
         let create = pb::WatchCreateRequest {
             key: ALL_KEYS,
             range_end: ALL_KEYS,
             start_revision: revision.cast_signed(),
-            fragment: true,
+            fragment,
             ..pb::WatchCreateRequest::default()
         };
         let open = async |link: &Link| {
@@ -353,10 +360,19 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
     async fn probe(&self, url: &str) -> Presence {
         match self.networks.address(url) {
             Ok(address) => {
-                Box::pin(probe::probe(&address, self.cluster_id.get(), self.monitor.get())).await
+                let alias = self.server_name.get().and_then(|host| {
+                    let url = format!("https://{host}:443");
+                    rehearsal::redirected(&self.networks, &url, &address.authority).ok()
+                });
+                let monitor = self.monitor.get();
+                Box::pin(probe::probe(&address, alias, self.cluster_id.get(), monitor)).await
             }
             Err(error) => Presence::Unclear(error.to_string()),
         }
+    }
+
+    async fn settings(&self) -> Result<SourceSettings> {
+        self.call(TRANSFER_MAX, inquiry::settings).await
     }
 
     async fn version(&self) -> Result<String> {

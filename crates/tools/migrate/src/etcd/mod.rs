@@ -1,6 +1,7 @@
 //! The etcd cluster that is migrated, behind a trait that tests implement in memory.
 
 mod client;
+mod inquiry;
 mod link;
 mod probe;
 mod rehearsal;
@@ -15,7 +16,7 @@ use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::KeyValue;
 use holdfast_wire::v1::{KeyVersion, WhoamiResponse};
 
-use crate::Result;
+use crate::{Result, SourceSettings};
 
 pub use client::{Credentials, EtcdClient};
 pub use link::{Encrypt, Networks};
@@ -96,14 +97,17 @@ pub trait Etcd {
     async fn identify(&self) -> Result<Identity>;
     /// Accepts responses only from this cluster from now on, and adds its addresses.
     fn pin(&self, identity: &Identity);
+    /// Lets probes recognize Holdfast under this server name, at an address for which it has no
+    /// certificate of etcd's CA.
+    fn expect_server_name(&self, host: &str);
     /// Sends the next request to another member.
     fn rotate(&self);
     /// Returns the current revision, read linearizably.
     async fn revision(&self) -> Result<u64>;
     /// Downloads a snapshot that has every acknowledged change.
     async fn snapshot(&self) -> Result<Snapshot>;
-    /// Watches all keys from `revision` on, with fragments allowed.
-    async fn watch(&self, revision: u64) -> Result<WatchStream>;
+    /// Watches all keys from `revision` on. `fragment` lets etcd split large responses.
+    async fn watch(&self, revision: u64, fragment: bool) -> Result<WatchStream>;
     /// Reads up to `limit` keys at `revision`. An empty `end` selects only `start`. Returns
     /// [`crate::Error::Compacted`] if the revision is compacted.
     async fn range(
@@ -125,6 +129,8 @@ pub trait Etcd {
     async fn set_alarm(&self, member_id: u64, is_raised: bool) -> Result<()>;
     /// Finds out what responds at `url`. It needs neither a leader nor a token.
     async fn probe(&self, url: &str) -> Presence;
+    /// Returns the limits and the size of one member. It executes only reads.
+    async fn settings(&self) -> Result<SourceSettings>;
     /// Returns the version of one member, such as `3.5.16`.
     async fn version(&self) -> Result<String>;
     /// Returns whether the peer ports of all members accept connections from this machine.

@@ -22,6 +22,8 @@ use crate::{Error, Etcd, Observer, Result, WatchStream};
 
 /// The time for which a watch may deliver nothing although etcd is ahead.
 const WATCH_IDLE_MAX: Duration = Duration::from_secs(5);
+/// The same for a watch without fragments, whose first response may have millions of events.
+const WHOLE_RESPONSE_MAX: Duration = Duration::from_secs(30);
 /// The time for which changes accumulate when nobody waits for them.
 pub const LINGER: Duration = Duration::from_millis(20);
 const REMEDY: &str = "delete these keys in etcd, compact its history, and run the command again";
@@ -35,6 +37,9 @@ pub struct Follower<'a, E, D> {
     /// The leases that have got a key since their TTL was read. They may have been granted again.
     pub(super) touched: BTreeSet<u64>,
     watch: Option<WatchStream>,
+    /// Whether the watch is opened without fragments, because one with them has stalled. The time
+    /// that etcd takes for a fragment grows with the square of its events.
+    wants_whole: bool,
     revisions: Revisions,
     /// The revision up to which this process has compacted the copy, at least 1.
     compacted: u64,
@@ -52,6 +57,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
             leases: leases.iter().map(|lease| (lease.id, lease.ttl_ms)).collect(),
             touched: BTreeSet::new(),
             watch: None,
+            wants_whole: false,
             revisions: Revisions::default(),
             compacted: 1,
             has_reported_superseded: false,
@@ -85,7 +91,14 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
         let mut patience = Deadline::after(PATIENCE);
         while self.revision() < target {
             let before = self.revision();
-            let failure = match self.step(WATCH_IDLE_MAX).await {
+            let wait = if self.wants_whole { WHOLE_RESPONSE_MAX } else { WATCH_IDLE_MAX };
+            let stepped = self.step(wait).await;
+            self.wants_whole = match stepped {
+                Ok(true) => self.wants_whole && self.revision() == before,
+                Ok(false) => !self.wants_whole,
+                Err(_) => false,
+            };
+            let failure = match stepped {
                 Ok(true) if self.revision() == before => continue,
                 Ok(true) if until.is_some_and(Deadline::has_passed) => break,
                 Ok(true) => {
@@ -130,7 +143,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
             Some(watch) => watch,
             None => {
                 self.revisions = Revisions::after(self.revision(), self.copy.cursor.check);
-                self.etcd.watch(self.revision()).await?
+                self.etcd.watch(self.revision(), !self.wants_whole).await?
             }
         };
         let mut next = timeout(wait, watch.next()).await.ok();

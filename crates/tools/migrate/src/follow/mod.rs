@@ -85,7 +85,12 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     let warning = "etcd has users, but the Holdfast cluster has none, so until the cut-over anyone \
                    who can connect to it can read the copy and etcd's password hashes; enable \
                    authentication for the cluster first";
-    let warnings = Vec::from_iter(is_exposed.then(|| warning.to_owned()));
+    let mut warnings = Vec::from_iter(is_exposed.then(|| warning.to_owned()));
+    match Box::pin(etcd.settings()).await {
+        Ok(settings) => warnings.extend(settings.warnings(destination.name(), &state.settings())),
+        // A proxy may reject the requests, which the migration itself does not need.
+        Err(error) => warnings.push(format!("etcd's limits were not compared: {error}")),
+    }
     let tag = Tag::of(&cluster, destination.name());
     Ok(FollowPlan { identity, revision: etcd.revision().await?, existing, warnings, tag })
 }

@@ -15,7 +15,9 @@ use holdfast_wire::v1::{EtcdAuth, KeyVersion, Permission, WhoamiResponse};
 
 use super::{Wire, live};
 use crate::load::lease;
-use crate::{AuthState, Error, Etcd, Identity, Presence, Reception, Result, WatchStream};
+use crate::{
+    AuthState, Error, Etcd, Identity, Presence, Reception, Result, SourceSettings, WatchStream,
+};
 
 /// The number of events in a fragment.
 const FRAGMENT: usize = 2;
@@ -39,6 +41,9 @@ pub struct State {
     /// A revision that watches leave out.
     pub hidden: u64,
     pub snapshots: usize,
+    pub settings: SourceSettings,
+    /// Whether a watch with fragments delivers nothing, as during a revision with many events.
+    pub fragments_stall: bool,
     /// Whether it is down, but has not exited.
     pub is_draining: bool,
     pub is_monitored: bool,
@@ -173,6 +178,8 @@ impl Etcd for FakeEtcd {
         self.serve(|state| Identity { cluster_id: state.cluster_id, urls, peers }).await
     }
 
+    fn expect_server_name(&self, _: &str) {}
+
     fn pin(&self, identity: &Identity) {
         self.state.borrow_mut().knows_peers = !identity.peers.is_empty();
     }
@@ -188,8 +195,10 @@ impl Etcd for FakeEtcd {
         Ok(Snapshot::open(self.serve(|state| state.file()).await?)?)
     }
 
-    async fn watch(&self, revision: u64) -> Result<WatchStream> {
-        self.serve(|_| ()).await?;
+    async fn watch(&self, revision: u64, fragment: bool) -> Result<WatchStream> {
+        if self.serve(|state| state.fragments_stall).await? && fragment {
+            return Ok(stream::pending().boxed_local());
+        }
         let poll = async |(state, from): (Rc<RefCell<State>>, u64)| {
             sleep(Duration::from_millis(5)).await;
             let (responses, next) = (state.borrow().responses(from), state.borrow().revision() + 1);
@@ -247,6 +256,10 @@ impl Etcd for FakeEtcd {
         let state = self.state.borrow();
         let found = state.addresses.get(url).or(state.down.as_ref());
         found.cloned().unwrap_or(Presence::Member(state.revision()))
+    }
+
+    async fn settings(&self) -> Result<SourceSettings> {
+        Ok(self.state.borrow().settings)
     }
 
     async fn version(&self) -> Result<String> {

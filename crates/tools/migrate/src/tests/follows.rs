@@ -35,6 +35,16 @@ async fn history_keeps_its_order_whichever_request_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revision_that_etcd_is_slow_to_fragment_is_requested_whole() {
+    let world = followed().await;
+    world.etcd.write(&[("a", None), ("b", None)], 0);
+    world.etcd.state.borrow_mut().fragments_stall = true;
+    world.follow(2, true).await.unwrap();
+    world.assert_equal();
+    assert_eq!(world.etcd.state.borrow().snapshots, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn huge_revision_is_continued_in_the_middle() {
     let world = followed().await;
     let keys: Vec<String> = (0..10_500).map(|number| format!("k{number}")).collect();

@@ -6,6 +6,7 @@ mod fake_etcd;
 mod fake_keyspace;
 mod files;
 mod follows;
+mod settings;
 mod ways_out;
 
 use std::cell::{Cell, RefCell};
