@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::carrier::Carrier;
 use crate::held::Held;
 use crate::names::Names;
-use crate::tls::{self, Proven, ServerTls};
+use crate::tls::{self, Proven, Tenancy, ServerTls};
 use crate::{Affinity, Elapsed, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;
@@ -110,12 +110,24 @@ pub struct Ends {
     pub is_encrypted: bool,
     /// The facts that the certificate of the other end proves, if it has shown one.
     pub proven: Option<Arc<Proven>>,
+    /// The tenant that the server name, the port or the certificate has selected.
+    pub tenancy: Option<Arc<Tenancy>>,
 }
 
 impl Ends {
     /// The ends of a connection that is not encrypted.
     pub fn plain(local: SocketAddr, remote: SocketAddr) -> Self {
-        Self { local, remote, is_encrypted: false, proven: None }
+        Self { local, remote, is_encrypted: false, proven: None, tenancy: None }
+    }
+
+    /// The keyspace that the connection has selected in place of that of its port.
+    pub fn keyspace(&self) -> Option<&str> {
+        self.tenancy.as_ref().map(|tenancy| &*tenancy.name)
+    }
+
+    /// The error for every request, if the connection exceeds the limit of its tenant.
+    pub fn refusal(&self) -> Option<&str> {
+        self.tenancy.as_ref()?.refusal.as_deref()
     }
 }
 

@@ -9,7 +9,7 @@ use crate::peer::v1::ForwardPassword;
 use crate::system::v1::{AuthRecord, AuthUser};
 use crate::v1::{
     AddUser, ChangeUsersResponse, EtcdUser, ExportUsersResponse, ImportUsersRequest, LoginRequest,
-    LoginResponse, SavedAuthRecord, SetPassword,
+    LoginResponse, SavedAuthRecord, SetPassword, Tenant,
 };
 
 /// Prints only the named fields of messages.
@@ -41,6 +41,7 @@ printed_by!(
     LoginResponse(expires_in_ms),
     SavedAuthRecord(name),
     SetPassword(name),
+    Tenant(name, server_names, revision),
 );
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ impl ClientTls {
         let connecting = TlsConnector::from(config).connect(name.clone(), Ahead::new(carrier));
         let stream = connecting.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let proven = proven(Some(chain), &material.nodes);
+        let proven = proven(Some(chain), Some(&material.nodes));
         if self.0.servers.are_nodes && !proven.as_ref().is_some_and(|proven| proven.is_node) {
             let problem = format!("is not a node certificate: it lacks {}", material.nodes);
             let problem = problems::refusal(problem);

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use holdfast_env::lock::Mutex;
 use rustls::client::danger::ServerCertVerifier;
@@ -23,7 +23,7 @@ use super::nodes::NodeNames;
 use super::open::{Open, Shown};
 use super::unsupported::{Unsupported, issuer_of};
 use super::verifier::Verifier;
-use super::{Error, Files, formats, pem, problems, revocation};
+use super::{Error, Files, Tenants, formats, pem, problems, revocation};
 
 /// Largest file that is read, bytes: a list of a million revoked certificates.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -91,6 +91,8 @@ pub struct Keyring {
     bad_files: AtomicU64,
     /// Connections that were refused.
     pub(super) refused: AtomicU64,
+    /// The tenants that its ports recognize, once the node knows where to find them.
+    pub(super) tenants: OnceLock<Arc<Tenants>>,
 }
 
 impl std::fmt::Debug for Keyring {
@@ -119,7 +121,7 @@ impl Keyring {
         let bad_files = AtomicU64::new(0);
         let refused = AtomicU64::new(0);
         let open = Open::default();
-        Ok(Arc::new(Self { files, demands, nodes, material, looks, open, bad_files, refused }))
+        Ok(Arc::new(Self { files, demands, nodes, material, looks, open, bad_files, refused, tenants: OnceLock::new() }))
     }
 
     /// Looks whether the files have changed, and reads them if they have; returns whether their
@@ -226,6 +228,11 @@ impl Keyring {
             shown.judge_again(&present);
         }
         shown
+    }
+
+    /// Whether `host` is a name under which the node advertises itself.
+    pub(super) fn has_host(&self, host: &str) -> bool {
+        self.demands.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 
     pub(super) fn material(&self) -> Arc<Material> {

@@ -19,6 +19,7 @@ mod complaints;
 pub mod der;
 mod encrypted;
 pub mod formats;
+mod judge;
 mod keyring;
 mod looks;
 mod nodes;
@@ -28,6 +29,7 @@ mod plain;
 mod problems;
 mod revocation;
 mod server;
+mod tenants;
 mod unsupported;
 mod verifier;
 
@@ -44,6 +46,7 @@ pub use keyring::{Demands, Keyring};
 pub use nodes::{NODE_URI, NodeNames};
 pub use revocation::check_lists;
 pub use server::{ClientAuth, PortRules, ServerNet, ServerTls};
+pub use tenants::{Selector, Tenancy, TenantSettings, TenantUsage, Tenants};
 pub use unsupported::Unsupported;
 
 pub(crate) use encrypted::Encrypted;
@@ -88,10 +91,11 @@ pub struct Proven {
     pub serial: String,
 }
 
-/// Returns the facts that the other end has proven with a chain of certificates.
-fn proven(shown: Option<&[CertificateDer<'_>]>, nodes: &NodeNames) -> Option<Arc<Proven>> {
+/// Returns the facts that the other end has proven with a chain of certificates. `nodes` is absent
+/// if its CA may not certify nodes.
+fn proven(shown: Option<&[CertificateDer<'_>]>, nodes: Option<&NodeNames>) -> Option<Arc<Proven>> {
     let certificate = Certificate::read(shown?.first()?)?;
-    let is_node = nodes.include(&certificate);
+    let is_node = nodes.is_some_and(|nodes| nodes.include(&certificate));
     let Certificate { user, not_after_s, serial, .. } = certificate;
     Some(Arc::new(Proven { user, is_node, not_after_s, serial }))
 }

@@ -25,10 +25,10 @@ use super::problems;
 #[derive(Debug)]
 pub(super) struct Shown {
     /// The certificate, and those that lead to its authority.
-    chain: Vec<CertificateDer<'static>>,
+    pub(super) chain: Vec<CertificateDer<'static>>,
     /// The name under which it was dialled, if it is a server.
     dialled: Option<ServerName<'static>>,
-    since: UnixTime,
+    pub(super) since: UnixTime,
     /// The CA of the own certificate at the handshake, if the connection is between nodes.
     own_ca: Option<Arc<[u8]>>,
     /// The reason why the connection has to end.
@@ -38,6 +38,18 @@ pub(super) struct Shown {
 }
 
 impl Shown {
+    /// Returns the chain that a client has just presented, which may be empty.
+    pub(super) fn of_client(chain: &[CertificateDer<'static>]) -> Self {
+        Self {
+            chain: chain.to_vec(),
+            dialled: None,
+            since: UnixTime::now(),
+            own_ca: None,
+            end: OnceLock::new(),
+            reader: AtomicWaker::new(),
+        }
+    }
+
     fn judge(&self, material: &Material) -> Result<(), rustls::Error> {
         let Some((own, others)) = self.chain.split_first() else { return Ok(()) };
         match &self.dialled {
@@ -55,7 +67,7 @@ impl Shown {
         }
     }
 
-    fn refuse(&self) {
+    pub(super) fn refuse(&self) {
         self.close("the remote certificate is no longer accepted");
     }
 
@@ -96,21 +108,9 @@ impl Open {
         dialled: Option<ServerName<'static>>,
         own_ca: Option<Arc<[u8]>>,
     ) -> Arc<Shown> {
-        let shown = Arc::new(Shown {
-            chain: chain.to_vec(),
-            dialled,
-            since: UnixTime::now(),
-            own_ca,
-            end: OnceLock::new(),
-            reader: AtomicWaker::new(),
-        });
+        let shown = Arc::new(Shown { dialled, own_ca, ..Shown::of_client(chain) });
         let mut all = self.0.lock();
-        if all.len() == all.capacity() {
-            all.retain(|one| one.strong_count() > 0);
-            // There is room for as many again before the next look at all of them.
-            let count = all.len();
-            all.reserve(count + 1);
-        }
+        prune(&mut all, |one| one.strong_count() > 0);
         all.push(Arc::downgrade(&shown));
         shown
     }
@@ -153,5 +153,14 @@ impl Open {
                  certificate of {user:?} {problem}"
             );
         }
+    }
+}
+
+/// Removes closed connections from a full list.
+pub(super) fn prune<T>(all: &mut Vec<T>, is_open: impl Fn(&T) -> bool) {
+    if all.len() == all.capacity() {
+        all.retain(is_open);
+        // There is room for as many again before the next look at all of them.
+        all.reserve(all.len() + 1);
     }
 }

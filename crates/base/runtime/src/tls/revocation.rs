@@ -204,7 +204,8 @@ impl<'a> Fields<'a> {
         if keys.peek().is_none() {
             return Ok(self.extension(KEY_IDENTIFIER));
         }
-        if let Some(key) = keys.clone().find(|key| self.is_signed_with(key)) {
+        let has_signed = |key: &&[u8]| is_signed_with(key, self.algorithm, self.signed, self.signature);
+        if let Some(key) = keys.clone().find(has_signed) {
             return Ok(key);
         }
         if let Some(problem) = keys.find_map(unsupported::of_key) {
@@ -216,21 +217,21 @@ impl<'a> Fields<'a> {
                        trusted";
         Err(problem.to_owned())
     }
+}
 
-    /// Whether the signature is that of a public key, given with its algorithm.
-    fn is_signed_with(&self, key: &[u8]) -> bool {
-        let mut parts = Values(key);
-        let Some(kind) = parts.within(SEQUENCE) else { return false };
-        let Some(key) = parts.next().and_then(bits) else { return false };
-        provider().signature_verification_algorithms.all.iter().any(|algorithm| {
-            algorithm.signature_alg_id().as_ref() == self.algorithm
-                && algorithm.public_key_alg_id().as_ref() == kind.0
-                && algorithm.verify_signature(key, self.signed, self.signature).is_ok()
-        })
-    }
+/// Whether `signature` is that of `signed` by a public key, which is given with its own algorithm.
+pub(super) fn is_signed_with(key: &[u8], algorithm: &[u8], signed: &[u8], signature: &[u8]) -> bool {
+    let mut parts = Values(key);
+    let Some(kind) = parts.within(SEQUENCE) else { return false };
+    let Some(key) = parts.next().and_then(bits) else { return false };
+    provider().signature_verification_algorithms.all.iter().any(|known| {
+        known.signature_alg_id().as_ref() == algorithm
+            && known.public_key_alg_id().as_ref() == kind.0
+            && known.verify_signature(key, signed, signature).is_ok()
+    })
 }
 
 /// Returns the content of a bit string that consists of whole bytes.
-fn bits(value: Value<'_>) -> Option<&[u8]> {
+pub(super) fn bits(value: Value<'_>) -> Option<&[u8]> {
     value.content.strip_prefix(&[0])
 }

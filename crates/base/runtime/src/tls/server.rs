@@ -2,24 +2,20 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::SingleCertAndKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use rustls::pki_types::CertificateDer;
+use rustls::server::Acceptor;
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use super::ahead::Ahead;
-use super::certificate::Certificate;
 use super::encrypted::Encrypted;
-use super::keyring::{Derived, Keyring, Material, provider};
-use super::nodes::NodeNames;
-use super::verifier::Verifier;
-use super::{Protocol, complaints, plain, problems, proven, versions};
+use super::judge::Judge;
+use super::keyring::Keyring;
+use super::open::Shown;
+use super::tenants::{Directory, Entrance};
+use super::{Protocol, Proven, Tenancy, complaints, plain, problems, proven};
 use crate::carrier::Carrier;
 use crate::net::{BoxFuture, Ends, Listener, Net, OPENING_MAX, Stream};
 use crate::{Elapsed, timeout};
@@ -54,7 +50,7 @@ pub struct PortRules {
 struct Shared {
     keyring: Arc<Keyring>,
     rules: PortRules,
-    config: Derived<ServerConfig>,
+    entrance: Entrance,
 }
 
 /// The encryption of a port. Clones share it.
@@ -73,8 +69,17 @@ impl ServerTls {
     /// # Panics
     /// If the keyring was loaded without demands on a server, and has no certificate.
     pub fn new(keyring: &Arc<Keyring>, rules: PortRules) -> Self {
-        let config = Derived::new(keyring, |material| server_config(material, rules));
-        Self(Arc::new(Shared { keyring: keyring.clone(), rules, config }))
+        assert!(keyring.material().key.is_some(), "a server needs a certificate");
+        Self(Arc::new(Shared { keyring: keyring.clone(), rules, entrance: Entrance::default() }))
+    }
+
+    /// Lets the port serve tenants too. If it is dedicated to a `keyspace`, the others need their
+    /// server names.
+    #[must_use]
+    pub fn with_tenants(self, keyspace: Option<&str>) -> Self {
+        let keyspace = keyspace.map(Arc::from);
+        let entrance = Entrance { admits_tenants: true, keyspace, server_name: None };
+        Self(Arc::new(Shared { keyring: self.0.keyring.clone(), rules: self.0.rules, entrance }))
     }
 
     /// Makes the handshake of a connection, or refuses it.
@@ -127,19 +132,57 @@ impl ServerTls {
             let problem = io::Error::new(io::ErrorKind::InvalidData, problem);
             return Err((problem, Some(ahead.into_carrier())));
         }
-        let make = |material: &Material| server_config(material, self.0.rules);
-        let (material, config) = self.0.config.get(&self.0.keyring, make);
-        let made = TlsAcceptor::from(config).accept(ahead).into_fallible().await;
+        let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), ahead);
+        let hello = match (&mut acceptor).await {
+            Ok(hello) => hello,
+            Err(error) => return Err((error, acceptor.take_io().map(Ahead::into_carrier))),
+        };
+        let (judge, directory) = self.judge(hello.client_hello().server_name());
+        let made = hello.into_stream(judge.config()).into_fallible().await;
         let stream = made.map_err(|(error, ahead)| (error, Some(ahead.into_carrier())))?;
-        let chain = stream.get_ref().1.peer_certificates();
-        let proven = proven(chain, &material.nodes);
-        let are_nodes = self.0.rules.client_auth == ClientAuth::Nodes;
-        let shown = chain.map(|chain| self.0.keyring.note(chain, None, &material, are_nodes));
-        let ends = Ends { is_encrypted: true, proven, ..ends };
-        Ok((
-            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material))),
-            ends,
-        ))
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (proven, shown) = self.client(&judge, chain);
+        let handshake = judge.handshake();
+        let tenant = handshake.certified.as_ref().or(judge.selected.as_ref());
+        let tenancy = tenant.map(|tenant| Tenancy::open(tenant, &handshake).map(Arc::new));
+        let tenancy = tenancy.transpose().map_err(|error| (io::Error::other(error), None))?;
+        judge.tenants.note(handshake, &shown, &directory);
+        let stream = Encrypted::new(TlsStream::from(stream), Some(shown), &judge.material);
+        Ok((Carrier::Tls(Box::new(stream)), Ends { is_encrypted: true, proven, tenancy, ..ends }))
+    }
+
+    /// Returns the judge of a client that has dialed `server_name`, and the current tenants.
+    fn judge(&self, server_name: Option<&str>) -> (Arc<Judge>, Arc<Directory>) {
+        let Shared { keyring, rules, entrance } = &*self.0;
+        let server_name = server_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+        let server_name =
+            server_name.filter(|name| entrance.admits_tenants && !keyring.has_host(name));
+        let entrance = Entrance { server_name, ..entrance.clone() };
+        let tenants = keyring.tenants.get().cloned().unwrap_or_default();
+        let directory = tenants.directory();
+        let selected = directory.selected(&entrance).cloned();
+        let material = keyring.material();
+        let certified = OnceLock::new();
+        let judge = Judge { material, rules: *rules, tenants, entrance, selected, certified };
+        (Arc::new(judge), directory)
+    }
+
+    /// Returns the facts that an accepted `chain` proves, and a handle to close the connection.
+    fn client(
+        &self,
+        judge: &Judge,
+        chain: &[CertificateDer<'static>],
+    ) -> (Option<Arc<Proven>>, Arc<Shown>) {
+        let client_auth = self.0.rules.client_auth;
+        if judge.certified.get().is_some() {
+            return (proven(Some(chain), None), Arc::new(Shown::of_client(chain)));
+        }
+        if chain.is_empty() || client_auth == ClientAuth::None {
+            return (None, Arc::new(Shown::of_client(chain)));
+        }
+        let are_nodes = client_auth == ClientAuth::Nodes;
+        let shown = self.0.keyring.note(chain, None, &judge.material, are_nodes);
+        (proven(Some(chain), Some(&judge.material.nodes)), shown)
     }
 }
 
@@ -148,88 +191,6 @@ pub(crate) fn note_stray(from: SocketAddr, first: u8) {
     if first == HANDSHAKE {
         let problem = "it uses TLS, but this port does not: set tls.dir, or connect without TLS";
         complaints::refused(from, problem);
-    }
-}
-
-fn server_config(material: &Material, rules: PortRules) -> ServerConfig {
-    let judge: Arc<dyn ClientCertVerifier> = match rules.client_auth {
-        ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
-        client_auth => {
-            let verifier = material.verifier.clone();
-            let nodes = material.nodes.clone();
-            Arc::new(Judge { verifier, nodes, client_auth })
-        }
-    };
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(versions(rules.client_auth == ClientAuth::Nodes))
-        .expect("ring supports both versions")
-        .with_client_cert_verifier(judge);
-    let key = material.key.clone().expect("a server needs a certificate");
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
-    config.alpn_protocols = rules.protocols.iter().map(|protocol| protocol.name()).collect();
-    // A session that is resumed would keep a certificate that has been revoked since.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    config
-}
-
-/// Judges the certificates of clients and nodes that connect.
-#[derive(Debug)]
-struct Judge {
-    verifier: Arc<Verifier>,
-    nodes: NodeNames,
-    client_auth: ClientAuth,
-}
-
-impl ClientCertVerifier for Judge {
-    fn client_auth_mandatory(&self) -> bool {
-        matches!(self.client_auth, ClientAuth::Required | ClientAuth::Nodes)
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.of_handshakes().root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.verifier.verify_client_cert(certificate, others, now)?;
-        if self.client_auth != ClientAuth::Nodes {
-            return Ok(verified);
-        }
-        let read = Certificate::read(certificate).unwrap_or_default();
-        if self.nodes.include(&read) {
-            return Ok(verified);
-        }
-        Err(problems::refusal(format!(
-            "belongs to {:?}, but only nodes may connect to this port; a node certificate has {}",
-            read.user, self.nodes
-        )))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.of_handshakes().supported_verify_schemes()
     }
 }
 

@@ -37,7 +37,7 @@ const KNOWN_EXTENSIONS: [&str; 7] = [
     "1.3.6.1.4.1.11129.2.4.2",
 ];
 const BASIC_CONSTRAINTS: &str = "2.5.29.19";
-const AUTHORITY_KEY_ID: &str = "2.5.29.35";
+pub(super) const AUTHORITY_KEY_ID: &str = "2.5.29.35";
 const RSA_PSS: &str = "1.2.840.113549.1.1.10";
 
 /// The property of a certificate, or of one of its CAs, that is not supported. The text follows a
@@ -119,17 +119,17 @@ pub(super) fn issuer_of(certificate: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The fields of a certificate (RFC 5280 section 4.1), without their tags.
-struct Fields<'a> {
+pub(super) struct Fields<'a> {
     version: u8,
     algorithm: &'a [u8],
-    issuer: Value<'a>,
-    subject: Value<'a>,
-    key: &'a [u8],
+    pub(super) issuer: Value<'a>,
+    pub(super) subject: Value<'a>,
+    pub(super) key: &'a [u8],
     extensions: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    fn of(certificate: &'a [u8]) -> Option<Self> {
+    pub(super) fn of(certificate: &'a [u8]) -> Option<Self> {
         let mut fields = Values(certificate).within(SEQUENCE)?.within(SEQUENCE)?.peekable();
         let version = fields.next_if(|field| field.tag == VERSION);
         let version = version.and_then(|field| field.content.last().copied()).unwrap_or(0);
@@ -147,14 +147,14 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the identifier of each extension, and the values that follow it.
-    fn extensions(&self) -> impl Iterator<Item = (String, &'a [u8])> {
+    pub(super) fn extensions(&self) -> impl Iterator<Item = (String, &'a [u8])> {
         Values(self.extensions).filter_map(|extension| {
             let mut parts = Values(extension.content);
             Some((identifier(parts.next()?)?, parts.0))
         })
     }
 
-    fn is_ca(&self) -> bool {
+    pub(super) fn is_ca(&self) -> bool {
         let constraints = self.extensions().find(|(id, _)| id == BASIC_CONSTRAINTS);
         let value = constraints.and_then(|(_, rest)| Values(rest).last());
         let fields = value.and_then(|value| Values(value.content).within(SEQUENCE));

@@ -67,6 +67,11 @@ impl Verifier {
         &*self.first.clients
     }
 
+    /// The trusted CAs.
+    pub(super) fn roots(&self) -> &[TrustAnchor<'static>] {
+        &self.roots
+    }
+
     /// Verifies the certificate of a client; `others` lead to its root CA.
     pub(super) fn verify_client_cert(
         &self,

@@ -542,6 +542,9 @@ pub struct AuthRecord {
     /// Only in a head: a lower bound for `tokens_from` of all users.
     #[prost(uint64, tag = "9")]
     pub tokens_from: u64,
+    /// By name; stored as `sys/auth/tenants/<name>` beside a head. From cluster version 6 on.
+    #[prost(message, repeated, tag = "10")]
+    pub tenants: ::prost::alloc::vec::Vec<super::super::v1::Tenant>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]

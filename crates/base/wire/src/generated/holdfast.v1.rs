@@ -1820,6 +1820,9 @@ pub struct WhoamiResponse {
     /// of version 0.2.0 leave it out.
     #[prost(message, optional, tag = "6")]
     pub permission: ::core::option::Option<Permission>,
+    /// The tenant whose CA signed the caller's certificate, if any.
+    #[prost(string, tag = "7")]
+    pub tenant: ::prost::alloc::string::String,
 }
 /// The operations that a role allows in one or more keyspaces.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1888,6 +1891,60 @@ pub struct ApiKey {
     #[prost(uint64, tag = "3")]
     pub created_at_ms: u64,
 }
+/// The clients of one etcd keyspace, with their own CA. A certificate of that CA gives access to
+/// this keyspace and to nothing else. Requires TLS, authentication and cluster version 6.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Tenant {
+    /// The name of the tenant, which is also that of its keyspace.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The DNS names that select the tenant in a TLS handshake (SNI). Each may be followed by `:port`
+    /// for the member list, if clients do not dial the nodes' client port.
+    #[prost(string, repeated, tag = "2")]
+    pub server_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The certificates of the CAs that sign the tenant's client certificates, in PEM format.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub client_ca: ::prost::bytes::Bytes,
+    /// Revocation lists of these CAs, in PEM or DER format. Optional.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub revoked: ::prost::bytes::Bytes,
+    /// The certificate chain that nodes present under the server names, in PEM format. If it is empty,
+    /// each node presents its own.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub certificate: ::prost::bytes::Bytes,
+    /// The key of `certificate`, in PEM format. It is never listed. If a change has a certificate but
+    /// no key, the stored key is kept.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub private_key: ::prost::bytes::Bytes,
+    /// The maximum number of connections to each node, or 0 for the default of 1,000.
+    #[prost(uint32, tag = "7")]
+    pub connections_max: u32,
+    /// Identifies this state of the tenant. It must be 0 to create a tenant, and the listed value to
+    /// change one.
+    #[prost(uint64, tag = "8")]
+    pub revision: u64,
+    /// The `revision` at the creation. Set by the server.
+    #[prost(uint64, tag = "9")]
+    pub id: u64,
+    /// Whether the key of `certificate` is missing, as after a restore from an unencrypted backup.
+    /// Nodes then present their own certificates. Set by the server.
+    #[prost(bool, tag = "10")]
+    pub lacks_private_key: bool,
+    /// The earliest expiry in `certificate` and `client_ca`, in seconds since the Unix epoch. Set by
+    /// the server.
+    #[prost(uint64, tag = "11")]
+    pub expires_at_s: u64,
+}
+/// A tenant to create or change. Its keyspace must exist, and be an etcd keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutTenant {
+    #[prost(message, optional, tag = "1")]
+    pub tenant: ::core::option::Option<Tenant>,
+    /// Checks the change without making it. The keyspace need not exist yet.
+    #[prost(bool, tag = "2")]
+    pub validate_only: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1899,12 +1956,15 @@ pub struct ListUsersResponse {
     pub users: ::prost::alloc::vec::Vec<User>,
     #[prost(message, repeated, tag = "3")]
     pub roles: ::prost::alloc::vec::Vec<Role>,
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "4")]
+    pub tenants: ::prost::alloc::vec::Vec<Tenant>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeUsersRequest {
     #[prost(
         oneof = "change_users_request::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub change: ::core::option::Option<change_users_request::Change>,
 }
@@ -1952,6 +2012,12 @@ pub mod change_users_request {
         /// Rotates the key that protects tokens.
         #[prost(message, tag = "13")]
         RenewTokenKey(super::RenewTokenKey),
+        /// Creates or changes a tenant. Connections that it no longer accepts are closed.
+        #[prost(message, tag = "14")]
+        PutTenant(super::PutTenant),
+        /// Deletes the tenant with this name, and closes its connections. Its keyspace stays.
+        #[prost(string, tag = "15")]
+        DeleteTenant(::prost::alloc::string::String),
     }
 }
 /// A user to create.
@@ -2026,6 +2092,9 @@ pub struct ExportUsersRequest {
     /// Responds from this node's own copy, even if the system range (range 0) has no quorum.
     #[prost(bool, tag = "1")]
     pub salvage: bool,
+    /// Includes the private keys of tenants. Set it only if the content is stored encrypted.
+    #[prost(bool, tag = "2")]
+    pub private_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -2040,6 +2109,12 @@ pub struct ExportUsersResponse {
     /// Whether authentication is enabled.
     #[prost(bool, tag = "3")]
     pub enabled: bool,
+    /// The names of the tenants, sorted.
+    #[prost(string, repeated, tag = "4")]
+    pub tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The tenants that have a certificate whose private key is not in `content`.
+    #[prost(string, repeated, tag = "5")]
+    pub tenants_without_key: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -2050,7 +2125,7 @@ pub struct ImportUsersRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportUsersResponse {
-    /// False if the cluster already has users. Nothing was changed then.
+    /// False if the cluster already has users or tenants. Nothing was changed then.
     #[prost(bool, tag = "1")]
     pub imported: bool,
 }
@@ -2174,8 +2249,8 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "Whoami"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists all users and roles, without passwords or the secret parts of API keys. The caller must
-        /// be a cluster administrator.
+        /// Lists all users, roles and tenants, without passwords, private keys or the secret parts of API
+        /// keys. The caller must be a cluster administrator.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
@@ -2197,8 +2272,8 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Applies one change to the users or roles. It takes effect on all nodes within seconds, even for
-        /// open streams. The caller must be a cluster administrator.
+        /// Applies one change to the users, roles or tenants. It takes effect on all nodes within seconds,
+        /// even for open streams. The caller must be a cluster administrator.
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeUsersRequest>,
@@ -2220,8 +2295,8 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "Change"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns all users and roles for a backup, with the hashes of passwords and API keys, but
-        /// without the keys that sign tokens.
+        /// Returns all users, roles and tenants for a backup, with the hashes of passwords and API keys,
+        /// but without the keys that sign tokens.
         pub async fn export(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportUsersRequest>,
@@ -2291,8 +2366,8 @@ pub mod auth_server {
             &self,
             request: tonic::Request<super::WhoamiRequest>,
         ) -> std::result::Result<tonic::Response<super::WhoamiResponse>, tonic::Status>;
-        /// Lists all users and roles, without passwords or the secret parts of API keys. The caller must
-        /// be a cluster administrator.
+        /// Lists all users, roles and tenants, without passwords, private keys or the secret parts of API
+        /// keys. The caller must be a cluster administrator.
         async fn list(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
@@ -2300,8 +2375,8 @@ pub mod auth_server {
             tonic::Response<super::ListUsersResponse>,
             tonic::Status,
         >;
-        /// Applies one change to the users or roles. It takes effect on all nodes within seconds, even for
-        /// open streams. The caller must be a cluster administrator.
+        /// Applies one change to the users, roles or tenants. It takes effect on all nodes within seconds,
+        /// even for open streams. The caller must be a cluster administrator.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeUsersRequest>,
@@ -2309,8 +2384,8 @@ pub mod auth_server {
             tonic::Response<super::ChangeUsersResponse>,
             tonic::Status,
         >;
-        /// Returns all users and roles for a backup, with the hashes of passwords and API keys, but
-        /// without the keys that sign tokens.
+        /// Returns all users, roles and tenants for a backup, with the hashes of passwords and API keys,
+        /// but without the keys that sign tokens.
         async fn export(
             &self,
             request: tonic::Request<super::ExportUsersRequest>,
@@ -2735,6 +2810,16 @@ pub struct KeyspaceLimits {
     /// The maximum throughput of keys and values in those operations, summed over all nodes.
     #[prost(uint64, optional, tag = "3")]
     pub bytes_per_second: ::core::option::Option<u64>,
+    /// The maximum number of operations in a transaction, instead of the default. This limit and the
+    /// following ones require cluster version 6.
+    #[prost(uint64, optional, tag = "4")]
+    pub transaction_operations: ::core::option::Option<u64>,
+    /// The maximum number of keys that one request deletes atomically, instead of the default.
+    #[prost(uint64, optional, tag = "5")]
+    pub deleted_keys: ::core::option::Option<u64>,
+    /// The maximum number of open watches on each node.
+    #[prost(uint64, optional, tag = "6")]
+    pub watches: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MapRequest {
@@ -3313,6 +3398,24 @@ pub struct HotKeysResponse {
     /// The last hour, if `history` was set. Minutes without sampled requests are omitted.
     #[prost(message, repeated, tag = "5")]
     pub minutes: ::prost::alloc::vec::Vec<CallMinute>,
+    /// The keyspaces that clients have used through this node. These are exact counts, not estimates.
+    #[prost(message, repeated, tag = "6")]
+    pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceActivity>,
+}
+/// The requests that clients have sent to one node for one keyspace, since the node started.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceActivity {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// A latency histogram of key reads, with the buckets of `NodeFigures.reads`.
+    #[prost(uint64, repeated, tag = "2")]
+    pub reads: ::prost::alloc::vec::Vec<u64>,
+    /// The same for key writes.
+    #[prost(uint64, repeated, tag = "3")]
+    pub writes: ::prost::alloc::vec::Vec<u64>,
+    /// The number of watches that are open now.
+    #[prost(uint64, tag = "4")]
+    pub watches: u64,
 }
 /// The request rates of one key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

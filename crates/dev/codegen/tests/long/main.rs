@@ -42,9 +42,10 @@ const PROTOS: [&str; 21] = [
 ];
 
 /// Messages that contain passwords, keys or tokens, which `Debug` must not print.
-const WITH_SECRETS: [&str; 15] = [
+const WITH_SECRETS: [&str; 16] = [
     ".holdfast.v1.EtcdUser",
     ".holdfast.v1.ExportUsersResponse",
+    ".holdfast.v1.Tenant",
     ".holdfast.v1.ImportUsersRequest",
     ".holdfast.v1.SavedAuthRecord",
     ".holdfast.v1.LoginRequest",

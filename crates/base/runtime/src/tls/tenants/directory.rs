@@ -1,0 +1,136 @@
+//! All tenants at one time, and the choice of one for a connection.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::{CertificateError, Error};
+
+use super::issuers::Link;
+use super::tenant::{Authority, Tenant, host_of};
+use crate::tls::problems::refusal;
+
+/// Maximum number of signatures that are tried in search of a client's CA. Many CAs can have one
+/// name, as those of kubeadm do, but the key identifier in a certificate leaves only one to try.
+const GUESSES_MAX: usize = 64;
+
+/// The way by which a connection has arrived.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(in crate::tls) struct Entrance {
+    /// Whether the port serves tenants.
+    pub admits_tenants: bool,
+    /// The keyspace to which the port is dedicated.
+    pub keyspace: Option<Arc<str>>,
+    /// The name that the client has dialed, unless it is the node's.
+    pub server_name: Option<String>,
+}
+
+/// The tenants, by all that can select one.
+#[derive(Default)]
+pub(in crate::tls) struct Directory {
+    by_name: BTreeMap<Arc<str>, Arc<Tenant>>,
+    by_server_name: HashMap<String, Arc<Tenant>>,
+    by_key: HashMap<Arc<[u8]>, Arc<Tenant>>,
+}
+
+impl Directory {
+    pub(super) fn of(tenants: Vec<Arc<Tenant>>) -> Self {
+        let mut directory = Self::default();
+        for tenant in tenants {
+            for name in &tenant.server_names {
+                directory.by_server_name.insert(host_of(name).to_owned(), tenant.clone());
+            }
+            for authority in &tenant.authorities {
+                directory.by_key.insert(authority.key.clone(), tenant.clone());
+            }
+            directory.by_name.insert(tenant.name.clone(), tenant);
+        }
+        directory
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Tenant>> {
+        self.by_name.values()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<Tenant>> {
+        self.by_name.get(name)
+    }
+
+    pub(super) fn named(&self, host: &str) -> Option<&Arc<Tenant>> {
+        self.by_server_name.get(host)
+    }
+
+    /// Returns the tenant that a connection asks for before it presents a certificate.
+    pub fn selected(&self, entrance: &Entrance) -> Option<&Arc<Tenant>> {
+        let by_name = entrance.server_name.as_deref().and_then(|host| self.named(host));
+        by_name.or_else(|| self.get(entrance.keyspace.as_deref()?))
+    }
+
+    /// Verifies the chain of a tenant's client, and returns the tenant. Returns `None` if the chain
+    /// is left to the node's own CAs, `roots`.
+    pub fn verify(
+        &self,
+        (own, others): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        entrance: &Entrance,
+        roots: &[TrustAnchor<'_>],
+        now: UnixTime,
+    ) -> Result<Option<&Arc<Tenant>>, Error> {
+        if self.is_empty() {
+            return Ok(None);
+        }
+        let links = std::iter::once(&**own).chain(others.iter().map(|other| &**other));
+        let links: Option<Vec<_>> = links.map(Link::of).collect();
+        let selected = self.selected(entrance);
+        let involved = self.involved(&links.ok_or(CertificateError::BadEncoding)?, selected, roots);
+        let Some(&tenant) = involved.first() else { return Ok(None) };
+        let name = &tenant.name;
+        let refused = |why: &str| Err(refusal(format!("belongs to tenant {name:?}, {why}")));
+        if let Some(other) = involved.iter().find(|other| other.name != *name) {
+            return refused(&format!("but its chain also has a CA of tenant {:?}", other.name));
+        }
+        if !entrance.admits_tenants {
+            return refused("but tenants may connect only to client ports");
+        }
+        let wanted = selected.map(|tenant| &tenant.name).or(entrance.keyspace.as_ref());
+        if let Some(wanted) = wanted.filter(|wanted| *wanted != name) {
+            return refused(&format!("but the server name or port is that of {wanted:?}"));
+        }
+        tenant.verifier.verify_client_cert(own, others, now)?;
+        Ok(Some(tenant))
+    }
+
+    /// Returns the tenants whose CAs have a part in a chain, with repetitions.
+    ///
+    /// A tenant's CA can satisfy another verifier only as a link of the chain, or among `roots`.
+    /// Both are always found. A client that misleads the rest of the search is merely refused.
+    fn involved<'a>(
+        &'a self,
+        links: &[Link<'_>],
+        selected: Option<&'a Arc<Tenant>>,
+        roots: &[TrustAnchor<'_>],
+    ) -> Vec<&'a Arc<Tenant>> {
+        let mut found: Vec<_> = links.iter().filter_map(|link| self.by_key.get(link.key)).collect();
+        for root in roots {
+            let key = &*root.subject_public_key_info;
+            let has_signed = || links.iter().any(|link| link.is_below(&root.subject, key));
+            found.extend(self.by_key.get(key).filter(|_| has_signed()));
+        }
+        let guesses = selected.into_iter().chain(self.all()).flat_map(|tenant| {
+            tenant.authorities.iter().flat_map(move |authority| {
+                let fitting = links.iter().filter(|link| may_have_signed(authority, link));
+                fitting.map(move |link| link.is_signed_with(&authority.key).then_some(tenant))
+            })
+        });
+        found.extend(guesses.take(GUESSES_MAX).flatten());
+        found
+    }
+}
+
+fn may_have_signed(authority: &Authority, link: &Link<'_>) -> bool {
+    let ids = [&*authority.key_id, link.issuer_key_id];
+    (ids[0] == ids[1] || ids.iter().any(|id| id.is_empty())) && *authority.subject == *link.issuer
+}

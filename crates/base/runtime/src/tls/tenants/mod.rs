@@ -1,0 +1,122 @@
+//! Tenants: clients with their own CA and server certificate, on a port that they share.
+//!
+//! A server must present its certificate before it sees the client's. So only the server name (SNI)
+//! or the port can select a tenant's certificate, while the client's CA can select its keyspace.
+//!
+//! Invariants:
+//! * A chain in which a tenant's CA has a part is never a node's or a user's of the cluster, on any
+//!   port, even if the node's own files trust it.
+//! * A chain in which the CAs of two tenants have a part is refused.
+//! * A connection is closed when a new handshake would be refused, or select another tenant.
+
+mod connections;
+mod directory;
+mod issuers;
+mod tenant;
+
+use std::sync::{Arc, Weak};
+
+use holdfast_env::lock::Mutex;
+
+pub use connections::{Selector, Tenancy, TenantUsage};
+pub use tenant::TenantSettings;
+
+pub(super) use connections::Handshake;
+pub(super) use directory::{Directory, Entrance};
+pub(super) use tenant::Tenant;
+
+use super::open::Shown;
+use super::{Error, Keyring};
+use connections::Connections;
+
+/// The tenants that a node knows, and the connections that their changes can close.
+#[derive(Default)]
+pub struct Tenants {
+    directory: Mutex<Arc<Directory>>,
+    /// The node's own certificates, that of the client port first.
+    keyrings: Mutex<Vec<Weak<Keyring>>>,
+    connections: Connections,
+}
+
+impl std::fmt::Debug for Tenants {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tenants").finish_non_exhaustive()
+    }
+}
+
+impl Tenants {
+    /// Makes all ports that use `keyring` recognize these tenants.
+    pub fn attach(self: &Arc<Self>, keyring: &Arc<Keyring>) {
+        keyring.tenants.get_or_init(|| self.clone());
+        self.keyrings.lock().push(Arc::downgrade(keyring));
+    }
+
+    /// Replaces the tenants, and closes the connections that they no longer accept. Only one caller
+    /// at a time may do so. Cost: parsing the tenants that have changed.
+    pub fn replace(&self, all: &[TenantSettings<'_>]) {
+        let previous = self.directory();
+        let tenants = all.iter().filter_map(|settings| {
+            let tenant = Tenant::updated(previous.get(settings.name), settings);
+            let log = |error: &Error| tracing::error!(settings.name, "unusable tenant: {error}");
+            tenant.inspect_err(log).ok()
+        });
+        let tenants: Vec<_> = tenants.collect();
+        if previous.all().map(Arc::as_ptr).eq(tenants.iter().map(Arc::as_ptr)) {
+            return;
+        }
+        let directory = Arc::new(Directory::of(tenants));
+        *self.directory.lock() = directory.clone();
+        self.connections.judge(&directory);
+    }
+
+    /// Checks that the node has TLS, and that a tenant uses neither its CAs nor its names.
+    ///
+    /// # Errors
+    /// The problem and its remedy.
+    pub fn check_against_node(&self, settings: &TenantSettings<'_>) -> Result<(), Error> {
+        let keyrings: Vec<_> = self.keyrings.lock().iter().filter_map(Weak::upgrade).collect();
+        if keyrings.is_empty() {
+            return Err(Error("tenants require TLS; set tls.dir on all nodes".to_owned()));
+        }
+        keyrings.iter().try_for_each(|keyring| settings.check_against_keyring(keyring))
+    }
+
+    /// Whether `keyspace` is that of a tenant.
+    pub fn has(&self, keyspace: &str) -> bool {
+        self.directory.lock().get(keyspace).is_some()
+    }
+
+    /// Whether there are no tenants.
+    pub fn is_empty(&self) -> bool {
+        self.directory.lock().is_empty()
+    }
+
+    /// Whether `host` is a server name of a tenant.
+    pub fn has_server_name(&self, host: &str) -> bool {
+        self.directory.lock().named(&host.to_ascii_lowercase()).is_some()
+    }
+
+    /// Returns the server names of a tenant, each with its port if it has one.
+    pub fn server_names(&self, tenant: &str) -> Vec<String> {
+        self.directory().get(tenant).map(|found| found.server_names.clone()).unwrap_or_default()
+    }
+
+    /// Returns the state of each tenant on this node, by name.
+    pub fn usage(&self) -> Vec<TenantUsage> {
+        self.directory().all().map(|tenant| TenantUsage::of(tenant)).collect()
+    }
+
+    pub(super) fn directory(&self) -> Arc<Directory> {
+        self.directory.lock().clone()
+    }
+
+    /// Notes an open connection, whose handshake began under `directory`.
+    pub(super) fn note(&self, handshake: Handshake, shown: &Arc<Shown>, directory: &Arc<Directory>) {
+        self.connections.add(handshake.clone(), shown);
+        // If the tenants changed during the handshake, the others were judged without this one.
+        let present = self.directory();
+        if !Arc::ptr_eq(&present, directory) && !handshake.holds(shown, &present) {
+            shown.refuse();
+        }
+    }
+}
