@@ -7,8 +7,9 @@
 //! there (`Sync` of etcd's own client). So each is that of a port that serves the same keyspace.
 
 use holdfast_gateway::api::{EtcdRead, Header, Operation, RequiredRole};
-use holdfast_model::{ClusterMap, NodeDescriptor, ReplicaRole};
+use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, ReplicaRole};
 use holdfast_runtime::net::Ends;
+use holdfast_runtime::tls::Selector;
 use holdfast_wire::etcd::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -59,7 +60,7 @@ impl cluster_server::Cluster for Service {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        let members = reached(self.members(&asked), request.extensions());
+        let members = self.as_reached(self.members(&asked), request.extensions());
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let member = members.iter().find(|member| member.id == id);
         if member.ok_or(EtcdError::MemberNotFound)?.peer_ur_ls != peer_ur_ls {
@@ -78,7 +79,7 @@ impl cluster_server::Cluster for Service {
         let asked = self.asked(&request)?;
         let result = self.list_members(&asked, request.get_ref().linearizable).await;
         let result = result.map(|MemberListResponse { header, members }| {
-            let members = reached(members, request.extensions());
+            let members = self.as_reached(members, request.extensions());
             MemberListResponse { header, members }
         });
         self.done(Operation::Cluster, None, started, result)
@@ -123,6 +124,31 @@ impl Service {
         members_of(&map, &asked.keyspace, address)
     }
 
+    /// Returns members with the URLs that are right for the caller's connection.
+    fn as_reached(&self, mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
+        let tenancy = extensions.get::<Ends>().and_then(|ends| ends.tenancy.as_deref());
+        match tenancy.map(|tenancy| (tenancy.selector, &tenancy.name)) {
+            Some((Selector::ServerName, tenant)) => {
+                let names = self.gateway.roles().tenants().server_names(tenant);
+                self.at_main_ports(&mut members);
+                under_names(&mut members, &names);
+            }
+            // A dedicated port would present the tenant's certificate instead of the node's.
+            Some((Selector::Certificate, _)) => self.at_main_ports(&mut members),
+            Some((Selector::Port, _)) | None => {}
+        }
+        reached(members, extensions)
+    }
+
+    fn at_main_ports(&self, members: &mut [Member]) {
+        let map = self.gateway.known_map();
+        for member in members {
+            if let Some(node) = map.nodes.get(&NodeId(member.id)) {
+                member.client_ur_ls = vec![format!("http://{}", node.client_address)];
+            }
+        }
+    }
+
     fn member(&self, asked: &KeyspaceCall, id: u64) -> Result<Member, Status> {
         let found = self.members(asked).into_iter().find(|member| member.id == id);
         Ok(found.ok_or(EtcdError::MemberNotFound)?)
@@ -151,6 +177,22 @@ fn reached(mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
         }
     }
     members
+}
+
+/// Replaces the nodes' hosts, under which a tenant's clients would not accept the certificate, by
+/// its server names. Any node may be behind a name, so all are assigned in order.
+fn under_names(members: &mut [Member], names: &[String]) {
+    let count = members.len();
+    for (index, member) in members.iter_mut().enumerate() {
+        let Some(first) = index.checked_rem(names.len()) else { return };
+        let own = member.client_ur_ls.pop().unwrap_or_default();
+        let port = own.rsplit(':').next().unwrap_or_default();
+        let url = |name: &String| match name.contains(':') {
+            true => format!("http://{name}"),
+            false => format!("http://{name}:{port}"),
+        };
+        member.client_ur_ls = names.iter().skip(first).step_by(count).map(url).collect();
+    }
 }
 
 /// Whether etcd accepts a URL as that of a peer: a scheme it knows, host and port, no path.
@@ -215,8 +257,6 @@ fn members_of(
 
 #[cfg(test)]
 mod tests {
-    use holdfast_model::NodeId;
-
     use super::*;
 
     #[test]

@@ -12,7 +12,7 @@ use holdfast_env::Clock;
 use holdfast_runtime::net::Net;
 use holdfast_runtime::tls::{
     self, ClientAuth, ClientNet, ClientTls, Demands, Keyring, NodeNames, PortRules, Protocol,
-    ServerNet, ServerTls, Servers,
+    ServerNet, ServerTls, Servers, Tenants,
 };
 use holdfast_runtime::{Pool, PoolError, Stop, sleep};
 
@@ -80,15 +80,17 @@ impl Encryption {
         })
     }
 
-    /// Encrypts the connections of clients that arrive over `net`.
+    /// Encrypts the connections of clients that arrive over `net`, at a port that may be
+    /// dedicated to one `keyspace`.
     #[must_use]
-    pub fn of_clients(&self, net: Arc<dyn Net>) -> Arc<dyn Net> {
+    pub fn of_clients(&self, net: Arc<dyn Net>, keyspace: Option<&str>) -> Arc<dyn Net> {
         let client_auth = match self.certificates {
             ClientCertificates::None => ClientAuth::None,
             ClientCertificates::Optional => ClientAuth::Optional,
             ClientCertificates::Required => ClientAuth::Required,
         };
-        self.serve(self.clients.as_ref(), net, client_auth, CLIENT_PROTOCOLS)
+        let tls = self.port(self.clients.as_ref(), client_auth, CLIENT_PROTOCOLS);
+        serve(net, tls.map(|tls| tls.with_tenants(keyspace)))
     }
 
     /// Encrypts the connections to the HTTP port. Certificates are not demanded, because probes of
@@ -99,13 +101,13 @@ impl Encryption {
             ClientCertificates::None => ClientAuth::None,
             ClientCertificates::Optional | ClientCertificates::Required => ClientAuth::Optional,
         };
-        self.serve(self.clients.as_ref(), net, client_auth, &[Protocol::Http1])
+        serve(net, self.port(self.clients.as_ref(), client_auth, &[Protocol::Http1]))
     }
 
     /// Encrypts the connections of other nodes that arrive over `net`.
     #[must_use]
     pub fn of_peers(&self, net: Arc<dyn Net>) -> Arc<dyn Net> {
-        self.serve(self.peers.as_ref(), net, ClientAuth::Nodes, &[Protocol::Http2])
+        serve(net, self.port(self.peers.as_ref(), ClientAuth::Nodes, &[Protocol::Http2]))
     }
 
     /// Encrypts the connections that this node opens to the peer ports of others.
@@ -131,16 +133,21 @@ impl Encryption {
         self.clients.is_some() && is_demanded && !self.accept_plain
     }
 
-    fn serve(
+    /// Makes all ports recognize the certificates of `tenants`, if clients use TLS.
+    pub(crate) fn attach(&self, tenants: &Arc<Tenants>) {
+        if self.clients.is_some() {
+            self.keyrings().iter().for_each(|(_, keyring)| tenants.attach(keyring));
+        }
+    }
+
+    fn port(
         &self,
         keyring: Option<&Arc<Keyring>>,
-        net: Arc<dyn Net>,
         client_auth: ClientAuth,
         protocols: &'static [Protocol],
-    ) -> Arc<dyn Net> {
-        let Some(keyring) = keyring else { return net };
+    ) -> Option<ServerTls> {
         let rules = PortRules { client_auth, protocols, accepts_plain: self.accept_plain };
-        Arc::new(ServerNet::new(net, ServerTls::new(keyring, rules)))
+        keyring.map(|keyring| ServerTls::new(keyring, rules))
     }
 
     fn dial(
@@ -231,6 +238,13 @@ impl Encryption {
                 return;
             }
         }
+    }
+}
+
+fn serve(net: Arc<dyn Net>, tls: Option<ServerTls>) -> Arc<dyn Net> {
+    match tls {
+        Some(tls) => Arc::new(ServerNet::new(net, tls)),
+        None => net,
     }
 }
 

@@ -18,6 +18,10 @@ const SYSTEM_USER: &str = "\0system";
 /// Name of the nodes of the cluster, as callers of each other.
 pub const NODE_USER: &str = "\0node";
 
+/// Begins the name of a tenant's client, `\0tenant/ID/TENANT/COMMON NAME`. Nodes pass callers on by
+/// name, so no path between them can lose the tenant and keep the user.
+const TENANT_PREFIX: &str = "\0tenant/";
+
 /// Longest token, bytes. No node issues a longer one.
 const TOKEN_BYTES_MAX: usize = 4 * 1024;
 /// The scheme that may stand before a token.
@@ -76,6 +80,17 @@ pub struct Identity {
     address: Option<IpAddr>,
 }
 
+/// A caller with a certificate of a tenant's CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TenantClient<'a> {
+    /// The ID of the tenant: the revision of the users that created it.
+    pub id: u64,
+    /// The name of the tenant and of its keyspace.
+    pub tenant: &'a str,
+    /// The common name, which has a meaning only among the users of that keyspace.
+    pub user: &'a str,
+}
+
 impl Identity {
     /// An anonymous caller.
     pub const ANONYMOUS: Self = Self { user: None, proof: Proof::None, token: None, address: None };
@@ -103,16 +118,45 @@ impl Identity {
     /// The caller at the other end of a connection: the user that its certificate names, anonymous
     /// without one.
     pub fn of_connection(ends: &Ends) -> Self {
-        let identity = match ends.proven.as_deref() {
-            Some(proven) if proven.is_node => {
+        let tenancy = ends.tenancy.as_deref().filter(|tenancy| tenancy.is_certified);
+        let identity = match (ends.proven.as_deref(), tenancy) {
+            (proven, Some(tenancy)) => {
+                let user = proven.map_or("", |proven| &proven.user);
+                Self::of_tenant(tenancy.id, &tenancy.name, user)
+            }
+            (Some(proven), None) if proven.is_node => {
                 Self::ANONYMOUS.proven(NODE_USER.into(), Proof::Certificate)
             }
-            Some(proven) if is_user_name(&proven.user) => {
+            (Some(proven), None) if is_user_name(&proven.user) => {
                 Self::ANONYMOUS.proven(proven.user.as_str().into(), Proof::Certificate)
             }
             _ => Self::ANONYMOUS,
         };
         Self { address: Some(ends.remote.ip().to_canonical()), ..identity }
+    }
+
+    /// The holder of a certificate for `user` from the CA of a tenant.
+    pub fn of_tenant(id: u64, tenant: &str, user: &str) -> Self {
+        let user = if is_user_name(user) { user } else { "" };
+        let name = format!("{TENANT_PREFIX}{id}/{tenant}/{user}");
+        Self::ANONYMOUS.proven(name.into(), Proof::Certificate)
+    }
+
+    /// The tenant whose CA has certified the caller, which is confined to that keyspace.
+    pub fn tenant(&self) -> Option<&str> {
+        self.client_of_tenant().map(|client| client.tenant)
+    }
+
+    /// The same with the details.
+    pub fn client_of_tenant(&self) -> Option<TenantClient<'_>> {
+        let (id, rest) = self.name().strip_prefix(TENANT_PREFIX)?.split_once('/')?;
+        let (tenant, user) = rest.split_once('/')?;
+        Some(TenantClient { id: id.parse().ok()?, tenant, user })
+    }
+
+    /// Whether the caller is confined to another keyspace than this one.
+    pub fn is_foreign_to(&self, keyspace: &str) -> bool {
+        self.tenant().is_some_and(|own| own != keyspace)
     }
 
     /// Adds the token that the caller presented. The keyspace that is accessed verifies it, or
@@ -163,7 +207,8 @@ impl Identity {
     /// name none.
     pub(crate) fn certified(&self) -> Option<&str> {
         let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Vouched);
-        self.user.as_deref().filter(|name| has_certificate && is_user_name(name))
+        let name = self.client_of_tenant().map_or(self.name(), |client| client.user);
+        Some(name).filter(|name| has_certificate && is_user_name(name))
     }
 
     /// Whether a keyspace may have the caller among users of its own: it has shown a token that is

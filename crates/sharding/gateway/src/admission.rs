@@ -54,7 +54,7 @@ impl Admission {
             Err(error)
                 if error.is_about_caller()
                     && call.identity.may_be_of_keyspace()
-                    && self.topology.is_etcd(keyspace) =>
+                    && self.authorizer.may_ask_keyspace(&call.identity, keyspace) =>
             {
                 return self.enter_as_own_user(call, keyspace).await;
             }

@@ -229,7 +229,7 @@ impl Noted<'_> {
     fn end(&mut self, ended: &Ended<'_>) {
         self.is_under_way = false;
         if let (Ended::LoggedIn, Steps::Whole(_, _, name)) = (ended, &self.audited.steps) {
-            self.who = Some(Who { name: name.clone(), proven: "password" });
+            self.who = Some(Who { name: name.clone(), proven: "password", ..self.caller() });
         }
         let (this, mut records) = (&*self, None::<Records>);
         // Reads come last: a call with too many steps could hide its changes behind them.

@@ -32,6 +32,8 @@ const STREAMS_MAX: u32 = 4_096;
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Time for the answer to that ping.
 const PING_MAX: Duration = Duration::from_secs(20);
+/// Time in which a connection above its tenant's limit must close once it is told to.
+const REFUSED_MAX: Duration = Duration::from_secs(3);
 
 /// Serves the requests of `stream` until the client closes it, or until `closing` has ended or
 /// the client is to reconnect, and the calls in progress are answered.
@@ -43,6 +45,10 @@ pub(super) async fn serve(
 ) {
     let builder = builder(port.has_pages());
     let reconnect = Reconnect::default();
+    let is_refused = ends.refusal().is_some();
+    if is_refused {
+        reconnect.request();
+    }
     // No lock: a panic while one is held would end the node, not only the request.
     let router = RefCell::new(Router::new(port, ends, reconnect.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
@@ -53,7 +59,10 @@ pub(super) async fn serve(
     let served = match select(select(pin!(closing), pin!(reconnect.due())), connection).await {
         Either::Left((_, mut connection)) => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            match is_refused {
+                true => timeout(REFUSED_MAX, connection).await.unwrap_or(Ok(())),
+                false => connection.await,
+            }
         }
         Either::Right((served, _)) => served,
     };

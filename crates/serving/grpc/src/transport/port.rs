@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use holdfast_gateway::Lingering;
 use holdfast_gateway::api::Gateway;
+use holdfast_gateway::roles::is_for_tenants;
 use holdfast_runtime::Stop;
 use holdfast_runtime::net::Ends;
 use holdfast_wire::v1::kv_server::KvServer;
@@ -175,6 +176,11 @@ impl Router {
 
     /// Answers a request that is not gRPC.
     fn page(&mut self, mut request: Request<Incoming>) -> Answer {
+        if let Some(reason) = self.ends.refusal() {
+            let mut refused = Response::new(Body::new(format!("{reason}\n")));
+            *refused.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+            return Box::pin(ready(Ok(refused)));
+        }
         if let Some(pages) = &mut self.port.pages {
             request.extensions_mut().insert(self.reconnect.clone());
             let answer = pages.call(with_ends(Lingering::wrap(request), &self.ends));
@@ -189,6 +195,9 @@ impl Router {
     fn route(&mut self, request: Request<Incoming>) -> Answer {
         let Self { port, ends, kv, .. } = self;
         if let Some(refusal) = crate::addressed::refusal(&port.gateway, request.headers()) {
+            return Box::pin(ready(Ok(refusal.into_http())));
+        }
+        if let Some(refusal) = refusal_of_tenant(&port.gateway, ends, request.uri().path()) {
             return Box::pin(ready(Ok(refusal.into_http())));
         }
         if !port.gateway.roles().serve(request.uri().path()) {
@@ -209,6 +218,15 @@ impl Router {
         let answer = port.others.call(with_ends(request, ends));
         port.until_stop(answer)
     }
+}
+
+/// Returns the error for a request on a tenant's connection that no service is to see.
+fn refusal_of_tenant(gateway: &Gateway, ends: &Ends, path: &str) -> Option<Status> {
+    if let Some(reason) = ends.refusal() {
+        return Some(Status::resource_exhausted(reason));
+    }
+    let is_refused = ends.tenancy.as_ref()?.is_certified && !is_for_tenants(path);
+    is_refused.then(|| gateway.deny(ends, path).status())
 }
 
 /// Returns the request for a service that all connections share.

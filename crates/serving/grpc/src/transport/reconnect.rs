@@ -31,8 +31,13 @@ impl Reconnect {
     /// Closes the connection if `metadata` is that of a marked error.
     pub fn inspect(&self, metadata: &HeaderMap) {
         if metadata.contains_key(MARK) {
-            self.0.notify_one();
+            self.request();
         }
+    }
+
+    /// Closes the connection.
+    pub(super) fn request(&self) {
+        self.0.notify_one();
     }
 
     /// Completes when the connection is to be closed. Its age counts from the first poll.

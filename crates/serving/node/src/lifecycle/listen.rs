@@ -33,12 +33,14 @@ pub(super) async fn bind_clients(
     world: &World,
     config: &Config,
 ) -> Result<Vec<BoundPort>, StartError> {
-    let net = world.encryption.of_clients(world.net.clone());
+    let net = world.encryption.of_clients(world.net.clone(), None);
     let listener = bind(&*net, "listen.client", &config.listen.client).await?;
     let advertise = String::new();
     let adapters = world.adapters.clone();
     let mut ports = vec![BoundPort { listener, advertise, adapters }];
     for port in &world.more_ports {
+        let keyspace = port.adapters.first().map(|adapter| adapter.keyspace.as_str());
+        let net = world.encryption.of_clients(world.net.clone(), keyspace);
         let listener = bind(&*net, port.key, &port.address).await?;
         let exposed = config.check_exposure(port.key, listener.local_address());
         exposed.map_err(|problem| StartError::System(problem.to_string()))?;

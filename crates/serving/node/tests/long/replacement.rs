@@ -241,7 +241,7 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
     assert_eq!(put(&source, &of_copy, "shop", "x").await, Err(ApiError::PermissionDenied));
 
     let gateway = source.node.gateway();
-    let export = |salvage| v1::ExportUsersRequest { salvage };
+    let export = |salvage| v1::ExportUsersRequest { salvage, private_keys: false };
     assert!(gateway.export_users(&of_shop, export(false)).await.is_err());
     let exported = gateway.export_users(&root, export(false)).await.unwrap();
     assert_eq!((exported.users, exported.enabled), (3, true));

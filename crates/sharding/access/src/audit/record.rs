@@ -31,6 +31,8 @@ pub struct Who {
     pub name: String,
     /// The proof, see [`Proof::kind`](crate::auth::Proof::kind).
     pub proven: &'static str,
+    /// The tenant whose CA has certified the caller.
+    pub tenant: Option<String>,
 }
 
 /// The fields that all records of a call share.
@@ -72,6 +74,9 @@ impl Records {
         }
         add_text(&mut text, "user", &who.name);
         add_text(&mut text, "proven", who.proven);
+        if let Some(tenant) = &who.tenant {
+            add_text(&mut text, "tenant", tenant);
+        }
         add_text(&mut text, "keyspace", keyspace.unwrap_or_default());
         Self { common: text, shown, text: String::new(), made: 0, lost: 0 }
     }
@@ -201,7 +206,7 @@ mod tests {
     use super::*;
 
     fn of(steps: &Steps, ended: &Ended<'_>, shown: ShownKeys) -> String {
-        let who = Who { name: "an\"na".into(), proven: "token" };
+        let who = Who { name: "an\"na".into(), proven: "token", tenant: None };
         let common = Common {
             wall: Duration::from_millis(1_709_164_800_007),
             request: RequestId::current_or_new(),

@@ -10,7 +10,7 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ApiKey, Permission, Role};
 use prost::Message;
 
-use super::ROOT;
+use super::{ROOT, tenants};
 use super::credentials::{NewKey, id_in};
 use super::rules::{administers_cluster, everything};
 use crate::auth::is_user_name;
@@ -101,6 +101,8 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         }
         Change::DeleteKey(id) => delete_key(record, id)?,
         Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, drawn),
+        Change::PutTenant(put) => tenants::put(record, &put.tenant.clone().unwrap_or_default())?,
+        Change::DeleteTenant(name) => tenants::delete(record, name)?,
     }
     record.revision = next;
     check_result(record, drawn)
@@ -110,7 +112,8 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
 pub(super) fn check_result(record: &AuthRecord, drawn: &Drawn) -> Result<(), ApiError> {
     at_most("number of users", USERS_MAX, record.users.len())?;
     at_most("number of roles", ROLES_MAX, record.roles.len())?;
-    at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, record.encoded_len())?;
+    let bytes = record.encoded_len() - tenants::check_all(record)?;
+    at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, bytes)?;
     let is_reachable = drawn.is_always_administrator || has_administrator(record);
     match record.enabled && !is_reachable {
         true => Err(refused(
@@ -121,7 +124,7 @@ pub(super) fn check_result(record: &AuthRecord, drawn: &Drawn) -> Result<(), Api
     }
 }
 
-fn refused(text: impl Into<String>) -> ApiError {
+pub(super) fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
 }
 
@@ -297,7 +300,7 @@ fn has_administrator(record: &AuthRecord) -> bool {
     })
 }
 
-/// Returns all users and roles, without their secrets.
+/// Returns all users, roles and tenants, without their secrets.
 pub fn listed(record: &AuthRecord) -> v1::ListUsersResponse {
     let user = |user: &AuthUser| v1::User {
         name: user.name.clone(),
@@ -310,6 +313,7 @@ pub fn listed(record: &AuthRecord) -> v1::ListUsersResponse {
         enabled: record.enabled,
         users: record.users.iter().map(user).collect(),
         roles: std::iter::once(root).chain(record.roles.iter().cloned()).collect(),
+        tenants: record.tenants.iter().map(tenants::public).collect(),
     }
 }
 

@@ -1,14 +1,16 @@
-//! The format in which users and roles are exported for a backup, and their import.
+//! The format in which users, roles and tenants are exported for a backup, and their import.
 //!
 //! ```text
 //! offset  size  field
 //!      0     4  magic: "HFUS"
-//!      4     1  version: 1
+//!      4     1  version: 2 if there are tenants, otherwise 1
 //!      5     1  1 if authentication is enabled, otherwise 0
 //!      6     4  number of roles, little-endian
 //!     10     4  number of users, little-endian
 //!     14     …  the roles (`Role`), then the users (`AuthUser`), each by name and preceded by its
 //!               length as a protobuf varint
+//!      …     4  version 2 only: number of tenants, little-endian
+//!      …     …  the tenants (`Tenant`), in the same way
 //! ```
 //! The backup that stores the content protects it with checksums. An import trusts nothing in it.
 
@@ -17,7 +19,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use holdfast_wire::system::v1::{AuthKey, AuthRecord, AuthUser};
-use holdfast_wire::v1::Role;
+use holdfast_wire::v1::{ExportUsersResponse, Role, Tenant};
 use prost::Message;
 
 use super::ROOT;
@@ -25,27 +27,47 @@ use super::change::{
     Drawn, ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, check_result, checked, insert,
     name_of, place_of, renew_token_key,
 };
+use super::tenants::{self, TENANT_BYTES_MAX, TENANTS_BYTES_MAX, TENANTS_MAX};
 use crate::errors::ApiError;
 use crate::limits::at_most;
 
 const MAGIC: &[u8] = b"HFUS";
 const VERSION: u8 = 1;
+const VERSION_WITH_TENANTS: u8 = 2;
 const HEAD_BYTES: usize = 14;
 /// Maximum size of one encoded user or role, which bounds the memory for decoding it.
 const ITEM_BYTES_MAX: usize = (ITEMS_MAX + 1) * (KEY_BYTES_MAX + 2 * NAME_BYTES_MAX);
+const _: () = assert!(TENANT_BYTES_MAX <= ITEM_BYTES_MAX, "a tenant is an item too");
 /// Size of a bcrypt hash.
 const PASSWORD_HASH_BYTES: usize = 60;
 /// Size of a SHA-256 hash.
 const SECRET_HASH_BYTES: usize = 32;
 
-/// Returns the users and roles of `record` without the keys that sign tokens; empty if there are
-/// none.
+/// Exports `record` without the keys that sign tokens, and with those of tenants only if
+/// `private_keys` is set.
+pub fn export(mut record: AuthRecord, private_keys: bool) -> ExportUsersResponse {
+    if !private_keys {
+        record.tenants = record.tenants.iter().map(tenants::public).collect();
+    }
+    let name = |tenant: &Tenant| tenant.name.clone();
+    let lacks_key = |one: &&Tenant| one.private_key.is_empty() && !one.certificate.is_empty();
+    ExportUsersResponse {
+        content: exported(&record),
+        users: u32::try_from(record.users.len()).unwrap_or(u32::MAX),
+        enabled: record.enabled,
+        tenants: record.tenants.iter().map(name).collect(),
+        tenants_without_key: record.tenants.iter().filter(lacks_key).map(name).collect(),
+    }
+}
+
+/// Returns the content of an export; empty if there is nothing to export.
 pub fn exported(record: &AuthRecord) -> Bytes {
     if record.users.is_empty() && record.roles.is_empty() && !record.enabled {
         return Bytes::new();
     }
     let mut content = MAGIC.to_vec();
-    content.extend([VERSION, u8::from(record.enabled)]);
+    let version = if record.tenants.is_empty() { VERSION } else { VERSION_WITH_TENANTS };
+    content.extend([version, u8::from(record.enabled)]);
     for count in [record.roles.len(), record.users.len()] {
         content.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
     }
@@ -54,6 +76,12 @@ pub fn exported(record: &AuthRecord) -> Bytes {
     }
     for user in &record.users {
         content.extend(portable(user).encode_length_delimited_to_vec());
+    }
+    if version == VERSION_WITH_TENANTS {
+        content.put_u32_le(u32::try_from(record.tenants.len()).unwrap_or(u32::MAX));
+    }
+    for tenant in &record.tenants {
+        content.extend(tenants::portable(tenant).encode_length_delimited_to_vec());
     }
     content.into()
 }
@@ -64,6 +92,7 @@ pub struct ExportedUsers {
     enabled: bool,
     roles: Vec<Role>,
     users: Vec<AuthUser>,
+    tenants: Vec<Tenant>,
 }
 
 impl ExportedUsers {
@@ -75,16 +104,17 @@ impl ExportedUsers {
         if content.is_empty() {
             return Ok(Self::default());
         }
-        at_most("size of the exported users", HEAD_BYTES + RECORD_BYTES_MAX, content.len())?;
+        let bytes_max = HEAD_BYTES + RECORD_BYTES_MAX + TENANTS_BYTES_MAX;
+        at_most("size of the exported users", bytes_max, content.len())?;
         if content.len() < HEAD_BYTES || !content.starts_with(MAGIC) {
             return Err(invalid("they were not returned by Auth.Export"));
         }
         content.advance(MAGIC.len());
         let version = content.get_u8();
-        if version != VERSION {
+        if !(VERSION..=VERSION_WITH_TENANTS).contains(&version) {
             return Err(invalid(&format!(
-                "they have format version {version}, but this node reads only version {VERSION}; \
-                 upgrade the cluster"
+                "they have format version {version}, but this node reads only versions up to \
+                 {VERSION_WITH_TENANTS}; upgrade the cluster"
             )));
         }
         let mut parsed = Self { enabled: content.get_u8() != 0, ..Self::default() };
@@ -98,7 +128,22 @@ impl ExportedUsers {
         for _ in 0..users {
             parsed.add_user(next(&mut content)?, &mut key_ids)?;
         }
+        if version == VERSION_WITH_TENANTS {
+            let count = content.try_get_u32_le().map_err(|_| invalid("they are truncated"))?;
+            at_most("number of tenants", TENANTS_MAX, count as usize)?;
+            for _ in 0..count {
+                parsed.tenants.push(tenants::checked(next(&mut content)?)?);
+            }
+        }
+        if !parsed.tenants.is_sorted_by(|one, next| one.name < next.name) {
+            return Err(invalid("a tenant is repeated or out of order"));
+        }
         if content.is_empty() { Ok(parsed) } else { Err(invalid("data follows the last user")) }
+    }
+
+    /// The tenants.
+    pub fn tenants(&self) -> &[Tenant] {
+        &self.tenants
     }
 
     /// Returns the password hashes of the users that have one.
@@ -106,7 +151,7 @@ impl ExportedUsers {
         self.users.iter().map(|user| &user.password_hash[..]).filter(|hash| !hash.is_empty())
     }
 
-    /// Adds the users and roles to a `record` that has no users, and gives it a new key for tokens.
+    /// Adds everything to a `record` without users and tenants, and gives it a new key for tokens.
     /// Its other roles stay, and authentication is never disabled. Returns whether `record` has
     /// these users now, as it also does after an earlier attempt.
     ///
@@ -114,13 +159,18 @@ impl ExportedUsers {
     /// As [`apply`](super::apply).
     pub fn import(&self, record: &mut AuthRecord, drawn: &Drawn) -> Result<bool, ApiError> {
         let is_imported = self.is_in(record);
-        if is_imported || !record.users.is_empty() {
+        if is_imported || !record.users.is_empty() || !record.tenants.is_empty() {
             return Ok(is_imported);
         }
         for role in &self.roles {
             insert(&mut record.roles, role.clone(), |role| role.name.clone());
         }
         record.users.clone_from(&self.users);
+        for tenant in &self.tenants {
+            record.revision += 1;
+            let revision = record.revision;
+            record.tenants.push(Tenant { id: revision, revision, ..tenant.clone() });
+        }
         record.enabled |= self.enabled;
         renew_token_key(record, true, drawn);
         record.revision += 1;
@@ -132,7 +182,9 @@ impl ExportedUsers {
             let found = record.roles.binary_search_by(|known| known.name.cmp(&role.name));
             found.is_ok_and(|at| record.roles.get(at) == Some(role))
         };
+        let [known, own] = [&record.tenants, &self.tenants].map(|all| all.iter());
         (record.enabled || !self.enabled)
+            && known.map(tenants::portable).eq(own.map(tenants::portable))
             && record.users.len() == self.users.len()
             && record.users.iter().zip(&self.users).all(|(known, user)| portable(known) == *user)
             && self.roles.iter().all(has)

@@ -183,6 +183,30 @@ pub fn is_listed(path: &str) -> bool {
     METHODS.binary_search_by(|(known, ..)| (*known).cmp(path)).is_ok()
 }
 
+/// The beginnings of the methods that a tenant's client may call: all of etcd's, and those of the
+/// native API that concern the data of its keyspace.
+const FOR_TENANTS: [&str; 13] = [
+    "etcdserverpb.",
+    "grpc.",
+    "holdfast.v1.Auth/Whoami",
+    "holdfast.v1.Cluster/CountKeys",
+    "holdfast.v1.Cluster/CurrentMap",
+    "holdfast.v1.Cluster/Map",
+    "holdfast.v1.Cluster/WatchMap",
+    "holdfast.v1.Kv/",
+    "holdfast.v1.Lease/",
+    "holdfast.v1.Lock/",
+    "holdfast.v1.Session/",
+    "v3electionpb.",
+    "v3lockpb.",
+];
+
+/// Whether a tenant's client may call the method at `path`, which is `/package.Service/Method`.
+pub fn is_for_tenants(path: &str) -> bool {
+    let path = path.trim_start_matches('/');
+    FOR_TENANTS.iter().any(|beginning| path.starts_with(beginning))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -9,6 +9,7 @@
 //! Invariants:
 //! * While users are enabled, a caller that is none may do nothing, and learns nothing about what
 //!   exists.
+//! * There are tenants only while users are enabled.
 //! * Of passwords and API keys only hashes are stored.
 
 mod change;
@@ -17,6 +18,7 @@ mod export;
 mod methods;
 mod queues;
 mod rules;
+mod tenants;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +26,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwapOption, Guard};
 use holdfast_model::{ClusterMap, Revision, millis};
+use holdfast_runtime::tls::Tenants;
 use holdfast_wire::system::v1::AuthRecord;
 use tokio::sync::watch;
 
@@ -32,9 +35,10 @@ use crate::auth::Identity;
 pub use change::{Drawn, UserChange, apply, listed};
 pub(crate) use credentials::is_of_cluster;
 pub use credentials::{LOGIN_TTL, NewKey, id_in};
-pub use export::{ExportedUsers, exported};
-pub use methods::{METHODS, Needs, is_listed};
+pub use export::{ExportedUsers, export, exported};
+pub use methods::{METHODS, Needs, is_for_tenants, is_listed};
 pub use rules::{ROOT, Rules, check_administrator};
+pub use tenants::{check_tenant_size, settings_of};
 
 /// The newest rules that this node has seen: cheap to load, with a channel that signals changes.
 #[derive(Debug)]
@@ -51,6 +55,7 @@ pub struct Roles {
     staleness_max: Option<Duration>,
     /// The end of that time on the monotonic clock, milliseconds.
     fresh_until_ms: AtomicU64,
+    tenants: Arc<Tenants>,
 }
 
 impl Default for Roles {
@@ -70,6 +75,7 @@ impl Roles {
             unseen_from: AtomicU64::default(),
             staleness_max,
             fresh_until_ms: AtomicU64::default(),
+            tenants: Arc::default(),
         }
     }
 
@@ -85,6 +91,8 @@ impl Roles {
             let are_enabled = rules.is_enabled();
             self.current.store(Some(Arc::new(rules)));
             self.are_enabled.store(are_enabled, Ordering::Release);
+            let tenants = record.into_iter().flat_map(|record| &record.tenants);
+            self.tenants.replace(&tenants.map(settings_of).collect::<Vec<_>>());
         }
         // After the rules: from now on they count as those of that revision.
         self.unseen_from.fetch_max(as_of.saturating_add(1), Ordering::AcqRel);
@@ -96,6 +104,11 @@ impl Roles {
     /// The rules; `None` while this node does not know them.
     pub fn rules(&self) -> Guard<Option<Arc<Rules>>> {
         self.current.load()
+    }
+
+    /// The tenants, as the ports of this node recognize them.
+    pub fn tenants(&self) -> &Arc<Tenants> {
+        &self.tenants
     }
 
     /// Whether the users were read since the node started.
@@ -171,9 +184,9 @@ impl Roles {
 
     /// Finds out whose token or API key a caller has shown. It counts more than its certificate,
     /// and one that is not valid makes it anonymous. Tokens of etcd keyspaces do not count here.
-    /// `wall` is the time.
+    /// A tenant's client remains one, whatever it presents. `wall` is the time.
     pub fn identify(&self, caller: Identity, wall: Duration) -> Identity {
-        let token = caller.token().filter(|token| is_of_cluster(token));
+        let token = caller.token().filter(|token| is_of_cluster(token) && caller.tenant().is_none());
         let Some(token) = token else { return caller };
         let holder = self.rules().as_deref().and_then(|rules| rules.holder(token, wall));
         match holder {

@@ -34,6 +34,8 @@ pub struct Rules {
     users: HashMap<Arc<str>, User>,
     /// The API keys, by id.
     keys: HashMap<Arc<str>, Key>,
+    /// The IDs of the tenants, by name.
+    tenants: HashMap<String, u64>,
 }
 
 /// A user with what its roles allow.
@@ -100,6 +102,7 @@ impl Rules {
             former_token_key: key_of(&record.former_token_key).map(|key| (key, replaced)),
             users,
             keys,
+            tenants: record.tenants.iter().map(|one| (one.name.clone(), one.id)).collect(),
         }
     }
 
@@ -155,6 +158,17 @@ impl Rules {
     /// [`ApiError::Unauthenticated`]: the caller has proven no name, or no longer does.
     /// [`ApiError::PermissionDenied`].
     pub fn judge(&self, caller: &Identity, access: Access<'_>) -> Result<(), ApiError> {
+        if let Some(client) = caller.client_of_tenant() {
+            let is_own = match access {
+                Access::Observe => true,
+                Access::In { keyspace, verb, .. } => {
+                    keyspace == client.tenant && verb != Verb::Backup
+                }
+                Access::Administer | Access::ScheduleBackups => false,
+            };
+            let exists = self.tenants.get(client.tenant) == Some(&client.id);
+            return if is_own && exists { Ok(()) } else { Err(ApiError::PermissionDenied) };
+        }
         if !self.is_enabled {
             return Ok(());
         }

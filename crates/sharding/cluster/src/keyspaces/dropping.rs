@@ -66,6 +66,12 @@ impl Keyspaces {
             ));
         }
         self.can_see_changes()?;
+        // Its credentials would be valid for the next keyspace of this name.
+        if self.system_range.peek().has_tenant(name) {
+            return Err(ApiError::FailedPrecondition(format!(
+                "keyspace {name:?} belongs to a tenant; use `holdfast tenant remove {name}`"
+            )));
+        }
         let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
         let is_known = || async {

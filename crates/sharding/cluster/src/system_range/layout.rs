@@ -8,6 +8,7 @@
 //!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
+//!  sys/auth/tenants/<name>  Tenant, likewise
 //!  sys/nodes/<id>         NodeRecord: state, addresses, zone, weight, version, store id
 //!  sys/successors/<id>    UInt64Value: the node that was admitted at this node's peer address
 //!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan of its creation or replacement
@@ -45,7 +46,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::convert;
-use super::user_records::{ROLES, USERS, UserRecords};
+use super::user_records::{ROLES, TENANTS, USERS, UserRecords};
 use crate::versions::{self, OLDEST};
 
 /// Prefix of every key of the layout.
@@ -173,6 +174,7 @@ enum Name<'a> {
     Auth,
     User(&'a str),
     Role(&'a str),
+    Tenant(&'a str),
     Backup(&'a str),
     BackupRunner(&'a str),
     Node(u64),
@@ -210,6 +212,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if let Some(name) = key.strip_prefix(ROLES) {
         return Some(Name::Role(name));
+    }
+    if let Some(name) = key.strip_prefix(TENANTS) {
+        return Some(Name::Tenant(name));
     }
     if let Some(name) = key.strip_prefix(BACKUPS) {
         return Some(Name::Backup(name));
@@ -285,6 +290,7 @@ impl Records {
             }
             Name::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
             Name::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
+            Name::Tenant(name) => self.user_records.set_tenant(name, Some(decode(key, value)?)),
             Name::Backup(name) => {
                 let value = decode(key, value)?;
                 self.backups.insert(name.to_owned(), Versioned { value, revision });
@@ -345,6 +351,7 @@ impl Records {
             Name::Auth => self.auth = None,
             Name::User(name) => self.user_records.set_user(name, None),
             Name::Role(name) => self.user_records.set_role(name, None),
+            Name::Tenant(name) => self.user_records.set_tenant(name, None),
             Name::Backup(name) => drop(self.backups.remove(*name)),
             Name::BackupRunner(name) => drop(self.backup_runners.remove(*name)),
             Name::Node(id) => drop(self.nodes.remove(id)),
@@ -391,8 +398,9 @@ impl Records {
                 keyspace.replication_factor_requested = self.replicas_wanted(record);
                 keyspace.replication_factor = keyspace.replication_factor_requested.clamp(1, most);
             }
+            let limits = keyspace.request_limits();
             let keyspace = KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)?;
-            map.keyspaces.insert(keyspace.name.clone(), keyspace);
+            map.put_keyspace(keyspace, limits);
         }
         let dropped = self.keyspaces.values().map(|r| &r.value).filter(|record| record.dropping);
         let dropped: BTreeSet<_> = dropped.filter_map(|r| Some(r.keyspace.as_ref()?.id)).collect();

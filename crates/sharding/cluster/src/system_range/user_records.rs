@@ -7,6 +7,8 @@
 //!  sys/auth/roles/<name>  ignored                     one role
 //! ```
 //!
+//! From version 6 on, each tenant is stored beside the head too, as `sys/auth/tenants/<name>`.
+//!
 //! The migration copies users and roles to their own keys in several transactions. Its last step
 //! replaces the single record by the head. An interrupted migration therefore changes nothing that
 //! a reader sees, and any node can continue it. An import of users works in the same way, from a
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_kv::command::TxnStep;
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
-use holdfast_wire::v1::Role;
+use holdfast_wire::v1::{Role, Tenant};
 use prost::Message;
 
 use super::layout::{AUTH, Records};
@@ -35,12 +37,15 @@ use super::store::{delete_step, put_step};
 pub(super) const USERS: &str = "sys/auth/users/";
 /// Prefix of the keys of roles.
 pub(super) const ROLES: &str = "sys/auth/roles/";
+/// Prefix of the keys of tenants.
+pub(super) const TENANTS: &str = "sys/auth/tenants/";
 
-/// The records of single users and roles, by name. Clones share them until one changes.
+/// The records of single users, roles and tenants, by name. Clones share them until one changes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct UserRecords {
     users: Arc<BTreeMap<String, AuthUser>>,
     roles: Arc<BTreeMap<String, Role>>,
+    tenants: Arc<BTreeMap<String, Tenant>>,
 }
 
 impl UserRecords {
@@ -53,6 +58,11 @@ impl UserRecords {
     pub(super) fn set_role(&mut self, name: &str, role: Option<Role>) {
         set(&mut self.roles, name, role);
     }
+
+    /// Stores the record of a tenant, or deletes it.
+    pub(super) fn set_tenant(&mut self, name: &str, tenant: Option<Tenant>) {
+        set(&mut self.tenants, name, tenant);
+    }
 }
 
 impl Records {
@@ -61,16 +71,22 @@ impl Records {
         self.auth.as_ref().is_some_and(|auth| auth.value.is_head)
     }
 
+    /// Whether a tenant has this name.
+    pub(crate) fn has_tenant(&self, name: &str) -> bool {
+        self.has_separate_users() && self.user_records.tenants.contains_key(name)
+    }
+
     /// Returns all users and roles as a single record, whatever their format. Cost: a copy of them.
     pub(crate) fn users(&self) -> AuthRecord {
         let stored = self.auth.as_ref().map(|auth| (*auth.value).clone()).unwrap_or_default();
         if !stored.is_head {
             return stored;
         }
-        let UserRecords { users, roles } = &self.user_records;
+        let UserRecords { users, roles, tenants } = &self.user_records;
         let users = users.values().map(|user| bounded(user, stored.tokens_from)).collect();
         let roles = roles.values().cloned().collect();
-        AuthRecord { users, roles, is_head: false, tokens_from: 0, ..stored }
+        let tenants = tenants.values().cloned().collect();
+        AuthRecord { users, roles, tenants, is_head: false, tokens_from: 0, ..stored }
     }
 
     /// Returns the writes that store `next` as separate records: those of the users and roles that
@@ -78,6 +94,7 @@ impl Records {
     pub(crate) fn writes_of_users(&self, mut next: AuthRecord) -> Vec<TxnStep> {
         let users = std::mem::take(&mut next.users);
         let roles = std::mem::take(&mut next.roles);
+        let tenants = std::mem::take(&mut next.tenants);
         // A change that invalidates all tokens raises this bound instead of rewriting every user.
         let tokens_from = users.iter().map(|user| user.tokens_from).min().unwrap_or_default();
         let users = users.iter().map(|user| (user.name.as_str(), user)).collect();
@@ -85,6 +102,8 @@ impl Records {
         let stored = &self.user_records;
         let mut steps = writes(USERS, &stored.users, &users, |user| bounded(user, tokens_from));
         steps.extend(writes(ROLES, &stored.roles, &roles, Role::clone));
+        let tenants = tenants.iter().map(|tenant| (tenant.name.as_str(), tenant)).collect();
+        steps.extend(writes(TENANTS, &stored.tenants, &tenants, Tenant::clone));
         let head = AuthRecord { is_head: true, tokens_from, ..next };
         steps.push(put_step(Bytes::from_static(AUTH), head.encode_to_vec()));
         steps

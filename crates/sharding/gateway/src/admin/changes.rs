@@ -17,6 +17,8 @@ pub(crate) enum Scope<'a> {
     /// Nodes that are permanently lost. Range 0 may be unavailable.
     LostNodes(&'a [u64]),
     Range(u64),
+    /// The leadership of a range, which a tenant may transfer as in etcd.
+    Leader(u64),
     /// A keyspace that is being created, and so has no users of its own.
     NewKeyspace {
         name: &'a str,
@@ -42,6 +44,7 @@ impl AdminService {
         if !matches!(scope, Scope::NewCluster) {
             self.topology.local.admit()?;
         }
+        self.exclude_tenants(call, scope)?;
         match scope {
             Scope::NewCluster | Scope::Cluster => self.authorizer.administer(call)?,
             Scope::Node(id) => {
@@ -49,7 +52,7 @@ impl AdminService {
                 node_id(id)?;
             }
             Scope::LostNodes(_) => self.administer_recovery(call)?,
-            Scope::Range(id) => self.administer_range(call, RangeId(id)).await?,
+            Scope::Range(id) | Scope::Leader(id) => self.administer_range(call, RangeId(id)).await?,
             Scope::NewKeyspace { name: keyspace, is_suspended } => {
                 own_keyspace(keyspace)?;
                 let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
@@ -76,6 +79,20 @@ impl AdminService {
         valid
     }
 
+    fn exclude_tenants(&self, call: &Call, scope: Scope<'_>) -> Result<(), ApiError> {
+        let exclude = |keyspace: &str| self.authorizer.exclude_tenants(&call.identity, keyspace);
+        match scope {
+            Scope::Leader(_) => Ok(()),
+            Scope::Range(id) => {
+                exclude(&self.topology.keyspace_of_range(RangeId(id)).unwrap_or_default())
+            }
+            Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => exclude(name),
+            Scope::Replacement { name, with } => exclude(name).and_then(|()| exclude(with)),
+            // These need an administrator of the cluster anyway.
+            Scope::NewCluster | Scope::Cluster | Scope::Node(_) | Scope::LostNodes(_) => Ok(()),
+        }
+    }
+
     /// Allows a recovery to the administrators of the cluster. Users that range 0 has not confirmed
     /// in time are not trusted for this either, but waiting would not help the caller.
     fn administer_recovery(&self, call: &Call) -> Result<(), ApiError> {
@@ -99,6 +116,8 @@ impl AdminService {
     async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
         match self.authorizer.permit(&call.identity, access) {
+            // If its keyspace has users, a tenant's client needs their role `root`.
+            Ok(()) if call.identity.tenant().is_some() => {}
             Ok(()) if call.identity.is_system() || self.authorizer.roles.are_enabled() => {
                 return Ok(());
             }

@@ -16,7 +16,7 @@ use crate::audit::{Class, Steps};
 use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
 use crate::limits::at_most;
 use crate::roles::{
-    Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, exported, id_in, listed,
+    Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, export, id_in, listed,
 };
 use crate::users::PASSWORD_BYTES;
 
@@ -65,7 +65,7 @@ impl AdminService {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
         let is_somebody = self.authorizer.permit(who, Access::Observe).is_ok();
-        let user = match who.name() {
+        let user = match who.client_of_tenant().map_or(who.name(), |client| client.user) {
             NODE_USER => "a node",
             name if is_somebody => name,
             _ => "",
@@ -77,6 +77,7 @@ impl AdminService {
             roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
             administers: self.authorizer.administer(call).is_ok(),
             permission: (!keyspace.is_empty()).then(|| self.permission(call, keyspace)),
+            tenant: who.tenant().unwrap_or_default().to_owned(),
         }
     }
 
@@ -148,6 +149,12 @@ impl AdminService {
             check_administrator(record, &call.identity)?;
             apply(record, &change, &drawn)
         };
+        if let Change::PutTenant(put) = &change {
+            self.check_put(call, put).await?;
+            if put.validate_only {
+                return make(&mut self.cluster.users(call).await?).map(|()| <_>::default());
+            }
+        }
         self.cluster.change_users(call, &make).await?;
         let key = if matches!(change, Change::AddKey(_)) { drawn.key.text } else { String::new() };
         Ok(v1::ChangeUsersResponse { key })
@@ -170,8 +177,7 @@ impl AdminService {
         };
         // Authentication may have been enabled since the first check.
         self.authorizer.permit(&call.identity, access)?;
-        let users = u32::try_from(record.users.len()).unwrap_or(u32::MAX);
-        Ok(v1::ExportUsersResponse { content: exported(&record), users, enabled: record.enabled })
+        Ok(export(record, request.private_keys))
     }
 
     /// Serves [`crate::api::Gateway::import_users`].
@@ -185,6 +191,7 @@ impl AdminService {
         self.topology.require_backups("importing users")?;
         let users = ExportedUsers::parse(&request.content)?;
         users.password_hashes().try_for_each(|hash| self.authorizer.check_password_hash(hash))?;
+        users.tenants().iter().try_for_each(|tenant| self.check_tenant(tenant))?;
         let drawn = self.draw(call, Bytes::new());
         let imported = AtomicBool::new(false);
         let make = |record: &mut AuthRecord| {
@@ -244,6 +251,12 @@ fn described(change: Option<&Change>) -> (&'static str, String) {
         Some(Change::AddKey(key)) => ("add_key", of_user(&key.user)),
         Some(Change::DeleteKey(given)) => ("delete_key", format!("key {}", id_in(given))),
         Some(Change::RenewTokenKey(_)) => ("renew_token_key", String::new()),
+        Some(Change::PutTenant(put)) => {
+            let name = put.tenant.as_ref().map_or("", |tenant| &tenant.name);
+            let method = if put.validate_only { "validate_tenant" } else { "put_tenant" };
+            (method, format!("tenant {name}"))
+        }
+        Some(Change::DeleteTenant(name)) => ("delete_tenant", format!("tenant {name}")),
         None => ("change_users", String::new()),
     }
 }

@@ -23,7 +23,9 @@ impl EtcdService {
         password: Password,
     ) -> Result<Answer<String>, ApiError> {
         self.topology.local.admit()?;
-        if !self.topology.is_etcd(keyspace) {
+        if call.identity.tenant().is_some() {
+            self.admission.enter(call, keyspace).await?;
+        } else if !self.topology.is_etcd(keyspace) {
             match self.admission.enter(call, keyspace).await {
                 // To strangers, all names are those of keyspaces without users of their own. Such a
                 // keyspace is asked first, so that takes its time for any name.
@@ -46,7 +48,7 @@ impl EtcdService {
         let served = match self.router.read(call, place, &ReadSpec::default(), &query).await {
             // A keyspace without users of its own is open to those of the cluster.
             Err(ApiError::Auth(kv::AuthRefusal::AuthNotEnabled))
-                if self.authorizer.roles.are_enabled() =>
+                if self.authorizer.roles.are_enabled() && call.identity.tenant().is_none() =>
             {
                 return self.authenticate_in_cluster(call, &name, &password).await;
             }

@@ -46,7 +46,7 @@ changes! {
     drop_keyspace(DropKeyspaceRequest) -> DropKeyspaceResponse:
         |request| Scope::Keyspace(&request.name), validation::drop_keyspace;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:
-        |request| Scope::Range(request.range_id), |_| Ok(());
+        |request| Scope::Leader(request.range_id), |_| Ok(());
     move_replica(MoveReplicaRequest) -> MoveReplicaResponse:
         |request| Scope::Range(request.range_id), validation::move_replica;
     split_range(SplitRangeRequest) -> SplitRangeResponse:
@@ -98,7 +98,7 @@ impl Gateway {
                 let ids = ids.get(..validation::LOST_NODES_MAX).unwrap_or(ids);
                 auditor.note_cluster(call, method, format_args!("nodes {ids:?}"))
             }
-            Scope::Range(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
+            Scope::Range(id) | Scope::Leader(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => {
                 auditor.note_keyspace(call, method, name)
             }

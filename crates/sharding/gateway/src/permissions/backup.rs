@@ -78,6 +78,9 @@ impl Authorizer {
         if who.is_system() {
             return Ok(());
         }
+        if who.tenant().is_some() {
+            return Err(ApiError::PermissionDenied);
+        }
         if let Some(rules) = self.rules_of_cluster(who)? {
             let keyspace = &self.keyspace_of(replica.options().range)?;
             return rules.judge(who, Access::In { keyspace, verb, keys: Keys::None });

@@ -95,10 +95,12 @@ impl Authorizer {
     /// Returns the name of a caller and the proof of it.
     pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> Who {
         let proven = identity.proof().kind();
+        let tenant = identity.tenant().map(ToOwned::to_owned);
+        let own = identity.client_of_tenant().map_or(identity.name(), |client| client.user);
         match keyspace.and_then(|keyspace| self.user_of_keyspace(identity, keyspace)) {
-            Some(name) if identity.token().is_some() => Who { name, proven: "token" },
-            Some(name) => Who { name, proven },
-            None => Who { name: identity.name().to_owned(), proven },
+            Some(name) if identity.token().is_some() => Who { name, proven: "token", tenant },
+            Some(name) => Who { name, proven, tenant },
+            None => Who { name: own.to_owned(), proven, tenant },
         }
     }
 
@@ -106,7 +108,7 @@ impl Authorizer {
     /// is none of them, or if this node has no replica of the keyspace, which is needed to find
     /// out.
     fn user_of_keyspace(&self, identity: &Identity, keyspace: &str) -> Option<String> {
-        if !self.topology.is_etcd(keyspace) {
+        if !self.may_ask_keyspace(identity, keyspace) {
             return None;
         }
         let range = self.topology.resolve(self.topology.only_range(keyspace).ok()?).ok()?.range;
@@ -122,7 +124,7 @@ impl Authorizer {
         if let Access::In { keyspace: SYSTEM_KEYSPACE, .. } = access {
             return Err(ApiError::PermissionDenied);
         }
-        if self.is_open() {
+        if self.is_open() && who.tenant().is_none() {
             return Ok(());
         }
         match self.known_rules(who)?.as_deref() {
@@ -147,7 +149,9 @@ impl Authorizer {
         who: &Identity,
     ) -> Result<Guard<Option<Arc<Rules>>>, ApiError> {
         let (roles, now) = (&self.roles, || self.clock.monotonic());
+        let is_new = who.client_of_tenant().is_some_and(|client| roles.revision() < client.id);
         let doubt = roles.doubt(&self.topology.map.peek(), now);
+        let doubt = doubt.or(is_new.then_some("this node does not know the tenant yet"));
         match doubt.filter(|_| !who.is_system() && !who.is_always_administrator()) {
             Some(doubt) => Err(ApiError::NotReady(doubt.into())),
             None => Ok(roles.rules()),
@@ -166,9 +170,26 @@ impl Authorizer {
         match self.permit(&call.identity, Access::In { keyspace, verb, keys }) {
             // Such a keyspace has no locks.
             Err(error) if error.is_about_caller() && verb != Verb::Lock => {
-                if self.topology.is_etcd(keyspace) { Ok(()) } else { Err(error) }
+                if self.may_ask_keyspace(&call.identity, keyspace) { Ok(()) } else { Err(error) }
             }
             judged => judged,
+        }
+    }
+
+    /// Whether `keyspace` can have users of its own, and `who` be one of them.
+    pub(crate) fn may_ask_keyspace(&self, who: &Identity, keyspace: &str) -> bool {
+        self.topology.is_etcd(keyspace) && !who.is_foreign_to(keyspace)
+    }
+
+    /// Leaves the settings, replicas and existence of a tenant's keyspace to the roles of the
+    /// cluster. Neither the tenant's certificates nor its own `root` may raise its quota.
+    pub(crate) fn exclude_tenants(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
+        if who.tenant().is_some() {
+            return Err(ApiError::PermissionDenied);
+        }
+        match self.roles.tenants().has(keyspace) {
+            true => self.permit(who, Access::In { keyspace, verb: Verb::Admin, keys: Keys::None }),
+            false => Ok(()),
         }
     }
 

@@ -317,7 +317,9 @@ impl Authorizer {
             return self.caller_of_cluster(range, who);
         }
         let own = self.users.who(auth, who, &*self.clock);
-        let is_known = matches!(&own, Ok(Some(name)) if auth.user(name).is_some());
+        // The CA of any tenant can sign the name of a user of this keyspace.
+        let is_known =
+            who.tenant().is_none() && matches!(&own, Ok(Some(name)) if auth.user(name).is_some());
         let stranger = if is_known { None } else { self.caller_of_cluster(range, who)? };
         if let Some(stranger) = stranger {
             // The refusals of a keyspace with users of its own would reveal that it exists.
@@ -358,11 +360,11 @@ impl Authorizer {
 
     /// The rules of the cluster; `None` if `who` may do everything without them.
     pub(crate) fn rules_of_cluster(&self, who: &Identity) -> Result<Option<Arc<Rules>>, ApiError> {
-        if self.is_open() {
+        if self.is_open() && who.tenant().is_none() {
             return Ok(None);
         }
         let rules = self.known_rules(who)?;
-        Ok(rules.as_ref().filter(|rules| rules.is_enabled()).cloned())
+        Ok(rules.as_ref().filter(|rules| rules.is_enabled() || who.tenant().is_some()).cloned())
     }
 
     /// Checks that `caller` has `access` to every key attached to the leases. If it has it to all

@@ -1,0 +1,129 @@
+//! The tenants in the record of the users: their changes, and what leaves the record.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use holdfast_runtime::tls::{self, TenantSettings};
+use holdfast_wire::system::v1::AuthRecord;
+use holdfast_wire::v1::Tenant;
+use prost::Message;
+
+use super::change::{insert, refused};
+use crate::errors::ApiError;
+use crate::limits::at_most;
+
+/// Maximum number of tenants.
+pub(super) const TENANTS_MAX: usize = 1_000;
+/// Maximum size of one tenant, bytes. Most of it is for revocation lists.
+pub(super) const TENANT_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of all tenants, bytes. With the users, they fit into the request of an import.
+pub(super) const TENANTS_BYTES_MAX: usize = 10 << 20;
+/// Maximum number of server names of one tenant.
+const SERVER_NAMES_MAX: usize = 64;
+
+/// Returns the part of a tenant that handshakes need.
+pub fn settings_of(tenant: &Tenant) -> TenantSettings<'_> {
+    TenantSettings {
+        name: &tenant.name,
+        id: tenant.id,
+        revision: tenant.revision,
+        server_names: &tenant.server_names,
+        client_ca: &tenant.client_ca,
+        revoked: &tenant.revoked,
+        certificate: &tenant.certificate,
+        private_key: &tenant.private_key,
+        connections_max: tenant.connections_max,
+    }
+}
+
+/// Checks the size of a tenant, which bounds the work of all other checks.
+///
+/// # Errors
+/// [`ApiError::TooLarge`].
+pub fn check_tenant_size(tenant: &Tenant) -> Result<(), ApiError> {
+    at_most("number of server names", SERVER_NAMES_MAX, tenant.server_names.len())?;
+    let what = "size of a tenant's certificates and revocation lists in bytes";
+    at_most(what, TENANT_BYTES_MAX, portable(tenant).encoded_len())
+}
+
+/// Creates or changes a tenant, at the next revision of `record`.
+pub(super) fn put(record: &mut AuthRecord, given: &Tenant) -> Result<(), ApiError> {
+    let name = &given.name;
+    let stored = record.tenants.iter().find(|tenant| tenant.name == *name);
+    match (stored, given.revision) {
+        (Some(_), 0) => return Err(ApiError::AlreadyExists(format!("tenant {name:?}"))),
+        (None, 1..) => return Err(missing(name)),
+        (Some(stored), revision) if stored.revision != revision => {
+            return Err(refused(format!("tenant {name:?} has been changed meanwhile; try again")));
+        }
+        _ => {}
+    }
+    let revision = record.revision + 1;
+    let id = stored.map_or(revision, |stored| stored.id);
+    let mut tenant = Tenant { id, revision, ..given.clone() };
+    if tenant.private_key.is_empty() && !tenant.certificate.is_empty() {
+        tenant.private_key = stored.map(|stored| stored.private_key.clone()).unwrap_or_default();
+    }
+    let tenant = checked(tenant)?;
+    // An expired certificate or a lost key must not stand in the way of a revocation.
+    if stored.is_none_or(|stored| stored.certificate != tenant.certificate) {
+        if tenant.lacks_private_key {
+            return Err(ApiError::Invalid("the server certificate needs its private key".into()));
+        }
+        settings_of(&tenant).check_validity().map_err(invalid)?;
+    }
+    let others = record.tenants.iter().filter(|other| other.name != *name);
+    settings_of(&tenant).check_against(&others.map(settings_of).collect::<Vec<_>>()).map_err(invalid)?;
+    insert(&mut record.tenants, tenant, |tenant| tenant.name.clone());
+    Ok(())
+}
+
+pub(super) fn delete(record: &mut AuthRecord, name: &str) -> Result<(), ApiError> {
+    let place = record.tenants.iter().position(|tenant| tenant.name == name);
+    record.tenants.remove(place.ok_or_else(|| missing(name))?);
+    Ok(())
+}
+
+/// Refuses a tenant that nodes cannot use, and sets the fields that follow from the others.
+pub(super) fn checked(tenant: Tenant) -> Result<Tenant, ApiError> {
+    check_tenant_size(&tenant)?;
+    let expires_at_s = settings_of(&tenant).check().map_err(invalid)?;
+    let lacks_private_key = tenant.private_key.is_empty() && !tenant.certificate.is_empty();
+    Ok(Tenant { expires_at_s, lacks_private_key, ..tenant })
+}
+
+/// Checks the tenants of `record` together, and returns the bytes that they take in it.
+pub(super) fn check_all(record: &AuthRecord) -> Result<usize, ApiError> {
+    if !record.enabled && !record.tenants.is_empty() {
+        return Err(refused(
+            "tenants require authentication, without which other clients could read their data: \
+             run `holdfast auth enable` before you add one, and remove all before you disable it",
+        ));
+    }
+    at_most("number of tenants", TENANTS_MAX, record.tenants.len())?;
+    let settings: Vec<_> = record.tenants.iter().map(settings_of).collect();
+    let mut seen = BTreeSet::new();
+    if let Some(host) = settings.iter().flat_map(|one| one.hosts()).find(|it| !seen.insert(*it)) {
+        return Err(ApiError::Invalid(format!("server name {host:?} is given more than once")));
+    }
+    let bytes = AuthRecord { tenants: record.tenants.clone(), ..<_>::default() }.encoded_len();
+    at_most("total size of tenants in bytes", TENANTS_BYTES_MAX, bytes).map(|()| bytes)
+}
+
+/// Returns `tenant` without its secret.
+pub(super) fn public(tenant: &Tenant) -> Tenant {
+    Tenant { private_key: Bytes::new(), ..tenant.clone() }
+}
+
+/// Returns `tenant` without the fields that a cluster sets.
+pub(super) fn portable(tenant: &Tenant) -> Tenant {
+    Tenant { id: 0, revision: 0, lacks_private_key: false, expires_at_s: 0, ..tenant.clone() }
+}
+
+fn missing(name: &str) -> ApiError {
+    refused(format!("tenant {name:?} does not exist"))
+}
+
+fn invalid(error: tls::Error) -> ApiError {
+    ApiError::Invalid(error.to_string())
+}

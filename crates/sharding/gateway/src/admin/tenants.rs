@@ -1,0 +1,53 @@
+//! The checks of a tenant against the rest of the cluster: its version, nodes and keyspaces.
+
+use holdfast_model::KeyspaceKind;
+use holdfast_wire::v1::{PutTenant, Tenant};
+
+use super::AdminService;
+use super::validation::own_keyspace;
+use crate::api::{ApiError, Call};
+use crate::origin::name_of;
+use crate::roles::{check_tenant_size, settings_of};
+
+/// The first cluster version with tenants.
+const TENANTS_VERSION: u32 = 6;
+
+impl AdminService {
+    /// Checks a tenant that is created or changed.
+    pub(super) async fn check_put(&self, call: &Call, put: &PutTenant) -> Result<(), ApiError> {
+        let tenant = put.tenant.clone().unwrap_or_default();
+        self.check_tenant(&tenant)?;
+        // Credentials can be changed whatever has become of the keyspace.
+        if tenant.revision != 0 {
+            return Ok(());
+        }
+        self.cluster.catch_up(call).await?;
+        match self.topology.kind_of(&tenant.name) {
+            Ok(KeyspaceKind::Etcd) => Ok(()),
+            Ok(KeyspaceKind::Native) => Err(ApiError::FailedPrecondition(format!(
+                "keyspace {:?} is not an etcd keyspace; choose another name for the tenant",
+                tenant.name
+            ))),
+            Err(ApiError::UnknownKeyspace(_)) if put.validate_only => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks a tenant without its keyspace, which a restore may create later.
+    pub(super) fn check_tenant(&self, tenant: &Tenant) -> Result<(), ApiError> {
+        own_keyspace(&tenant.name)?;
+        check_tenant_size(tenant)?;
+        self.topology.require_version(TENANTS_VERSION, "a tenant")?;
+        let settings = settings_of(tenant);
+        let invalid = |problem| ApiError::Invalid(format!("tenant {:?}: {problem}", tenant.name));
+        for node in self.topology.map.peek().nodes.values() {
+            let own = name_of(&node.client_address);
+            if settings.hosts().any(|host| host.eq_ignore_ascii_case(own)) {
+                let problem = format!("server name {own:?} belongs to node {}", node.id.0);
+                return Err(invalid(format!("{problem}; choose another one")));
+            }
+        }
+        let tenants = self.authorizer.roles.tenants();
+        tenants.check_against_node(&settings).map_err(|error| invalid(error.to_string()))
+    }
+}
