@@ -32,6 +32,8 @@ pub struct Cli {
     program: Option<PathBuf>,
     /// The working directory, if it is not that of this process.
     directory: Option<PathBuf>,
+    /// The directory with `ca.crt`, `client.crt` and `client.key`, if commands use TLS.
+    certificates: Option<PathBuf>,
 }
 
 /// The output and exit code of a program.
@@ -226,7 +228,7 @@ impl Drop for Running {
 impl Cli {
     /// Returns a client for the nodes at `endpoints`.
     pub fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.join(","), token: None, program: None, directory: None }
+        Self { endpoints: endpoints.join(","), token: None, program: None, directory: None, certificates: None }
     }
 
     /// Returns a client for the same nodes that runs in `directory`.
@@ -239,6 +241,12 @@ impl Cli {
     #[must_use]
     pub fn with_token(&self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self.clone() }
+    }
+
+    /// Returns a client for the same nodes that uses TLS, with the files in `directory`.
+    #[must_use]
+    pub fn with_certificates(&self, directory: impl Into<PathBuf>) -> Self {
+        Self { certificates: Some(directory.into()), ..self.clone() }
     }
 
     /// Returns a client for the same nodes that runs `program`, another version of `holdfast`.
@@ -278,6 +286,11 @@ impl Cli {
         }
         command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
         command.envs(self.token.iter().map(|token| ("HOLDFAST_TOKEN", token)));
+        if let Some(directory) = &self.certificates {
+            command.env("HOLDFAST_CA", directory.join("ca.crt"));
+            command.env("HOLDFAST_CERT", directory.join("client.crt"));
+            command.env("HOLDFAST_KEY", directory.join("client.key"));
+        }
         // `load` stores its progress here, and `del --prefix` its notes.
         command.env("XDG_STATE_HOME", self.directory.clone().unwrap_or_else(scratch).join("state"));
         // No test depends on the profile of the user who runs it.

@@ -63,13 +63,19 @@ pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpAnswer> {
 fn ask(address: &str, what: &str, header: &str, body: &str) -> Result<HttpAnswer> {
     let mut stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
     stream.set_read_timeout(Some(crate::wait::extended(TIMEOUT)))?;
-    let request = format!(
-        "{what} HTTP/1.1\r\nhost: {address}\r\n{header}\r\nconnection: close\r\n\r\n{body}"
-    );
-    stream.write_all(request.as_bytes())?;
+    stream.write_all(request(address, what, header, body).as_bytes())?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    parse(&bytes)
+}
+
+/// Returns the only request of a connection. `what` is its method and path.
+pub(crate) fn request(address: &str, what: &str, header: &str, body: &str) -> String {
+    format!("{what} HTTP/1.1\r\nhost: {address}\r\n{header}\r\nconnection: close\r\n\r\n{body}")
+}
+
+pub(crate) fn parse(bytes: &[u8]) -> Result<HttpAnswer> {
+    let text = String::from_utf8_lossy(bytes);
     let (head, body) = text.split_once("\r\n\r\n").context("an answer without an end of head")?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     Ok(HttpAnswer { status: status.context("no status code")?, body: body.to_owned() })

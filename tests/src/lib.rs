@@ -19,6 +19,7 @@ mod cli;
 mod cluster;
 mod disk;
 mod figure;
+mod fleet;
 mod guardian;
 mod http;
 mod link;
@@ -44,6 +45,7 @@ pub use binaries::{binary, example, keep};
 pub use cli::{Cli, Finished, Running};
 pub use cluster::{Cluster, Options};
 pub use disk::SmallDisk;
+pub use fleet::{Dialer, Fleet};
 pub use http::{HttpAnswer, http_get, http_get_as, http_get_showing, http_post, http_status};
 pub use link::{Count, Links, Rule};
 pub use load::{

@@ -24,6 +24,7 @@ mod space;
 mod splits;
 mod stall;
 mod strangers;
+mod tenants;
 pub(crate) mod transfers;
 pub(crate) mod turnover;
 
@@ -45,6 +46,7 @@ use crate::report::Report;
 pub use disasters::disasters;
 pub use drops::drops;
 pub use splits::presplit::{Newcomer, Presplit};
+pub use tenants::{come_and_go, writing_during};
 pub use transfers::transfers;
 
 /// A kind of run.
@@ -97,6 +99,11 @@ pub(crate) enum Trial {
     Transfers,
     /// A node that coordinates such transfers is killed. No key may stay blocked for more than 3 s.
     Claims,
+    /// 200 tenants are added and half of them removed, while another writes without a failure.
+    Tenants,
+    /// Each of 200 idle tenants takes at most 1 MiB per node. Beside one whose 16 clients list
+    /// 10 MiB at a limit of 10 MiB per second, the p99 latency of another's puts may double.
+    Neighbours,
 }
 
 /// Runs `trials` one after the other at `scale` percent of their size, and prints their figures.
@@ -142,6 +149,8 @@ impl Trial {
             Self::Balance => balance::trial().await,
             Self::Transfers => transfers::growth::trial().await,
             Self::Claims => transfers::kills::trial(scale).await,
+            Self::Tenants => tenants::trial(scale).await,
+            Self::Neighbours => tenants::costs(scale).await,
         }
     }
 }

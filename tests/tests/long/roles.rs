@@ -27,7 +27,7 @@ const PREFIXES: [&str; 3] = ["k", "new-name", "held"];
 
 /// The users that a method is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum For {
+pub enum For {
     /// All callers, who then prove to be a user.
     Anybody,
     /// Every user.
@@ -40,7 +40,7 @@ enum For {
     UsersOfKeys,
 }
 
-fn users_of(method: &str) -> For {
+pub fn users_of(method: &str) -> For {
     let (service, name) = method.rsplit_once('.').unwrap_or_default();
     match (service, name) {
         ("etcdserverpb.Auth", "Authenticate") => For::Anybody,
@@ -67,7 +67,7 @@ fn users_of(method: &str) -> For {
 
 /// Returns a request of a method that needs the right to existing keys and leases. Each caller has
 /// a session of its own.
-fn request(method: &MethodDescriptor, around: &Surroundings, caller: u8) -> DynamicMessage {
+pub fn request(method: &MethodDescriptor, around: &Surroundings, caller: u8) -> DynamicMessage {
     let mut message = around.request(&method.input());
     let bytes = |bytes: &[u8]| Value::Bytes(Bytes::copy_from_slice(bytes));
     let changes = match method.input().name() {
@@ -94,15 +94,15 @@ fn request(method: &MethodDescriptor, around: &Surroundings, caller: u8) -> Dyna
     message
 }
 
-/// Sends a request; returns whether it was refused because of its caller.
-async fn is_refused(
+/// Sends a request; returns its first response or its error as text, or nothing after `wait`.
+pub async fn response(
     rpc: &Rpc,
     method: &MethodDescriptor,
     message: &DynamicMessage,
     keyspace: &str,
     key: Option<&str>,
     wait: Duration,
-) -> Result<bool> {
+) -> Result<String> {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let path = PathAndQuery::try_from(path)?;
     let message = stream::iter([Bytes::from(message.encode_to_vec())]);
@@ -123,13 +123,17 @@ async fn is_refused(
         Ok::<_, Status>(answers.message().await?.unwrap_or_default())
     };
     // Some answers carry the refusal, others are one.
-    let text = match tokio::time::timeout(wait, first).await {
+    Ok(match tokio::time::timeout(wait, first).await {
         Ok(Ok(answer)) => String::from_utf8_lossy(&answer).into_owned(),
-        Ok(Err(status)) => status.message().to_owned(),
+        Ok(Err(status)) => format!("{:?}: {}", status.code(), status.message()),
         Err(_) => String::new(),
-    };
+    })
+}
+
+/// Whether a [`response`] is a refusal because of the caller.
+pub fn is_refusal(text: &str) -> bool {
     let refusals = ["permission denied", "not authenticated", "invalid auth token"];
-    Ok(refusals.iter().any(|refusal| text.contains(refusal)))
+    refusals.iter().any(|refusal| text.contains(refusal))
 }
 
 /// Adds a user with a role for these prefixes of keys; returns its API key.
@@ -181,7 +185,8 @@ fn a_role_for_some_keys_allows_every_method_for_these_and_for_no_others() {
                         (For::Users | For::UsersOfKeyspace, _) => false,
                     };
                     let wait = if expected { PATIENCE } else { WAIT };
-                    let refused = is_refused(&rpc, &method, &message, keyspace, key, wait).await?;
+                    let text = response(&rpc, &method, &message, keyspace, key, wait).await?;
+ let refused = is_refusal(&text);
                     count += 1;
                     if refused != expected {
                         let what = if refused { "was refused" } else { "was not refused" };

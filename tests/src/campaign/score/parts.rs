@@ -26,6 +26,7 @@ pub(super) const PARTS: &[Part] = &[
     part("abuse", "abuse"),
     part("leases", "lifetimes"),
     part("fuzz", "fuzz").seed_offset(None),
+    part("tenants", "trials --only tenants").seed_offset(None),
     part("schedules", "leases").limits(&[(FOLLOWER_READS, AtLeast(1.0))]),
     part("moves", "trials --only turnover --scale 4").seed_offset(None),
     // The torture with all faults may finish before it reaches the two that measure something.

@@ -89,7 +89,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
             "etcdload",
         ],
     ),
-    ("tokio-rustls", &["runtime"]),
+    ("tokio-rustls", &["runtime", "tests"]),
     ("object_store", &["stores"]),
     // Servers use `env::lock`, which reports whether a panic left something half changed.
     ("parking_lot", &["env", "client", "backup", "server", "checkers", "testkit"]),
