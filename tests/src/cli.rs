@@ -228,7 +228,13 @@ impl Drop for Running {
 impl Cli {
     /// Returns a client for the nodes at `endpoints`.
     pub fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.join(","), token: None, program: None, directory: None, certificates: None }
+        Self {
+            endpoints: endpoints.join(","),
+            token: None,
+            program: None,
+            directory: None,
+            certificates: None,
+        }
     }
 
     /// Returns a client for the same nodes that runs in `directory`.

@@ -38,11 +38,7 @@ type Kv = KvClient<Channel>;
 ///
 /// # Errors
 /// If a request has failed, or a tenant does not see exactly its own data.
-pub async fn come_and_go(
-    cluster: &Cluster,
-    fleet: &Fleet,
-    count: u64,
-) -> Result<Vec<Duration>> {
+pub async fn come_and_go(cluster: &Cluster, fleet: &Fleet, count: u64) -> Result<Vec<Duration>> {
     let steady = fleet.add("steady", "").await?;
     let changes = async {
         let mut tenants = Vec::new();

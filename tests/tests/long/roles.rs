@@ -186,7 +186,7 @@ fn a_role_for_some_keys_allows_every_method_for_these_and_for_no_others() {
                     };
                     let wait = if expected { PATIENCE } else { WAIT };
                     let text = response(&rpc, &method, &message, keyspace, key, wait).await?;
- let refused = is_refusal(&text);
+                    let refused = is_refusal(&text);
                     count += 1;
                     if refused != expected {
                         let what = if refused { "was refused" } else { "was not refused" };

@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::carrier::Carrier;
 use crate::held::Held;
 use crate::names::Names;
-use crate::tls::{self, Proven, Tenancy, ServerTls};
+use crate::tls::{self, Proven, ServerTls, Tenancy};
 use crate::{Affinity, Elapsed, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;

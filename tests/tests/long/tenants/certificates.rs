@@ -48,6 +48,8 @@ fn revocation_rotation_and_removal_close_exactly_the_affected_connections() {
         save("revoked.crl", &old.revoke(&[2]));
         save("both.crt", &format!("{}{}", old.certificate, new.certificate));
         fleet.cli.ok("tenant alter shop --client-ca both.crt --revoked revoked.crl")?;
+        save("foreign.crl", &Authority::new("another").revoke(&[]));
+        fleet.cli.reports("tenant alter shop --revoked foreign.crl", 2, "a list of another CA")?;
         is_out(stolen.0, &stolen.1, address).await.context("revoked")?;
         KvClient::new(outdated.1.rpc(address)?.channel()).put(put("k", "1")).await?;
         ensure!(next(&mut outdated.0).await?.events.len() == 1);

@@ -3,6 +3,7 @@
 mod certificates;
 mod isolation;
 mod limits;
+mod maintenance;
 
 use anyhow::Result;
 use holdfast_tests::trials::come_and_go;

@@ -121,7 +121,17 @@ impl Keyring {
         let bad_files = AtomicU64::new(0);
         let refused = AtomicU64::new(0);
         let open = Open::default();
-        Ok(Arc::new(Self { files, demands, nodes, material, looks, open, bad_files, refused, tenants: OnceLock::new() }))
+        Ok(Arc::new(Self {
+            files,
+            demands,
+            nodes,
+            material,
+            looks,
+            open,
+            bad_files,
+            refused,
+            tenants: OnceLock::new(),
+        }))
     }
 
     /// Looks whether the files have changed, and reads them if they have; returns whether their

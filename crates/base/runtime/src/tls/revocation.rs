@@ -204,7 +204,8 @@ impl<'a> Fields<'a> {
         if keys.peek().is_none() {
             return Ok(self.extension(KEY_IDENTIFIER));
         }
-        let has_signed = |key: &&[u8]| is_signed_with(key, self.algorithm, self.signed, self.signature);
+        let has_signed =
+            |key: &&[u8]| is_signed_with(key, self.algorithm, self.signed, self.signature);
         if let Some(key) = keys.clone().find(has_signed) {
             return Ok(key);
         }
@@ -220,7 +221,12 @@ impl<'a> Fields<'a> {
 }
 
 /// Whether `signature` is that of `signed` by a public key, which is given with its own algorithm.
-pub(super) fn is_signed_with(key: &[u8], algorithm: &[u8], signed: &[u8], signature: &[u8]) -> bool {
+pub(super) fn is_signed_with(
+    key: &[u8],
+    algorithm: &[u8],
+    signed: &[u8],
+    signature: &[u8],
+) -> bool {
     let mut parts = Values(key);
     let Some(kind) = parts.within(SEQUENCE) else { return false };
     let Some(key) = parts.next().and_then(bits) else { return false };

@@ -186,7 +186,9 @@ impl Service {
     }
 
     async fn own_status(&self, asked: &KeyspaceCall) -> Result<StatusResponse, Failure> {
-        let header = self.header_now(asked).await?;
+        let mut header = self.header_now(asked).await?;
+        // Without a replica, the header is another node's, and would show this one as the leader.
+        header.node = self.gateway.node();
         let keyspace = self.gateway.keyspace_status(&asked.keyspace);
         let mut alarms = self.own_alarms(asked);
         alarms.extend(keyspace.alarms);

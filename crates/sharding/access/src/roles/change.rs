@@ -10,9 +10,9 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ApiKey, Permission, Role};
 use prost::Message;
 
-use super::{ROOT, tenants};
 use super::credentials::{NewKey, id_in};
 use super::rules::{administers_cluster, everything};
+use super::{ROOT, tenants};
 use crate::auth::is_user_name;
 use crate::errors::ApiError;
 use crate::limits::at_most;

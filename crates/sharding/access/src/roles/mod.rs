@@ -186,7 +186,8 @@ impl Roles {
     /// and one that is not valid makes it anonymous. Tokens of etcd keyspaces do not count here.
     /// A tenant's client remains one, whatever it presents. `wall` is the time.
     pub fn identify(&self, caller: Identity, wall: Duration) -> Identity {
-        let token = caller.token().filter(|token| is_of_cluster(token) && caller.tenant().is_none());
+        let token =
+            caller.token().filter(|token| is_of_cluster(token) && caller.tenant().is_none());
         let Some(token) = token else { return caller };
         let holder = self.rules().as_deref().and_then(|rules| rules.holder(token, wall));
         match holder {

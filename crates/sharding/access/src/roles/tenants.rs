@@ -73,7 +73,9 @@ pub(super) fn put(record: &mut AuthRecord, given: &Tenant) -> Result<(), ApiErro
         settings_of(&tenant).check_validity().map_err(invalid)?;
     }
     let others = record.tenants.iter().filter(|other| other.name != *name);
-    settings_of(&tenant).check_against(&others.map(settings_of).collect::<Vec<_>>()).map_err(invalid)?;
+    settings_of(&tenant)
+        .check_against(&others.map(settings_of).collect::<Vec<_>>())
+        .map_err(invalid)?;
     insert(&mut record.tenants, tenant, |tenant| tenant.name.clone());
     Ok(())
 }

@@ -66,12 +66,7 @@ impl Keyspaces {
             ));
         }
         self.can_see_changes()?;
-        // Its credentials would be valid for the next keyspace of this name.
-        if self.system_range.peek().has_tenant(name) {
-            return Err(ApiError::FailedPrecondition(format!(
-                "keyspace {name:?} belongs to a tenant; use `holdfast tenant remove {name}`"
-            )));
-        }
+        self.check_no_tenant(name, "")?;
         let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
         let is_known = || async {
@@ -83,6 +78,17 @@ impl Keyspaces {
         until_gone(deadline, is_known, || still_dropping(&self.system_range.peek(), name)).await?;
         self.follower.await_others(deadline).await;
         Ok(())
+    }
+
+    /// Refuses to take a keyspace from its tenant, whose credentials would be valid for the next
+    /// one of this name. `flags` complete the command in the remedy.
+    pub(super) fn check_no_tenant(&self, name: &str, flags: &str) -> Result<(), ApiError> {
+        match self.system_range.peek().has_tenant(name) {
+            true => Err(ApiError::FailedPrecondition(format!(
+                "keyspace {name:?} belongs to a tenant; use `holdfast tenant remove {name}{flags}`"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Decides that a keyspace is dropped, and returns its id. From then on its ranges get no more

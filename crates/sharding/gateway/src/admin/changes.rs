@@ -52,7 +52,9 @@ impl AdminService {
                 node_id(id)?;
             }
             Scope::LostNodes(_) => self.administer_recovery(call)?,
-            Scope::Range(id) | Scope::Leader(id) => self.administer_range(call, RangeId(id)).await?,
+            Scope::Range(id) | Scope::Leader(id) => {
+                self.administer_range(call, RangeId(id)).await?
+            }
             Scope::NewKeyspace { name: keyspace, is_suspended } => {
                 own_keyspace(keyspace)?;
                 let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };

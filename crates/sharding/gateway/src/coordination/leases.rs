@@ -37,7 +37,7 @@ impl CoordinationService {
             Err(error) => return Box::pin(self.earlier_grant(call, &request)).await?.ok_or(error),
         };
         let has_owner = self.topology.local.common_version() >= OWNERS_VERSION
- && call.identity.tenant().is_none();
+            && call.identity.tenant().is_none();
         let owner = if has_owner { call.identity.name() } else { "" };
         for draw in 0..LEASE_DRAWS_MAX {
             let id = match request.id.0 {

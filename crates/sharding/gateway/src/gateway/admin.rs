@@ -98,7 +98,9 @@ impl Gateway {
                 let ids = ids.get(..validation::LOST_NODES_MAX).unwrap_or(ids);
                 auditor.note_cluster(call, method, format_args!("nodes {ids:?}"))
             }
-            Scope::Range(id) | Scope::Leader(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
+            Scope::Range(id) | Scope::Leader(id) => {
+                auditor.note_cluster(call, method, format_args!("range {id}"))
+            }
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => {
                 auditor.note_keyspace(call, method, name)
             }

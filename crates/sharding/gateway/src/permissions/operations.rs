@@ -22,6 +22,11 @@ impl Authorizer {
             kv::Operation::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::List => {
                 self.allow(call, Verb::Any, keyspace, Keys::None)
             }
+            // An alarm fails the backups and the health of the whole cluster.
+            kv::Operation::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::Raise => {
+                self.exclude_tenants(&call.identity, keyspace)?;
+                self.allow(call, Verb::Admin, keyspace, Keys::None)
+            }
             kv::Operation::Compact(_)
             | kv::Operation::EtcdAuth(_)
             | kv::Operation::EtcdAlarm(_) => self.allow(call, Verb::Admin, keyspace, Keys::None),

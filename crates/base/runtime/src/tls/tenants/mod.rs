@@ -111,7 +111,12 @@ impl Tenants {
     }
 
     /// Notes an open connection, whose handshake began under `directory`.
-    pub(super) fn note(&self, handshake: Handshake, shown: &Arc<Shown>, directory: &Arc<Directory>) {
+    pub(super) fn note(
+        &self,
+        handshake: Handshake,
+        shown: &Arc<Shown>,
+        directory: &Arc<Directory>,
+    ) {
         self.connections.add(handshake.clone(), shown);
         // If the tenants changed during the handshake, the others were judged without this one.
         let present = self.directory();

@@ -172,7 +172,8 @@ impl TenantSettings<'_> {
                     || is_issued(lower) && lower.is_below(upper.subject, upper.key)
             };
             let theirs = certificates(CLIENT_CA, other.client_ca)?;
-            if links(&theirs).any(|it| own.iter().any(|us| is_below(us, &it) || is_below(&it, us))) {
+            if links(&theirs).any(|it| own.iter().any(|us| is_below(us, &it) || is_below(&it, us)))
+            {
                 return Err(shared(&format!("tenant {name:?}")));
             }
         }
@@ -183,7 +184,8 @@ impl TenantSettings<'_> {
         let material = keyring.material();
         let of_node = material.key.as_ref().map_or(&[][..], |key| &key.cert);
         // Clients of the cluster dial these names, and would not accept the tenant's certificate.
-        let names = of_node.first().and_then(|own| Certificate::read(own)).unwrap_or_default().names;
+        let names =
+            of_node.first().and_then(|own| Certificate::read(own)).unwrap_or_default().names;
         let is_of_node = |host: &&str| names.iter().any(|name| name.eq_ignore_ascii_case(host));
         if let Some(host) = self.hosts().find(is_of_node) {
             let problem = format!("server name {host:?} is in the certificate of a node");
@@ -226,8 +228,8 @@ fn dns_name(name: &str) -> Result<DnsName<'_>, Error> {
     let is_plain = !host.ends_with('.') && !host.contains(char::is_uppercase);
     DnsName::try_from(host).ok().filter(|_| has_port && is_plain).ok_or_else(|| {
         Error(format!(
-            "server name {name:?} must be a DNS name in lower case, optionally followed by :PORT; \
-             TLS clients send neither addresses nor wildcards"
+            "server name {name:?} must be a DNS name in lower case without a final dot, and may \
+             have a :PORT; TLS clients send neither addresses nor wildcards"
         ))
     })
 }
@@ -255,6 +257,11 @@ fn verifier(trusted: Vec<CertificateDer<'_>>, revoked: &[u8]) -> Result<Verifier
         roots.add(root).map_err(|error| bad(CLIENT_CA, &problems::of_certificate(&error)))?;
     }
     let lists = revocation::read(revoked, &roots.roots).map_err(|why| bad(REVOKED, &why))?;
+    // The wrong file would replace the right one, and make revoked certificates valid again.
+    if !lists.iter().all(|list| roots.roots.iter().any(|root| *root.subject == *list.issuer)) {
+        let remedy = "remove it, or add its intermediate CA to the client CA";
+        return Err(bad(REVOKED, &format!("has a list of another CA; {remedy}")));
+    }
     Verifier::new(&roots.roots, &lists).map_err(|error| bad(REVOKED, &revocation::unusable(&error)))
 }
 

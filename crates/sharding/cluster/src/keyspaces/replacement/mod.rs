@@ -80,6 +80,7 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::ReplaceKeyspaceResponse, ApiError> {
         self.can_see_changes()?;
+        self.check_no_tenant(&request.with, " --keep-data")?;
         let begun_at = self.begin_replacement(request, deadline).await?;
         loop {
             let records = self.system_range.load();

@@ -1,0 +1,62 @@
+//! Maintenance by a tenant and by the operator, which must leave other tenants alone.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use holdfast_tests::{Fleet, Options, scenario};
+use holdfast_wire::etcd::etcdserverpb::StatusRequest;
+use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
+use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use super::watch;
+use crate::support::etcd::{next, put};
+
+#[test]
+fn a_tenant_cannot_stop_backups_with_an_alarm() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        let red = fleet.add("red", "").await?;
+        for (action, status) in [("DEACTIVATE", 200), ("ACTIVATE", 403), ("GET", 200)] {
+            let body = format!(r#"{{"action":"{action}","memberID":"1","alarm":"CORRUPT"}}"#);
+            let what = "POST /v3/maintenance/alarm";
+            let response = red.https(&cluster.node(1).client, what, "", &body).await?;
+            ensure!(response.status == status, "{action}: {response:?}");
+        }
+        fleet.cli.ok("backup create store").map(drop)
+    });
+}
+
+#[test]
+fn a_replacement_cannot_give_away_the_data_of_a_tenant() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        for name in ["red", "blue"] {
+            fleet.add(name, "").await?;
+        }
+        for name in ["red", "unused"] {
+            let replace = format!("keyspace replace {name} --with blue --yes");
+            fleet.cli.reports(&replace, 2, "belongs to a tenant")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn nodes_without_a_replica_serve_a_tenant_under_their_own_ids() {
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        let tenant = fleet.add("small", "--replication-factor 1").await?;
+        let mut members = BTreeSet::new();
+        for address in cluster.endpoints() {
+            let rpc = tenant.rpc(&address)?;
+            KvClient::new(rpc.channel()).put(put("other", "")).await?;
+            let (_, mut events) = watch(&rpc).await?;
+            KvClient::new(rpc.channel()).put(put("k", "1")).await?;
+            ensure!(next(&mut events).await?.events.len() == 1);
+            let status = MaintenanceClient::new(rpc.channel()).status(StatusRequest {}).await?;
+            members.insert(status.into_inner().header.context("no header")?.member_id);
+        }
+        ensure!(members.len() == 3, "{members:?}");
+        Ok(())
+    });
+}
