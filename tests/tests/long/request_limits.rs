@@ -240,6 +240,66 @@ fn concurrent_lists_exceed_a_rate_limit_by_only_one_list() {
     });
 }
 
+#[test]
+fn only_one_list_that_is_too_large_for_one_read_exceeds_a_rate_limit() {
+    scenario(Options::nodes(1), async |cluster| {
+        fill(cluster, "--quota 1GiB", 0, 0).await?;
+        let mut kv = etcd::kv(&cluster.node(1).client).await?.max_decoding_message_size(1 << 30);
+        for number in 0..18 {
+            let put = pb::PutRequest {
+                key: key(number),
+                value: vec![7; 1_000_000].into(),
+                ..<_>::default()
+            };
+            until(async || Ok(kv.put(big(put.clone())).await?)).await?;
+        }
+        let paged = pb::RangeRequest { limit: 500, ..all() };
+        let sorted =
+            pb::RangeRequest { sort_order: pb::range_request::SortOrder::Descend.into(), ..all() };
+        let success = vec![pb::RequestOp { request: Some(Step::RequestRange(all())) }];
+        let txn = pb::TxnRequest { success, ..<_>::default() };
+        for (rate, range) in [(1_000, Some(paged)), (1_001, Some(sorted)), (1_002, None)] {
+            // Another rate starts without debt.
+            cluster.cli().ok(&format!("keyspace alter big --rate-bytes {rate} --watches 1"))?;
+            let list = async |_| match range.clone() {
+                Some(range) => kv.clone().range(big(range)).await.err(),
+                None => kv.clone().txn(big(txn.clone())).await.err(),
+            };
+            let refusals: Vec<_> = join_all((0..8).map(list)).await.into_iter().flatten().collect();
+            ensure!(refusals.len() == 7, "{range:?}: {refusals:?}");
+            ensure!(refusals.iter().all(|status| status.message().contains("too many requests")));
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn transaction_may_fill_its_compares_and_both_branches() {
+    scenario(Options::nodes(1), async |cluster| {
+        fill(cluster, "--quota 1GiB", 1, 1).await?;
+        let compare = |number| pb::Compare {
+            key: key(number),
+            result: pb::compare::CompareResult::Less.into(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(99)),
+            ..<_>::default()
+        };
+        let put = |number| {
+            let put =
+                pb::PutRequest { key: key(number), lease: 1, prev_kv: true, ..etcd::put("", "v") };
+            pb::RequestOp { request: Some(Step::RequestPut(put)) }
+        };
+        let txn = pb::TxnRequest {
+            compare: (0..OPERATIONS).map(compare).collect(),
+            success: (0..OPERATIONS).map(put).collect(),
+            failure: (0..OPERATIONS).map(put).collect(),
+        };
+        let done = etcd::kv(&cluster.node(1).client).await?.txn(big(txn)).await?.into_inner();
+        ensure!(done.succeeded && done.responses.len() == OPERATIONS);
+        Ok(())
+    });
+}
+
 /// Starts an etcd with raised limits, if there is one in the `PATH`, and returns its address.
 async fn real_etcd(cluster: &Cluster) -> Result<Option<(Running, String)>> {
     if Command::new("etcd").arg("--version").output().is_err() {

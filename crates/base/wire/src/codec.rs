@@ -10,12 +10,12 @@
 use std::marker::PhantomData;
 
 use bytes::Buf;
-use holdfast_model::limits::BATCH_OPERATIONS_MAX;
+use holdfast_model::limits::{BATCH_OPERATIONS_MAX, TRANSACTION_OPERATIONS_RAISED_MAX};
 use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use crate::shape::Shape;
+use crate::shape::{ETCDSERVERPB_TXNREQUEST, Shape};
 use crate::v1::{ErrorCode, ErrorInfo};
 
 /// First allocation of an encode or decode buffer, bytes; it grows to what a message needs.
@@ -29,6 +29,9 @@ const YIELD_BYTES: usize = 32 * 1024;
 /// list. It is far above the limits on items, so that a request that exceeds one of those by
 /// mistake gets the error that names it.
 pub(crate) const REQUEST_FIELDS_MAX: usize = 64 * BATCH_OPERATIONS_MAX;
+/// The same for an etcd transaction, whose keyspace is not known yet: enough for a compare and two
+/// puts for each operation that a keyspace can allow.
+const ETCD_TXN_FIELDS_MAX: usize = 16 * TRANSACTION_OPERATIONS_RAISED_MAX;
 
 /// Returns the sizes of the buffers in which messages are encoded and decoded.
 pub(crate) fn settings() -> BufferSettings {
@@ -49,7 +52,9 @@ where
 }
 
 fn check_fields(frame: &[u8], shape: Option<&'static Shape>) -> Result<(), Status> {
-    let most = REQUEST_FIELDS_MAX;
+    let is_etcd_txn =
+        shape.is_some_and(|shape| std::ptr::eq(shape, &raw const ETCDSERVERPB_TXNREQUEST));
+    let most = if is_etcd_txn { ETCD_TXN_FIELDS_MAX } else { REQUEST_FIELDS_MAX };
     if !shape.is_some_and(|shape| shape.has_more_fields(frame, most)) {
         return Ok(());
     }
@@ -84,7 +89,7 @@ pub struct Codec<T, U> {
 
 impl<T, U> Codec<T, U> {
     /// Returns the codec of a server that any client may call, for requests of `shape`: one with
-    /// more than 64,000 fields is refused with [`ErrorCode::TooLarge`] before it is decoded.
+    /// too many fields is refused with [`ErrorCode::TooLarge`] before it is decoded.
     ///
     /// Answers need no such limit, and some have more: the keys of a lease, the events of a watch.
     pub(crate) fn of_requests(self, shape: &'static Shape) -> Self {
@@ -183,7 +188,7 @@ mod tests {
 
     use super::*;
     use crate::etcd::etcdserverpb::{RequestOp, TxnRequest, TxnResponse, request_op};
-    use crate::shape::{ETCDSERVERPB_TXNREQUEST, HOLDFAST_V1_BATCHWRITEREQUEST};
+    use crate::shape::HOLDFAST_V1_BATCHWRITEREQUEST;
     use crate::v1::{
         BatchWriteItem, BatchWriteRequest, BatchWriteResponse, Condition, Entry, ScanRequest,
         ScanResponse, TxnPut, batch_write_item, condition,
@@ -210,9 +215,9 @@ mod tests {
         assert!(length > 500_000 && capacity < length + length / 8, "{length} of {capacity} bytes");
     }
 
-    fn is_too_large(status: &Status) -> bool {
+    fn is_too_large(status: &Status, most: usize) -> bool {
         let info = crate::error_info(status).unwrap();
-        (info.code(), info.bound) == (ErrorCode::TooLarge, REQUEST_FIELDS_MAX as u64)
+        (info.code(), info.bound) == (ErrorCode::TooLarge, most as u64)
     }
 
     #[test]
@@ -220,7 +225,10 @@ mod tests {
         // The byte after the items cannot be decoded, but the error is about their number.
         let frame = [b"\x12\x00".repeat(8_000_000), vec![0xff]].concat();
         let codec = BatchCodec::default().of_requests(&HOLDFAST_V1_BATCHWRITEREQUEST);
-        assert!(is_too_large(&codec.clone().decoder().message(frame.as_slice()).unwrap_err()));
+        assert!(is_too_large(
+            &codec.clone().decoder().message(frame.as_slice()).unwrap_err(),
+            REQUEST_FIELDS_MAX
+        ));
         // As many, inside one item.
         let inner =
             TxnRequest { success: vec![RequestOp::default(); 1_000_000], ..Default::default() };
@@ -229,7 +237,7 @@ mod tests {
         let codec = Codec::<TxnResponse, TxnRequest>::default();
         let mut decoder = codec.of_requests(&ETCDSERVERPB_TXNREQUEST).decoder();
         let frame = outer.encode_to_vec();
-        assert!(is_too_large(&decoder.message(frame.as_slice()).unwrap_err()));
+        assert!(is_too_large(&decoder.message(frame.as_slice()).unwrap_err(), ETCD_TXN_FIELDS_MAX));
         decoder.shape = None;
         assert_eq!(decoder.message(frame.as_slice()).unwrap(), outer);
     }

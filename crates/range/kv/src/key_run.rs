@@ -46,6 +46,18 @@ impl KeyRun {
         Self { indexes: first + positions.start.min(end)..first + end, ..self.clone() }
     }
 
+    /// Returns the same keys, copied if they are a small part of the memory that they share. More
+    /// than [`UNPACKED_EVENTS_MAX`] stay shared, since copies for many watches would take more.
+    #[must_use]
+    pub fn detached(&self) -> Self {
+        if self.count() > UNPACKED_EVENTS_MAX.min(self.ends.len() / 2) {
+            return self.clone();
+        }
+        let mut copy = RunBuilder::default();
+        (0..self.count()).for_each(|position| copy.push(self.key(position)));
+        copy.finish()
+    }
+
     /// Returns the number of leading keys for which `is_before` holds, by a binary search.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let (mut low, mut high) = (0, self.count());

@@ -302,19 +302,6 @@ fn repeats_from_history(command: &Command, sessions: &Sessions) -> bool {
     command.items.iter().filter(returns_entry).any(|item| sessions.has_answer(client, item.seq))
 }
 
-/// Returns the number of all compares and steps of a transaction, and of those with an interval.
-fn size_of_etcd(txn: &EtcdTxn) -> (usize, usize) {
-    let one = |range_end: &Bytes| (1, usize::from(!range_end.is_empty()));
-    let steps = txn.success.iter().chain(&txn.failure).map(|step| match &step.operation {
-        Some(EtcdOperation::Range(range)) => one(&range.range_end),
-        Some(EtcdOperation::DeleteRange(delete)) => one(&delete.range_end),
-        Some(EtcdOperation::Txn(nested)) => size_of_etcd(nested),
-        Some(EtcdOperation::Put(_)) | None => (1, 0),
-    });
-    let compares = txn.compares.iter().map(|compare| one(&compare.range_end));
-    steps.chain(compares).fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
-}
-
 /// A lookup of records, in memory only or also on the disk.
 struct Look<'a> {
     engine: &'a Engine,
@@ -479,14 +466,11 @@ impl<'a> Look<'a> {
     /// A transaction above the default limits reads its records itself, on the thread that applies
     /// it. Other ranges need the threads that would read them ahead.
     fn outermost_etcd(&mut self, txn: &EtcdTxn) -> Result<()> {
-        let (operations, intervals) = size_of_etcd(txn);
-        // The limit is for each of the compares and the two branches.
-        let default_max = 3 * TRANSACTION_OPERATIONS_MAX;
-        if txn.bulk_keys_max > 0 || intervals > default_max {
+        if txn.is_bulk() {
             self.again.is_bulk = true;
-        } else if operations > default_max {
+        } else if txn.operations() > TRANSACTION_OPERATIONS_MAX {
             self.again.has_value = true;
-            self.again.keys += operations;
+            self.again.keys += txn.size().0;
         } else {
             self.etcd(txn)?;
         }

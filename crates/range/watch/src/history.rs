@@ -22,7 +22,7 @@ use holdfast_kv::{ChangesPage, Event, Reader};
 use holdfast_model::{RangeEpoch, Revision};
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Pool, spawn};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
@@ -48,6 +48,8 @@ pub struct WatchHistory {
     memory_slots: MemorySlots,
     /// Room for large revisions that wait for live watches, a permit for each byte.
     live: Arc<Semaphore>,
+    /// One permit, for reading a bulk deletion that is larger than a part.
+    bulk: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for WatchHistory {
@@ -66,6 +68,7 @@ impl WatchHistory {
             owners: AtomicU64::new(0),
             memory_slots: MemorySlots::default(),
             live: Arc::new(Semaphore::new(bytes_max / 2)),
+            bulk: Arc::new(Semaphore::new(1)),
         })
     }
 
@@ -354,6 +357,24 @@ impl ReplicaHistory {
         pool: &Pool,
         since: Revision,
     ) -> Result<Arc<HistoryPart>, WatchError> {
+        let mut bulk = None;
+        loop {
+            if let Some(part) = self.read_once(reader, pool, since, bulk).await? {
+                return Ok(part);
+            }
+            // The semaphore is never closed.
+            bulk = self.shared.bulk.clone().acquire_owned().await.ok();
+        }
+    }
+
+    /// Returns `None` if the part begins with a bulk deletion, and `bulk` has no permit for it.
+    async fn read_once(
+        &self,
+        reader: &Reader,
+        pool: &Pool,
+        since: Revision,
+        bulk: Option<OwnedSemaphorePermit>,
+    ) -> Result<Option<Arc<HistoryPart>>, WatchError> {
         let range = reader.range_config().map(|config| tracing::field::display(config.range));
         let reader = reader.clone();
         let shared = self.shared.clone();
@@ -361,10 +382,16 @@ impl ReplicaHistory {
         let read = move || {
             let epoch = epoch_of(&reader);
             let upto = reader.point().revision;
-            let page = reader.changes(since, upto, shared.part_bytes_max(), false)?;
+            let page = match bulk.is_some() {
+                true => reader.changes(since, upto, shared.part_bytes_max(), false)?,
+                false => reader.changes_before_bulk(since, upto, shared.part_bytes_max())?,
+            };
+            if bulk.is_none() && since < upto && page.complete_to == since {
+                return Ok(None);
+            }
             let part = Arc::new(HistoryPart::new(owner, epoch, since, page));
             shared.insert(part.clone());
-            Ok::<_, holdfast_kv::Error>(part)
+            Ok::<_, holdfast_kv::Error>(Some(part))
         };
         let resume = Revision(since.0 + 1);
         match pool.answer(move |_| read()).await {

@@ -90,8 +90,7 @@ impl Outline {
     ) -> holdfast_kv::Result<RevisionEvents> {
         let mut revision = self.revision;
         if revision.has_runs() && revision.count() <= UNPACKED_EVENTS_MAX {
-            revision =
-                RevisionEvents { revision: revision.revision, events: revision.unpack().collect() };
+            revision.events = detached(revision.revision, &revision.events).unpack().collect();
         }
         if self.is_bare {
             for event in revision.events.iter_mut().filter(|event| may_lack_value(event)) {
@@ -169,7 +168,7 @@ fn detached(revision: Revision, events: &[Event]) -> RevisionEvents {
             Previous::Loaded(Some(entry)) => Previous::Loaded(Some(detached_entry(entry))),
             other => other.clone(),
         },
-        run: event.run.clone(),
+        run: event.run.as_ref().map(|run| Box::new(run.detached())),
     });
     RevisionEvents { revision, events: events.collect() }
 }
@@ -203,6 +202,25 @@ mod tests {
         assert_eq!(held, revision);
         drop(revision);
         assert!(entry.try_into_mut().is_ok(), "nothing else holds it");
+    }
+
+    #[test]
+    fn a_few_keys_of_a_run_do_not_keep_the_others_alive() {
+        let mut packer = holdfast_kv::EventPacker::default();
+        for number in 0..=UNPACKED_EVENTS_MAX {
+            let entry = Entry { key: number.to_be_bytes().to_vec().into(), ..Entry::default() };
+            packer.push(Event {
+                kind: EventKind::Delete,
+                entry,
+                previous: Previous::OnDemand,
+                run: None,
+            });
+        }
+        let few = packer.finish()[0].slice(5..7).unwrap();
+        let shared = few.entry.key.clone();
+        let held = detached(Revision(2), std::slice::from_ref(&few));
+        assert!(held.clone().unpack().eq(few.unpack()));
+        assert!(shared.is_unique() && held.has_runs());
     }
 
     #[test]

@@ -201,12 +201,13 @@ impl Service {
         }
         match attempt {
             Ok(Some(reply)) => return Ok(reply),
-            // Other answers take the room, so it is read again when there is some. The rate has
-            // admitted it.
-            Ok(None) => read.is_admitted = true,
+            // Other answers take the room, so it is read again when there is some.
+            Ok(None) => {}
             Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
+        // The rate has admitted the first attempt, and charged for it.
+        read.is_admitted = true;
         Box::pin(self.run_large(asked, &only(range), Some(read), form)).await
     }
 
@@ -218,7 +219,9 @@ impl Service {
         read: &ReadOptions,
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let (header, outcome) = self.run(asked, only(range), Some(read.clone())).await?;
-        let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) else { return Ok(None) };
+        let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes_of(&outcome)) else {
+            return Ok(None);
+        };
         let answer = self.answers(asked).range(&header, outcome);
         Ok(Some(Reply::Whole(answer.ok_or_else(|| unexpected("range", &"another step"))?, held)))
     }
@@ -232,15 +235,15 @@ impl Service {
     ) -> Result<Reply<TxnResponse>, Failure> {
         match self.run(asked, txn.clone(), Some(read.clone())).await {
             Ok((header, outcome)) => {
-                if let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) {
+                if let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes_of(&outcome)) {
                     return Ok(Reply::Whole(self.answers(asked).txn(&header, outcome), held));
                 }
-                // As for a range. Nothing of the first answer stays in memory meanwhile.
-                read.is_admitted = true;
             }
             Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
+        // As for a range. Nothing of the first answer stays in memory meanwhile.
+        read.is_admitted = true;
         Box::pin(self.run_large(asked, &txn, Some(read), Form::Txn)).await
     }
 

@@ -147,6 +147,11 @@ impl Budget {
         &self.keyspace
     }
 
+    /// Whether the keyspace has a rate of bytes.
+    pub fn limits_bytes(&self) -> bool {
+        self.limits.bytes_per_second > 0
+    }
+
     /// Waits until no other list of the keyspace is read on this node. The size of a list is known
     /// only afterwards, so lists that ran together would all be admitted before one is charged.
     pub async fn list_turn(&self) -> Option<SemaphorePermit<'_>> {

@@ -52,12 +52,14 @@ mod permissions;
 mod query;
 mod router;
 mod routes;
+mod tenant_jobs;
 #[cfg(test)]
 mod testing;
 mod timing;
 mod token;
 mod topology;
 mod transactions;
+mod turns;
 mod validation;
 mod watch;
 mod watch_budget;

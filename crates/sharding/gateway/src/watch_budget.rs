@@ -11,11 +11,15 @@ use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterMap, KeyspaceId};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::ApiError;
+use crate::turns::Turns;
 
 /// Time after which a client may request a refused watch again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Number of watch streams of one keyspace that hold memory for sending a bulk deletion.
+const BULK_SENDERS_MAX: usize = 4;
 
 /// The memory for the watches of all protocols, ranges and threads of a node. Clones share it.
 #[derive(Clone, Debug)]
@@ -23,6 +27,7 @@ pub struct WatchBudget {
     used_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
     open: OpenWatches,
+    bulk_senders: Arc<Turns<String, BULK_SENDERS_MAX>>,
 }
 
 /// The number of clients' watches by keyspace. A lock, since they open and close on all threads.
@@ -46,7 +51,12 @@ impl WatchBudget {
     pub fn new(bytes_max: u64) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let bytes_max = holdfast_env::squeezed!("watches", bytes_max, 128 << 10);
-        Self { used_bytes: Arc::default(), bytes_max, open: Arc::default() }
+        Self {
+            used_bytes: Arc::default(),
+            bytes_max,
+            open: Arc::default(),
+            bulk_senders: Arc::default(),
+        }
     }
 
     /// Returns the bytes that are charged.
@@ -57,6 +67,11 @@ impl WatchBudget {
     /// Returns the number of watches that clients have open, for each keyspace that has any.
     pub fn open_watches(&self) -> BTreeMap<KeyspaceId, u64> {
         self.open.lock().clone()
+    }
+
+    /// Serves [`crate::api::Gateway::bulk_watch_turn`].
+    pub(crate) async fn bulk_turn(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
+        self.bulk_senders.take(keyspace.to_owned()).await
     }
 
     /// Counts a watch that a client opens in the keyspace called `name`.
@@ -126,7 +141,20 @@ impl Drop for WatchCharge {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn watches_of_a_bulk_deletion_wait_only_for_those_of_their_keyspace() {
+        let budget = WatchBudget::new(100);
+        let turn = |keyspace| budget.clone().bulk_turn(keyspace).now_or_never();
+        let mut sending: Vec<_> = (0..70).filter_map(|_| turn("busy")).collect();
+        assert_eq!(sending.len(), BULK_SENDERS_MAX);
+        assert!(turn("other").is_some() && turn("busy").is_none());
+        sending.pop();
+        assert!(turn("busy").is_some());
+    }
 
     #[test]
     fn closed_and_refused_watches_return_their_memory() {

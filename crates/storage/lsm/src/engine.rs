@@ -339,6 +339,21 @@ impl Engine {
     /// # Errors
     /// [`Error::Compacted`] if changes after `since` may be gone.
     pub fn changes(&self, since: Revision, upto: Revision, bytes_max: usize) -> Result<Changes> {
+        self.changes_within(since, upto, bytes_max, usize::MAX)
+    }
+
+    /// As [`Engine::changes`], but ends before a revision that alone exceeds both `bytes_max` and
+    /// `count_max` changes, even if it is the first.
+    ///
+    /// # Errors
+    /// As [`Engine::changes`].
+    pub fn changes_within(
+        &self,
+        since: Revision,
+        upto: Revision,
+        bytes_max: usize,
+        count_max: usize,
+    ) -> Result<Changes> {
         let upto = upto.min(self.read_point().revision);
         let state = self.tree.state.load_full();
         // Changes at the floor itself are complete: readers at the floor still need these records.
@@ -347,7 +362,7 @@ impl Engine {
         }
         let seqs = SeqRange { min: since.0.saturating_add(1), max: upto.0 };
         let sources = state.change_sources(seqs)?;
-        collect_changes(sources, state.changed_ranges(seqs), since, upto, bytes_max)
+        collect_changes(sources, state.changed_ranges(seqs), since, upto, bytes_max, count_max)
     }
 
     /// Returns the versions of a key of [`Family::Data`] that `at` covers, tombstones included, the

@@ -17,6 +17,7 @@ use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{LeaseId, Revision};
 
 use super::data::SWEPT_KEYS_MIN;
+use super::emptied::Emptied;
 use super::transaction::{Live, TxnState as _};
 use super::{Applier, Doomed, OrStop, Stop};
 use crate::command::{
@@ -31,6 +32,8 @@ use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 const HELD_MIN: usize = 64;
 /// Entries of a range with a limit for which memory is allocated at once.
 const RESERVED_MAX: usize = 1_024;
+/// Keys that a step counts as examined each time it resumes behind an [`Emptied`] interval.
+const SEEK_KEYS: usize = 64;
 /// Maximum size of the keys that a bulk transaction deletes. With their number, it bounds memory.
 const BULK_KEY_BYTES_MAX: usize = 512 << 20;
 const BULK_TOO_LARGE: Refusal = Refusal::Malformed {
@@ -227,6 +230,7 @@ pub(crate) fn etcd_walk<G: EtcdTxnState>(
         keys_left: keys_max,
         bytes_left: REQUEST_BYTES_MAX,
         bulk_key_bytes: bulk_keys_max.map(|_| 0),
+        emptied: txn.is_bulk().then(Emptied::default),
     };
     let path = walk.choose(txn, 1)?;
     if !walk.check(&path)? {
@@ -264,6 +268,8 @@ struct Walk<'g, G> {
     bytes_left: usize,
     /// The size of the keys that were deleted in runs; `None` unless it is a bulk transaction.
     bulk_key_bytes: Option<usize>,
+    /// `None` unless [`EtcdTxn::is_bulk`].
+    emptied: Option<Emptied>,
 }
 
 impl<G: EtcdTxnState> Walk<'_, G> {
@@ -343,7 +349,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     fn check_put(&mut self, put: &EtcdPut) -> OrStop<bool> {
         let held = self.state.lease_of(&put.key)?;
         if held.is_some() {
-            self.look_at_one()?;
+            self.look_at(1)?;
         }
         self.state.check_lease(LeaseId(put.lease), held.unwrap_or_default())?;
         Ok(held.is_some() || !put.ignore_value && !put.ignore_lease)
@@ -365,7 +371,15 @@ impl<G: EtcdTxnState> Walk<'_, G> {
             results.push(match &step.operation {
                 Some(EtcdOperation::Range(range)) => self.known_range(range)?,
                 Some(EtcdOperation::Put(put)) => self.put(put)?,
-                Some(EtcdOperation::DeleteRange(delete)) => self.delete_range(delete)?,
+                Some(EtcdOperation::DeleteRange(delete)) => {
+                    let result = self.delete_range(delete)?;
+                    if let Some(emptied) = &mut self.emptied
+                        && let EtcdKeys::Interval(start, end) = delete.keys()
+                    {
+                        emptied.insert(start, end);
+                    }
+                    result
+                }
                 Some(EtcdOperation::Txn(_)) => {
                     let Some(path) = nested.next() else { continue };
                     let results = self.execute(path)?;
@@ -394,6 +408,9 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let return_previous = put.return_previous;
         let stored = Put { key, value, lease, return_previous, ..Put::default() };
         let previous = self.state.put(&stored)?;
+        if let Some(emptied) = &mut self.emptied {
+            emptied.remove(&put.key);
+        }
         self.spend(previous.as_ref().map_or(0, Entry::weight))?;
         Ok(EtcdResult::Put { previous, revision: self.revision() })
     }
@@ -562,8 +579,36 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(found)
     }
 
-    /// Visits keys and counts them against the budget.
+    /// Visits keys, apart from [`Emptied`] intervals, and counts them against the budget.
     fn visit(
+        &mut self,
+        keys: &EtcdKeys,
+        at: Option<Revision>,
+        needs: Needs,
+        mut each: impl FnMut(Entry) -> Visit,
+    ) -> OrStop<()> {
+        let (Some(emptied), EtcdKeys::Interval(start, end), None) = (&self.emptied, keys, at)
+        else {
+            return self.visit_all(keys, at, needs, each);
+        };
+        let mut gap = emptied.first_gap(start, end);
+        while let Some((from, to)) = gap {
+            let mut is_done = to == *end;
+            self.visit_all(&EtcdKeys::Interval(from, to.clone()), None, needs, |entry| {
+                let visit = each(entry);
+                is_done |= visit == Visit::Stop;
+                visit
+            })?;
+            gap =
+                self.emptied.as_ref().filter(|_| !is_done).and_then(|all| all.first_gap(&to, end));
+            if gap.is_some() {
+                self.look_at(SEEK_KEYS)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_all(
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
@@ -580,10 +625,10 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(())
     }
 
-    /// Counts a key that was examined without a visit.
-    fn look_at_one(&mut self) -> OrStop<()> {
+    /// Counts keys that were examined without a visit.
+    fn look_at(&mut self, keys: usize) -> OrStop<()> {
         let limit = self.keys_max as u64;
-        self.keys_left = self.keys_left.checked_sub(1).ok_or(Refusal::TooManyKeys { limit })?;
+        self.keys_left = self.keys_left.checked_sub(keys).ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }
 

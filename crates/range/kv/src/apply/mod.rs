@@ -16,6 +16,7 @@ mod bulk;
 mod commit;
 mod confined;
 mod data;
+mod emptied;
 mod etcd;
 mod expire;
 mod import;

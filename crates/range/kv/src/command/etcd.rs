@@ -5,6 +5,7 @@
 //! see [`EtcdKeys`]; numbers are signed, since its clients send negative ones.
 
 use bytes::Bytes;
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use prost::Message;
 
 use super::Comparison;
@@ -244,6 +245,38 @@ impl EtcdKeys {
 }
 
 impl EtcdTxn {
+    /// Returns the lowest limit of operations that allows it.
+    pub fn operations(&self) -> usize {
+        let nested = self.success.iter().chain(&self.failure).map(|step| match &step.operation {
+            Some(EtcdOperation::Txn(nested)) => nested.operations(),
+            _ => 0,
+        });
+        let longest = self.compares.len().max(self.success.len()).max(self.failure.len());
+        longest + nested.max().unwrap_or(0)
+    }
+
+    /// Whether it has a raised limit of keys, or uses a raised limit of operations for many
+    /// intervals. Never true within the default limits. Results of apply depend on it.
+    pub fn is_bulk(&self) -> bool {
+        // The limit is for each of the compares and the two branches.
+        self.bulk_keys_max > 0
+            || self.operations() > TRANSACTION_OPERATIONS_MAX
+                && self.size().1 > 3 * TRANSACTION_OPERATIONS_MAX
+    }
+
+    /// Returns the number of all compares and steps, and of those with an interval.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        let one = |range_end: &Bytes| (1, usize::from(!range_end.is_empty()));
+        let steps = self.success.iter().chain(&self.failure).map(|step| match &step.operation {
+            Some(EtcdOperation::Range(range)) => one(&range.range_end),
+            Some(EtcdOperation::DeleteRange(delete)) => one(&delete.range_end),
+            Some(EtcdOperation::Txn(nested)) => nested.size(),
+            Some(EtcdOperation::Put(_)) | None => (1, 0),
+        });
+        let compares = self.compares.iter().map(|compare| one(&compare.range_end));
+        steps.chain(compares).fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
+    }
+
     /// Whether a step of either branch stores something.
     pub fn stores(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|step| match &step.operation {

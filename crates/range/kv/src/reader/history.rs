@@ -9,6 +9,7 @@ use super::{At, Reader, View};
 use crate::working::decode;
 use crate::{
     Entry, Error, Event, EventKind, EventPacker, Previous, RangeConfig, Result, RevisionEvents,
+    UNPACKED_EVENTS_MAX,
 };
 
 /// Changes in order, up to a revision.
@@ -106,7 +107,25 @@ impl Reader {
         bytes_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
-        self.in_span(|config| self.read_changes(config, since, upto, bytes_max, previous))
+        self.in_span(|config| {
+            self.read_changes(config, since, upto, bytes_max, usize::MAX, previous)
+        })
+    }
+
+    /// As [`Reader::changes`] without previous versions, but ends before a bulk deletion of more
+    /// than `bytes_max`, even if it is the first revision.
+    ///
+    /// # Errors
+    /// As [`Reader::changes`].
+    pub fn changes_before_bulk(
+        &self,
+        since: Revision,
+        upto: Revision,
+        bytes_max: usize,
+    ) -> Result<ChangesPage> {
+        self.in_span(|config| {
+            self.read_changes(config, since, upto, bytes_max, UNPACKED_EVENTS_MAX, false)
+        })
     }
 
     fn read_changes(
@@ -115,6 +134,7 @@ impl Reader {
         since: Revision,
         upto: Revision,
         bytes_max: usize,
+        count_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
         if since.0.saturating_add(1) < self.compacted().0 && !defect!(WATCH_LOSES_COMPACTED) {
@@ -125,7 +145,7 @@ impl Reader {
         if since >= upto {
             return Ok(ChangesPage { revisions: Vec::new(), complete_to: since.min(newest) });
         }
-        let found = self.engine.changes(since, upto, bytes_max)?;
+        let found = self.engine.changes_within(since, upto, bytes_max, count_max)?;
         let mut page = ChangesPage { revisions: Vec::new(), complete_to: found.complete_to };
         let owned = found.changes.into_iter().filter(|change| config.owns(&change.key));
         let mut changes = owned.peekable();

@@ -105,6 +105,51 @@ fn limit_in_the_log_counts_only_from_its_apply_behaviour_on() {
 }
 
 #[test]
+fn steps_skip_what_their_transaction_has_deleted_however_entries_are_batched() {
+    // Four keys, and one jump over the first deletion. Repeated steps cost nothing.
+    for (limit, is_batched) in [(67, false), (67, true), (68, false), (68, true)] {
+        let mut world = world(BULK_APPLY_VERSION);
+        let mut txn = EtcdTxn { bulk_keys_max: limit, ..deletion("b", "d") };
+        txn.success.extend((0..127).flat_map(|_| deletion("a", "\0").success));
+        let put = |key: &'static str| Put { key: key.into(), ..Put::default() }.into();
+        let mut operations: Vec<Operation> = ["a", "b", "c", "d", "e"].map(put).into();
+        operations.push(EtcdTxn { bulk_keys_max: 1, ..deletion("e", "f") }.into());
+        operations.push(txn.into());
+        for batch in operations.chunks(if is_batched { operations.len() } else { 1 }) {
+            world.command(Command::batch(batch.to_vec()));
+        }
+        assert_eq!(world.reader().live().unwrap().keys, if limit == 67 { 4 } else { 0 });
+    }
+}
+
+#[test]
+fn nesting_within_the_default_limit_makes_no_bulk_transaction() {
+    let repeated = |txn, count| EtcdTxn {
+        success: vec![EtcdOperation::Txn(txn).into(); count],
+        ..EtcdTxn::default()
+    };
+    let nested = |count| repeated(repeated(deletion("a", "b"), 20), count);
+    assert_eq!((nested(107).operations(), nested(107).is_bulk()), (128, false));
+    assert!(nested(108).is_bulk());
+}
+
+#[test]
+fn history_can_end_before_a_revision_with_too_many_changes() {
+    let mut world = world(BULK_APPLY_VERSION);
+    let put = |key: &'static str| Put { key: key.into(), ..Put::default() }.into();
+    world.command(Command::batch(["a", "b", "c"].map(put)));
+    let since = world.reader().point().revision;
+    world.one(deletion("a", "z"));
+    world.command(Command::batch([put("d")]));
+    let read = |count_max| {
+        let found =
+            world.machine.engine().changes_within(since, Revision(99), 1, count_max).unwrap();
+        (found.changes.len(), found.complete_to.0 - since.0)
+    };
+    assert_eq!([2, 3].map(read), [(0, 0), (3, 1)]);
+}
+
+#[test]
 fn packed_revision_unpacks_in_order_from_any_position() {
     const COUNT: usize = UNPACKED_EVENTS_MAX + 10;
     let revision = Revision(2);

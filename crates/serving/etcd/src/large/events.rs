@@ -6,13 +6,16 @@
 
 use std::ops::Range;
 
-use holdfast_gateway::api::Header;
+use holdfast_gateway::api::{ApiError, Header};
 use holdfast_gateway::auth::Identity;
 use holdfast_grpc::LongMessages;
 use holdfast_kv::{Event as Change, RevisionEvents};
+use holdfast_runtime::request::contain;
+use holdfast_runtime::spawn;
 use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::Event;
 use prost::Message;
+use tokio::sync::oneshot;
 
 use super::WORKING_BYTES;
 use super::layout::{Layout, Measure, PART_BYTES, Source, split};
@@ -45,7 +48,8 @@ impl Service {
         // The watch is authorized for these keys, and outlives the token that it was opened with.
         asked.call.identity = Identity::system();
         let reader = Reader::new(&self, &asked, header, false);
-        let held = self.gateway.hold_answer(WORKING_BYTES, reader.deadline()).await?;
+        let held =
+            self.gateway.hold_answer(&asked.keyspace, WORKING_BYTES, reader.deadline()).await?;
         let events = std::mem::take(&mut response.events);
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
@@ -58,7 +62,29 @@ impl Service {
     }
 
     /// Returns `response` with the events of `revisions`, some of which are packed into runs.
+    ///
+    /// A task prepares it: a stream is polled only while its client reads, and would keep its turn.
     pub(crate) async fn with_runs(
+        self,
+        asked: KeyspaceCall,
+        header: Header,
+        response: WatchResponse,
+        revisions: Vec<RevisionEvents>,
+        previous: bool,
+        fragment_bytes: Option<usize>,
+    ) -> Result<LongMessages, Failure> {
+        let plan = self.plan_runs(asked, header, response, revisions, previous, fragment_bytes);
+        let (mut answer, planned) = oneshot::channel();
+        spawn(contain(Box::pin(async move {
+            tokio::select! {
+                messages = plan => drop(answer.send(messages)),
+                () = answer.closed() => {}
+            }
+        })));
+        planned.await.map_err(|_| ApiError::Internal("cannot prepare the events".into()))?
+    }
+
+    async fn plan_runs(
         self,
         mut asked: KeyspaceCall,
         header: Header,
@@ -69,8 +95,10 @@ impl Service {
     ) -> Result<LongMessages, Failure> {
         asked.call.identity = Identity::system();
         let reader = Reader::new(&self, &asked, header, false);
+        let turn = self.gateway.bulk_watch_turn(&asked.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
-        let held = self.gateway.hold_answer(working_bytes, reader.deadline()).await?;
+        let held =
+            self.gateway.hold_answer(&asked.keyspace, working_bytes, reader.deadline()).await?;
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for revision in revisions {
@@ -83,7 +111,7 @@ impl Service {
                 }
             }
         }
-        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held))
+        Ok(messages(&response, parts, fragment_bytes.is_some())?.send_in_turn(reader, held, turn))
     }
 }
 

@@ -142,11 +142,21 @@ impl Layout {
 
     /// Returns the second pass, which produces each part when the transport asks for it.
     pub fn send(self, reader: Reader, held: AnswerHeld) -> LongMessages {
-        let state = (self.parts.into_iter(), reader);
-        let parts = stream::unfold(state, |(mut parts, reader)| async move {
+        self.send_in_turn(reader, held, ())
+    }
+
+    /// As [`Layout::send`], and keeps `turn` until the messages are sent or dropped.
+    pub fn send_in_turn(
+        self,
+        reader: Reader,
+        held: AnswerHeld,
+        turn: impl Send + 'static,
+    ) -> LongMessages {
+        let state = (self.parts.into_iter(), reader, turn);
+        let parts = stream::unfold(state, |(mut parts, reader, turn)| async move {
             let encoded = parts.next()?.encode(&reader).await;
             let encoded = encoded.map_err(|failure| Status::from(reader.reported(failure)));
-            Some((encoded, (parts, reader)))
+            Some((encoded, (parts, reader, turn)))
         });
         LongMessages::new(parts.boxed(), held)
     }

@@ -53,6 +53,7 @@ use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::roles::Roles;
 use crate::router::Router;
+use crate::tenant_jobs::TenantJobs;
 use crate::timing::RequestTimer;
 use crate::topology::Topology;
 use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
@@ -88,6 +89,7 @@ pub(crate) struct Shared {
     counts: Arc<Semaphore>,
     /// The places of the pages of backups that are being read.
     pages: Arc<Semaphore>,
+    jobs: Arc<TenantJobs>,
 }
 
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
@@ -288,9 +290,16 @@ impl Gateway {
     /// [`ApiError::Deadline`] if other answers have not been sent by then.
     pub fn answer_room(
         &self,
+        keyspace: &str,
         deadline: Deadline,
     ) -> impl Future<Output = Result<AnswerRoom, ApiError>> {
-        self.shared.memory.answer_room(deadline)
+        self.shared.memory.answer_room(keyspace, deadline)
+    }
+
+    /// Waits until a watch of `keyspace` may take room for sending a bulk deletion. Few do so at a
+    /// time, which leaves room for other keyspaces. Keep the result until it has been sent.
+    pub async fn bulk_watch_turn(&self, keyspace: &str) -> impl Send + use<> {
+        self.shared.parts.watch_budget.bulk_turn(keyspace).await
     }
 
     /// Waits for room for `bytes` of an answer, and holds it until the answer has been sent.
@@ -299,23 +308,24 @@ impl Gateway {
     /// As [`Gateway::answer_room`].
     pub fn hold_answer(
         &self,
+        keyspace: &str,
         bytes: usize,
         deadline: Deadline,
     ) -> impl Future<Output = Result<AnswerHeld, ApiError>> {
-        self.shared.memory.hold_answer(bytes, deadline)
+        self.shared.memory.hold_answer(keyspace, bytes, deadline)
     }
 
     /// As [`Gateway::hold_answer`], but without waiting, and only if half of all room stays free.
-    pub fn hold_spare(&self, bytes: usize) -> Option<AnswerHeld> {
-        self.shared.memory.hold_spare(bytes)
+    pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+        self.shared.memory.hold_spare(keyspace, bytes)
     }
 
     /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.
     ///
     /// # Errors
     /// [`NoRoom`]: drop the answer, wait for room, and read it again.
-    pub fn hold_read(&self, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
-        self.shared.memory.hold_read(bytes)
+    pub fn hold_read(&self, keyspace: &str, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
+        self.shared.memory.hold_read(keyspace, bytes)
     }
 
     /// Takes room for an answer of `bytes` to a write, or none if others take it: the outcome of a
@@ -372,7 +382,7 @@ impl Shared {
         Self {
             auditor: Arc::new(Auditor::new(&parts, topology.clone(), authorizer.clone())),
             validator: Arc::new(Validator::new(parts.limits.clone())),
-            memory: Arc::new(AnswerMemory::new(parts.arriving_bytes_max)),
+            memory: Arc::new(AnswerMemory::new(parts.arriving_bytes_max, parts.roles.tenants())),
             timer: Arc::new(RequestTimer::new(&parts)),
             meter: Arc::new(Meter::new(&parts, authorizer.clone())),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
@@ -382,6 +392,7 @@ impl Shared {
             blocked: BlockedParts::default(),
             sharing: Arc::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
+            jobs: Arc::default(),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
             topology,
             disk,
@@ -405,6 +416,7 @@ impl Shared {
 
     fn key_counter(&self, admission: &Arc<Admission>, router: &Arc<Router>) -> KeyCounter {
         KeyCounter {
+            jobs: self.jobs.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: self.topology.clone(),
@@ -484,6 +496,7 @@ impl Services {
             entropy: parts.entropy.clone(),
         };
         let etcd = EtcdService {
+            jobs: shared.jobs.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: shared.topology.clone(),
@@ -492,6 +505,7 @@ impl Services {
             disk: shared.disk.clone(),
         };
         let admin = Arc::new(AdminService {
+            jobs: shared.jobs.clone(),
             admission: admission.clone(),
             topology: shared.topology.clone(),
             authorizer: shared.authorizer.clone(),

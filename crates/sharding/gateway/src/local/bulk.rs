@@ -6,11 +6,37 @@
 
 use holdfast_kv as kv;
 use holdfast_kv::command::BULK_APPLY_VERSION;
+use holdfast_model::RangeId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_RAISED_MAX;
 use holdfast_replica::Replica;
+use holdfast_runtime::Deadline;
+use tokio::sync::Mutex;
 
 use super::Executor;
 use crate::api::ApiError;
+use crate::turns::Turns;
+
+/// The bulk transactions that this node is about to propose. They wait here, because one that waits
+/// for the bulk thread in the log holds up its whole range, including the renewals of leases.
+#[derive(Default)]
+pub(super) struct BulkQueue {
+    /// Taken first, so that ranges alternate.
+    ranges: Turns<RangeId, 1>,
+    node: Mutex<()>,
+}
+
+impl BulkQueue {
+    /// Waits for earlier bulk transactions. Keep the result until this one is applied.
+    pub(super) async fn turn(
+        &self,
+        range: RangeId,
+        deadline: Deadline,
+    ) -> Result<impl Send, ApiError> {
+        let turn = async { (self.ranges.take(range).await, self.node.lock().await) };
+        let late = |_| ApiError::Deadline("waiting for other large transactions".into());
+        deadline.limit(turn).await.map_err(late)
+    }
+}
 
 impl Executor {
     /// Returns `command` as a bulk transaction, if its `outcomes` show that it needs a higher limit
@@ -51,4 +77,33 @@ impl Executor {
 /// Whether `command` is a request of the etcd API.
 pub(super) fn is_etcd(command: &kv::Command) -> bool {
     matches!(*command.items, [kv::Item { operation: Some(kv::Operation::Etcd(_)), .. }])
+}
+
+/// Whether `command` is applied on the bulk thread.
+pub(super) fn is_bulk(command: &kv::Command) -> bool {
+    let mut operations = command.items.iter().filter_map(|item| item.operation.as_ref());
+    operations.any(|operation| matches!(operation, kv::Operation::Etcd(txn) if txn.is_bulk()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn ranges_alternate_in_proposing_one_bulk_transaction_at_a_time() {
+        let queue = BulkQueue::default();
+        let deadline = Deadline::after(Duration::from_secs(1_000));
+        let [first, mut same, mut other] =
+            [1, 1, 2].map(|range| Box::pin(queue.turn(RangeId(range), deadline)));
+        let first = first.await.unwrap();
+        assert!(same.as_mut().now_or_never().is_none() && other.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(same.as_mut().now_or_never().is_none());
+        assert!(other.await.is_ok());
+        assert!(same.await.is_ok());
+    }
 }

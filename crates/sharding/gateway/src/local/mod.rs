@@ -27,6 +27,7 @@ use crate::disk::DiskReader;
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
+use bulk::BulkQueue;
 use gathering::{Gatherings, Permission};
 use pace::Pace;
 use rates::RateLimiter;
@@ -47,6 +48,7 @@ pub(crate) struct Executor {
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
     pace: Arc<Pace>,
+    bulk: Arc<BulkQueue>,
     clock: Arc<dyn Clock>,
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
@@ -71,6 +73,7 @@ impl Executor {
             disk,
             rates,
             pace,
+            bulk: Arc::default(),
             clock: parts.clock.clone(),
             hot_keys,
             observer,

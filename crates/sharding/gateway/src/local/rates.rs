@@ -13,6 +13,7 @@ use std::sync::Arc;
 use holdfast_env::Clock;
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_replica::grows;
 use holdfast_runtime::Deadline;
 use prost::Message;
@@ -27,6 +28,9 @@ use crate::parts::GatewayParts;
 use crate::query::{ItemResult, Query, ReadSpec, Reply};
 use crate::rates::{Admitted, Budget, Exceeded, Rates};
 use crate::topology::Topology;
+
+/// Highest limit of an etcd range that is admitted like reads of single keys.
+const FEW_KEYS_MAX: i64 = 8;
 
 /// Applies the rates of keyspaces to the operations that this node serves.
 pub(super) struct RateLimiter {
@@ -154,6 +158,13 @@ impl RateLimiter {
         self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
     }
 
+    /// Charges for an etcd read that gave up after `bytes`, and will be read again in parts. Others
+    /// would be admitted until the first of those is charged.
+    pub(super) fn charge_attempt(&self, budget: &Budget, bytes: u64) {
+        budget
+            .charge(self.clock.monotonic(), [0, bytes], true, |ranges| self.count_leaders(ranges));
+    }
+
     /// Admits a page of history that a client reads.
     ///
     /// # Errors
@@ -191,6 +202,9 @@ fn amounts_of(command: &kv::Command) -> [u64; 2] {
         Some(kv::Operation::Renew(renew)) => {
             [renew.leases.len() as u64, command.encoded_len() as u64]
         }
+        Some(kv::Operation::Etcd(txn)) if command.items.len() == 1 => {
+            [operations_of_etcd(txn), command.encoded_len() as u64]
+        }
         _ => [command.items.len() as u64, command.encoded_len() as u64],
     }
 }
@@ -199,11 +213,14 @@ fn first_operation(command: &kv::Command) -> Option<&kv::Operation> {
     command.items.first()?.operation.as_ref()
 }
 
-/// Whether a query reads an interval for the etcd API. Unlike a scan, it need not have pages.
+/// Whether a query may return many keys for the etcd API. Unlike a scan, it need not have pages.
 pub(super) fn is_list(query: &Query) -> bool {
     let Query::Etcd(txn) = query else { return false };
     txn.success.iter().chain(&txn.failure).any(|step| match &step.operation {
-        Some(kv::command::EtcdOperation::Range(range)) => !range.range_end.is_empty(),
+        Some(kv::command::EtcdOperation::Range(range)) => {
+            let is_few = range.count_only || (1..=FEW_KEYS_MAX).contains(&range.limit);
+            !range.range_end.is_empty() && !is_few
+        }
         _ => false,
     })
 }
@@ -213,8 +230,14 @@ fn operations_of(query: &Query) -> u64 {
     match query {
         Query::GetMany(keys) => keys.len() as u64,
         Query::Unchanged(_) => 0,
+        Query::Etcd(txn) => operations_of_etcd(txn),
         _ => 1,
     }
+}
+
+/// Returns the number of transactions within the default limit that `txn` amounts to.
+fn operations_of_etcd(txn: &kv::command::EtcdTxn) -> u64 {
+    txn.operations().div_ceil(TRANSACTION_OPERATIONS_MAX).max(1) as u64
 }
 
 /// Returns the bytes of keys and values in an answer.
@@ -235,4 +258,34 @@ fn bytes_of(reply: &Reply) -> usize {
 /// Whether a command is refused while its keyspace has used up its rate.
 fn is_refusable(command: &kv::Command) -> bool {
     grows(command) || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
+}
+
+#[cfg(test)]
+mod tests {
+    use kv::command::{EtcdOperation, EtcdRange, EtcdTxn};
+
+    use super::*;
+
+    fn reads(steps: usize, limit: i64, count_only: bool) -> EtcdTxn {
+        let range = EtcdRange { range_end: "z".into(), limit, count_only, ..EtcdRange::default() };
+        EtcdTxn { success: vec![EtcdOperation::Range(range).into(); steps], ..EtcdTxn::default() }
+    }
+
+    #[test]
+    fn counts_and_reads_of_few_keys_do_not_wait_for_lists() {
+        let waits = |(limit, count_only)| is_list(&Query::Etcd(reads(1, limit, count_only)));
+        assert_eq!(
+            [(0, false), (500, false), (1, false), (0, true)].map(waits),
+            [true, true, false, false]
+        );
+    }
+
+    #[test]
+    fn a_raised_limit_of_operations_does_not_multiply_the_rate() {
+        for (steps, operations) in [(0, 1), (128, 1), (129, 2), (10_240, 80)] {
+            let txn = reads(steps, 0, false);
+            assert_eq!(amounts_of(&kv::Command::batch([txn.clone().into()]))[0], operations);
+            assert_eq!(operations_of(&Query::Etcd(txn)), operations);
+        }
+    }
 }

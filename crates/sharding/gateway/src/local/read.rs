@@ -13,6 +13,7 @@ use holdfast_runtime::Deadline;
 
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
+use super::rates::is_list;
 use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped, switch};
 use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::auth::Identity;
@@ -88,7 +89,7 @@ impl Executor {
             .flatten()
             .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
         let range = replica.options().range;
-        let _turn = match budget.as_ref().filter(|_| super::rates::is_list(query)) {
+        let _turn = match budget.as_ref().filter(|budget| budget.limits_bytes() && is_list(query)) {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,
         };
@@ -100,6 +101,12 @@ impl Executor {
         check_served(replica, query)?;
         let (point, mut reply) = answer;
         if let Reply::Etcd(Err(refusal)) = &reply {
+            if let (Some(budget), kv::Refusal::ResultTooLarge { limit }) = (&budget, refusal)
+                && !spec.is_admitted
+                && matches!(query, Query::Etcd(_))
+            {
+                self.rates.charge_attempt(budget, *limit);
+            }
             return Err(refused(refusal));
         }
         let now_ms = replica.range_time_ms();

@@ -9,7 +9,7 @@ use holdfast_replica::{ProposeError, Recheck, Replica, Waited, ends_transactions
 use holdfast_runtime::Deadline;
 
 use super::backup::is_fill;
-use super::bulk::is_etcd;
+use super::bulk::{is_bulk, is_etcd};
 use super::epochs::logged_epoch;
 use super::{Executor, JUDGED_MAX, claimed, no_leader, stopped};
 use crate::api::{ApiError, Header};
@@ -84,9 +84,11 @@ impl Executor {
                         .is_ok()
             })
         };
+        let range = replica.options().range;
+        let take_turn = || Box::pin(self.bulk.turn(range, deadline));
+        let turn = if is_bulk(command) { Some(take_turn().await?) } else { None };
         let mut waited = Waited::default();
         let mut proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
-        let range = replica.options().range;
         if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
             // A deletion makes room at once, not only when sizes are compared again.
             proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
@@ -94,6 +96,7 @@ impl Executor {
         if let Ok(first) = &proposed
             && let Some(bulk) = self.as_bulk(replica, command, &first.outcomes)
         {
+            let _turn = if turn.is_none() { Some(take_turn().await?) } else { None };
             proposed = replica.propose_items(&bulk, deadline, &mut waited, recheck).await;
         }
         self.note_wait(waited.time);

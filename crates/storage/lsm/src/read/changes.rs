@@ -20,15 +20,16 @@ const SHARE_BYTES_MIN: usize = 4 * 1024;
 ///
 /// Tables are in key order, so every source is read to its end. Memory stays bounded because the
 /// newest revisions are dropped whenever more than `bytes_max` is held. At least one revision is
-/// always kept, whatever its size.
+/// kept whatever its size, unless it has more than `count_max` changes.
 pub(crate) fn collect_changes(
     sources: Vec<Source>,
     ranges: Vec<RangeTombstone>,
     since: Revision,
     upto: Revision,
     bytes_max: usize,
+    count_max: usize,
 ) -> Result<Changes> {
-    let mut kept = Kept { upto: upto.0, ..Kept::default() };
+    let mut kept = Kept { upto: upto.0, count_max, ..Kept::default() };
     // Oldest source first: once memory is full, newer revisions are skipped without a copy.
     for mut source in sources.into_iter().rev() {
         while source.is_valid() {
@@ -79,6 +80,7 @@ struct Kept {
     revisions: BTreeMap<u64, Vec<Change>>,
     bytes: usize,
     upto: u64,
+    count_max: usize,
 }
 
 impl Kept {
@@ -94,9 +96,11 @@ impl Kept {
         Ok(())
     }
 
-    /// Drops all changes of the newest revision held; false if it is the only one.
+    /// Drops all changes of the newest revision held; false if it must be kept.
     fn give_up_newest(&mut self) -> bool {
-        if self.revisions.len() < 2 {
+        if self.revisions.len() < 2
+            && self.revisions.values().all(|only| only.len() <= self.count_max)
+        {
             return false;
         }
         let Some((newest, changes)) = self.revisions.pop_last() else { return false };
