@@ -1,4 +1,5 @@
 //! The limits that a keyspace sets for transactions, deletions, watches and lists.
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use std::net::TcpListener;
 use std::ops::Range;
@@ -28,7 +29,9 @@ const LEASE_KEYS: usize = 50_000;
 fn big<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(PATIENCE);
-    request.metadata_mut().insert("holdfast-keyspace", "big".parse().unwrap());
+    request
+        .metadata_mut()
+        .insert("holdfast-keyspace", "big".parse().expect("the name is valid metadata"));
     request
 }
 

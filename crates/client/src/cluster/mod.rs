@@ -498,8 +498,8 @@ impl Cluster {
         keyspace: Option<v1::Keyspace>,
         done: &str,
     ) -> Result<KeyspaceDescriptor, Error> {
-        let keyspace = keyspace.ok_or_else(|| unreadable("no keyspace"))?;
-        let limits = keyspace.request_limits();
+        let limits = keyspace.as_ref().map(v1::Keyspace::request_limits).unwrap_or_default();
+        let keyspace = descriptor(keyspace)?;
         if limits.changed_by(self.request_limits) != limits {
             return Err(Error::Unimplemented(format!(
                 "keyspace {:?} was {done}, but its limits for transactions, deletions and watches \
@@ -507,7 +507,7 @@ impl Cluster {
                 keyspace.name
             )));
         }
-        KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)
+        Ok(keyspace)
     }
 
     fn change_limit(&self) -> Limit {
@@ -577,6 +577,11 @@ fn judge(failure: &Failure, kind: Kind) -> (Error, bool) {
             },
         },
     }
+}
+
+fn descriptor(keyspace: Option<v1::Keyspace>) -> Result<KeyspaceDescriptor, Error> {
+    let keyspace = keyspace.ok_or_else(|| unreadable("no keyspace"))?;
+    KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)
 }
 
 /// Returns the error of a change whose response cannot be understood, although it reports success.

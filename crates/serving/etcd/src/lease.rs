@@ -213,7 +213,7 @@ impl Service {
                 break header;
             }
             if room.is_none() {
-                room = Some(self.gateway.answer_room(asked.call.deadline).await?);
+                room = Some(self.gateway.answer_room(&asked.keyspace, asked.call.deadline).await?);
             }
         };
         let held = room.map(|room| room.keep(found.len() * LISTED_BYTES));

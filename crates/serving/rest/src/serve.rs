@@ -205,7 +205,7 @@ async fn held(mut response: Response, gateway: &Gateway) -> Result<Response, Pro
         return Ok(response);
     }
     let deadline = answer_by(gateway.limits().deadline(None));
-    let room = gateway.hold_answer(length, deadline).await;
+    let room = gateway.hold_answer("", length, deadline).await;
     let _room = room.map_err(|error| Problem::of(&error, Effect::None))?;
     let (head, body) = response.into_parts();
     let text = to_bytes(body, length).await;

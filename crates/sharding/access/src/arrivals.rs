@@ -4,8 +4,9 @@
 //! long its sender takes. So its bytes are taken from a budget of the node as they arrive, and a
 //! message that finds the budget used up is refused. Announced lengths are not counted: a client
 //! that sends nothing must not keep others out. Slow messages may take their time while there is
-//! room, and are given up once it is scarce.
+//! room, and are given up once it is scarce. One tenant gets at most half of the budget.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,8 +14,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use holdfast_env::lock::Mutex;
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::net::Ends;
 use http_body::Body;
 
 use crate::errors::ApiError;
@@ -27,18 +30,33 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The budget of a node. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Arrivals(Arc<Budget>);
+pub struct Arrivals(Arc<Budget>, Option<Share>);
+
+/// The ID of a tenant, and whether a connection has its certificate. Anyone can dial its name.
+type Share = (u64, bool);
 
 #[derive(Debug)]
 struct Budget {
     bytes_max: usize,
     bytes: AtomicUsize,
+    /// The bytes of the tenants that hold any. A lock, since requests arrive on all threads.
+    shares: Mutex<BTreeMap<Share, usize>>,
 }
 
 impl Arrivals {
     /// A budget of `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Budget { bytes_max, bytes: AtomicUsize::new(0) }))
+        Self(
+            Arc::new(Budget { bytes_max, bytes: AtomicUsize::new(0), shares: Mutex::default() }),
+            None,
+        )
+    }
+
+    /// Returns the part of the budget that a connection may use.
+    #[must_use]
+    pub fn of(&self, ends: Option<&Ends>) -> Self {
+        let tenancy = ends.and_then(|ends| ends.tenancy.as_deref());
+        Self(self.0.clone(), tenancy.map(|tenancy| (tenancy.id, tenancy.is_certified)).or(self.1))
     }
 
     /// Begins the arrival of a message of `bytes`.
@@ -82,7 +100,9 @@ impl Arrivals {
 
     /// Whether so much is arriving that slow messages must be given up.
     pub fn is_scarce(&self) -> bool {
+        let of_tenant = self.1.and_then(|share| self.0.shares.lock().get(&share).copied());
         self.0.bytes.load(Ordering::Relaxed) > self.0.bytes_max / 2
+            || of_tenant.is_some_and(|bytes| bytes > self.0.bytes_max / 4)
     }
 }
 
@@ -105,11 +125,22 @@ impl Arrival {
     /// # Errors
     /// [`ApiError::Overloaded`].
     pub fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let Some(Arrivals(budget)) = &self.budget else { return Ok(()) };
+        let Some(Arrivals(budget, share)) = &self.budget else { return Ok(()) };
+        let mut shares = share.map(|share| (budget.shares.lock(), share));
+        let of_tenant = shares.as_mut().map(|(all, share)| all.entry(*share).or_default());
+        if let Some(taken) = &of_tenant
+            && taken.saturating_add(bytes) > budget.bytes_max / 2
+        {
+            let what = format!("the node is already receiving {taken} bytes from this tenant");
+            return Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER });
+        }
         let fits = |taken: usize| taken.checked_add(bytes).filter(|sum| *sum <= budget.bytes_max);
         match budget.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
             Ok(_) => {
                 self.bytes += bytes;
+                if let Some(taken) = of_tenant {
+                    *taken += bytes;
+                }
                 Ok(())
             }
             Err(taken) => Err(ApiError::Overloaded {
@@ -122,7 +153,12 @@ impl Arrival {
 
 impl Drop for Arrival {
     fn drop(&mut self) {
-        if let Some(Arrivals(budget)) = &self.budget {
+        if let Some(Arrivals(budget, share)) = &self.budget {
+            if let Some(share) = *share {
+                let mut all = budget.shares.lock();
+                let left = all.remove(&share).unwrap_or_default() - self.bytes;
+                all.extend((left > 0).then_some((share, left)));
+            }
             let taken = budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
             assert!((self.bytes..=budget.bytes_max).contains(&taken), "the budget is kept");
         }

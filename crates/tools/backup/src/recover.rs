@@ -12,13 +12,13 @@ use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, Span};
 use holdfast_wire::v1::{
     BackedUpKeyspace, BackedUpSpan, BackupComparison, ExportUsersRequest, Keyspace, MapResponse,
-    RecoveryBackups, ReplaceKeyspaceRequest,
+    RecoveryBackups, ReplaceKeyspaceRequest, Tenant,
 };
 
 use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceBackup, KeyspaceSummary};
 use crate::merge::overlap;
-use crate::restore::RangeSource;
+use crate::restore::{RangeSource, owners};
 use crate::tenants::{Tenants, left_out_warning, listed};
 use crate::{Error, Result, Snapshot};
 
@@ -106,20 +106,51 @@ pub async fn plan(
     Ok(Plan { gaps: planner.gaps, ..plan })
 }
 
-/// Describes the tenants that were added or removed between the contacted node's copy of range 0
+/// Describes the tenants that differ between the contacted node's copy of range 0
 /// and the last backup. Returns `None` if either cannot be read, which must not stop a recovery.
 async fn compare_tenants(client: &Client, catalog: &Catalog) -> Option<Vec<String>> {
-    let mut backups = catalog.newest_first().into_iter();
-    let last = backups.find(|backup| backup.summary.scope.keyspaces.is_empty())?;
-    let saved = catalog.manifest(&last.summary.id).await.ok()?.contents.users.clone()?.tenants;
-    let request = ExportUsersRequest { salvage: true, private_keys: false };
-    let known = client.backups().export_users(request).await.ok()?.tenants;
+    let saved = saved_tenants(catalog, |backup| backup.summary.scope.keyspaces.is_empty()).await?;
+    let known = known_tenants(client).await.ok()?;
+    let is_outdated = |one: &&Tenant| {
+        let newer = saved.iter().find(|newer| newer.name == one.name);
+        newer.is_some_and(|newer| newer.client_ca != one.client_ca || newer.revoked != one.revoked)
+    };
+    let name = |tenant: &Tenant| tenant.name.clone();
+    let outdated = listed(&known.iter().filter(is_outdated).map(name).collect::<Vec<_>>());
+    let outdated = outdated.map(|names| {
+        format!("the last backup has other CAs or revocations for {names}; set them again")
+    });
+    let [saved, known] = [saved, known].map(|all| all.iter().map(name).collect::<Vec<_>>());
     let lost = Tenants::skipped(&saved, &known).left_out;
     let lost = left_out_warning(&lost, "tenants come from the survivor of the system range");
     let revived = listed(&Tenants::skipped(&known, &saved).left_out).map(|names| {
         format!("the last backup lacks {names}; repeat any `holdfast tenant remove` afterwards")
     });
-    Some(lost.into_iter().chain(revived).collect())
+    Some(lost.into_iter().chain(revived).chain(outdated).collect())
+}
+
+/// Returns the tenants in the newest backup that `is_wanted`; `None` if they cannot be read.
+async fn saved_tenants(
+    catalog: &Catalog,
+    is_wanted: impl Fn(&Backup) -> bool,
+) -> Option<Vec<Tenant>> {
+    let last = catalog.newest_first().into_iter().find(|backup| is_wanted(backup))?;
+    let users = catalog.manifest(&last.summary.id).await.ok()?.contents.users.clone()?;
+    Some(owners::tenants(&users.content).unwrap_or_default())
+}
+
+async fn known_tenants(client: &Client) -> Result<Vec<Tenant>> {
+    let request = ExportUsersRequest { salvage: true, private_keys: false };
+    Ok(owners::tenants(&client.backups().export_users(request).await?.content).unwrap_or_default())
+}
+
+/// Whether `name` is that of a tenant which the backups do not show as the owner of keyspace `id`.
+async fn has_other_tenant(client: &Client, catalog: &Catalog, name: &str, id: u64) -> Result<bool> {
+    let named = |all: Vec<Tenant>| all.into_iter().find(|tenant| tenant.name == name);
+    let Some(known) = named(known_tenants(client).await?) else { return Ok(false) };
+    let has_it = |backup: &Backup| backup.summary.keyspaces.iter().any(|one| one.id == id);
+    let owner = saved_tenants(catalog, has_it).await.and_then(named);
+    Ok(owner.is_none_or(|owner| !owners::is_same_owner(&owner, &known)))
 }
 
 /// Returns whether a range is created without data, or still waits for it.
@@ -147,6 +178,14 @@ pub async fn restore_names(client: &Client, catalog: &Catalog) -> Result<Vec<Str
             notes.push(format!(
                 "keyspace {name:?} is restored as {with:?}, because an older one of another kind \
                  has its name; drop that, and run `holdfast keyspace replace {name} --with {with}`"
+            ));
+            continue;
+        }
+        if has_other_tenant(client, catalog, name, *id).await? {
+            notes.push(format!(
+                "keyspace {name:?} is restored as {with:?}, because the tenant of that name has \
+                 an older CA; set the right one with `holdfast tenant alter`, and run `holdfast \
+                 keyspace replace {name} --with {with}`"
             ));
             continue;
         }

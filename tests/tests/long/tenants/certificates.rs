@@ -119,3 +119,28 @@ fn a_ca_that_others_also_trust_grants_nothing_outside_its_keyspace() {
         Ok(())
     });
 }
+
+#[test]
+fn a_connection_from_before_the_first_tenant_is_asked_for_its_certificate() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        fleet.cli.ok("auth user add root")?;
+        let cli = fleet.cli.with_token(fleet.cli.ok("auth key add root")?.text().trim());
+        let node = cluster.node_mut(1);
+        node.stop().await?;
+        let files = format!("tls.dir={}/certs/n1", fleet.directory.display());
+        node.configure(&[&files, "tls.client_certificates=none"]);
+        node.start()?;
+        until(async || cli.ok("tenant list")).await?;
+        let ca = Authority::new(CA);
+        let early = dialer(&fleet, &[], Some(&ca.sign(&subject("root", 2))))?;
+        let mut kv = KvClient::new(early.rpc(&node.client)?.channel());
+        ensure!(kv.put(put("k", "1")).await.is_err());
+        cli.ok(&format!("tenant add shop {}", flags(&fleet, "shop", &ca)))?;
+        until(async || Ok(kv.put(put("k", "1")).await?)).await?;
+        // The port still ignores all other certificates, which it does not verify.
+        let forged = dialer(&fleet, &[], Some(&Authority::new(CA).sign(&subject("root", 2))))?;
+        ensure!(whoami(&forged, &node.client).await?.user.is_empty());
+        Ok(())
+    });
+}

@@ -94,6 +94,15 @@ fn try_credentials(is_complete: bool) {
         let node = cluster.node(1);
         let mut ports = vec![&node.client, &node.http, &node.peer];
         ports.extend([&a, &b].into_iter().filter(|_| is_complete));
+        // The cluster's CA can sign the name of a tenant's user too.
+        fleet.cli.ok(&format!("cert client {CLIENT}"))?;
+        let namesake = Dialer::of_directory(&fleet.directory.join("certs").join(CLIENT))?;
+        let found = namesake.https(&node.http, "GET /v1/keys/k00?keyspace=bravo", "", "").await?;
+        ensure!(found.status == 403, "{found:?}");
+        let of_system = v1::CountKeysRequest { keyspace: "sys".into() };
+        let counted =
+            async { alpha.rpc.cluster().count_keys(of_system).await?.get_mut().message().await };
+        ensure!(counted.await.is_err());
         let mut count = 0;
         for (own, other, token) in [(&alpha, &bravo, None), (&bravo, &alpha, Some(&*token))] {
             let of_node = Subject { is_node: true, hosts: &["localhost"], ..subject("n1", 4) };

@@ -227,7 +227,8 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     }
     // Base64 turns three bytes into four.
     let bytes_max = 2 * pages.options.message_bytes_max();
-    let (body, arrival) = match node.gateway.arrivals().read(body, bytes_max).await {
+    let arrivals = node.gateway.arrivals().of(head.extensions.get());
+    let (body, arrival) = match arrivals.read(body, bytes_max).await {
         Ok(read) => read,
         Err(error @ ApiError::TooLarge { .. }) => {
             return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();

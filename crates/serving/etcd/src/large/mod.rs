@@ -95,13 +95,16 @@ impl Service {
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
-            let Ok(held) = self.gateway.hold_read(bytes) else { return Ok(None) };
+            let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes) else { return Ok(None) };
             let more = range.arrange(&mut entries);
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
             return Ok(Some(Reply::Whole(RangeResponse { header, kvs, more, count }, held)));
         }
-        let held = self.gateway.hold_answer(WORKING_BYTES, asked.call.deadline).now_or_never();
+        let held = self
+            .gateway
+            .hold_answer(&asked.keyspace, WORKING_BYTES, asked.call.deadline)
+            .now_or_never();
         let Some(held) = held.transpose()? else { return Ok(None) };
         let reader = reader();
         let count = reader.count(range).await?;
@@ -123,7 +126,10 @@ impl Service {
         let mut restarts = 0;
         loop {
             let asked = if reads.is_some() { self.renewed(asked) } else { asked.clone() };
-            let held = self.gateway.hold_answer(WORKING_BYTES, asked.call.deadline).await?;
+            let held = self
+                .gateway
+                .hold_answer(&asked.keyspace, WORKING_BYTES, asked.call.deadline)
+                .await?;
             let (header, outcome) = self.run(&asked, skeleton.clone(), reads.clone()).await?;
             let reader = Reader::new(self, &asked, header, outcome.changed);
             let response = self.answers(&asked).txn(&header, outcome);
@@ -159,7 +165,7 @@ impl Service {
             Err(Stop::SortMemory { .. }) => drop(held),
             layout => return Ok(layout?.send(reader.clone(), held)),
         }
-        let room = self.gateway.answer_room(reader.deadline()).await?;
+        let room = self.gateway.answer_room(reader.keyspace(), reader.deadline()).await?;
         let mut planner = Planner::with_sort_memory(reader, room.bytes());
         let layout = planner.response(executed, form).await?;
         Ok(layout.send(reader.clone(), room.keep(planner.sort_bytes() + WORKING_BYTES)))

@@ -223,7 +223,7 @@ impl<'a> Planner<'a> {
             left -= kvs.len();
             for (part, measure) in split(kvs.iter().map(|kv| Measure::of(field, kv)), PART_BYTES) {
                 let kvs = &kvs[part];
-                match self.reader.gateway().hold_spare(measure.bytes) {
+                match self.reader.gateway().hold_spare(self.reader.keyspace(), measure.bytes) {
                     Some(held) => {
                         layout.append(Layout::encoded(measure.encode(field, kvs)));
                         layout.hold([held]);

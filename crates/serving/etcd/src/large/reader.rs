@@ -51,6 +51,10 @@ impl Reader {
         Self { service: service.clone(), asked: asked.clone(), header, has_changed, timeout }
     }
 
+    pub fn keyspace(&self) -> &str {
+        &self.asked.keyspace
+    }
+
     pub fn gateway(&self) -> &Gateway {
         &self.service.gateway
     }

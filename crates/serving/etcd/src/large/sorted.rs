@@ -90,7 +90,7 @@ impl Sorter {
                 return Err(Stop::SortMemory { bytes_max });
             }
             if self.reserved_bytes.is_none() && bytes > held_bytes {
-                let spare = reader.gateway().hold_spare(bytes - held_bytes);
+                let spare = reader.gateway().hold_spare(reader.keyspace(), bytes - held_bytes);
                 held.push(spare.ok_or(Stop::SortMemory { bytes_max })?);
                 held_bytes = bytes;
             }

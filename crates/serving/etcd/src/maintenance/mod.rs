@@ -102,7 +102,8 @@ impl maintenance_server::Maintenance for Service {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let started = self.gateway.now();
         let asked = self.asked_by(RequiredRole::Administrator, &request).await?;
-        let result = snapshot::snapshot(self.clone(), asked, self.cluster_version()).await;
+        let budget = self.gateway.arrivals().of(request.extensions().get());
+        let result = snapshot::snapshot(self.clone(), asked, budget, self.cluster_version()).await;
         self.done(Operation::Cluster, None, started, result)
     }
 

@@ -47,10 +47,11 @@ struct Snapshot {
 pub(super) async fn snapshot(
     service: Service,
     asked: KeyspaceCall,
+    budget: Arrivals,
     version: String,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Failure> {
     let keys_max = service.gateway.limits().transaction_operations_max;
-    let mut memory = Memory::new(service.gateway.arrivals())?;
+    let mut memory = Memory::new(&budget)?;
     let (mut state, mut keys) = State::begin(service, asked).await?;
     // Leases and users have no history, so they are read as soon after the revision as possible.
     let auth = state.auth().await?;

@@ -225,7 +225,7 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
         let granted = join_all(some.iter().map(|id| gateway.grant(&call, grant(id)))).await;
         assert!(granted.iter().all(Result::is_ok), "{granted:?}");
     }
-    let others = gateway.hold_answer(usize::MAX, deadline).await.unwrap();
+    let others = gateway.hold_answer("", usize::MAX, deadline).await.unwrap();
     let mut late = Request::new(LeaseLeasesRequest {});
     late.set_timeout(Duration::from_millis(300));
     assert!(soon(leases.lease_leases(late)).await.is_err(), "others take all the room");

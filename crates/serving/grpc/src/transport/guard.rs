@@ -82,7 +82,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> S::Future {
-        let frames = FrameReader::new(self.message_bytes_max, self.arrivals.clone());
+        let frames =
+            FrameReader::new(self.message_bytes_max, self.arrivals.of(request.extensions().get()));
         let wording = self.wording;
         self.service.call(request.map(|body| Guarded {
             body,

@@ -154,6 +154,9 @@ pub(super) struct Router {
     /// It knows the connection, so its requests need no extension and no box around their body.
     kv: Kv,
     reconnect: Reconnect,
+    /// Whether the client has no certificate, and was not asked for a tenant's because the node
+    /// knew no tenant. Once it does, the client must connect again.
+    precedes_tenants: bool,
 }
 
 impl Router {
@@ -162,12 +165,19 @@ impl Router {
         let limit = port.gateway.limits().request_bytes_max;
         let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
         let kv = KvServer::new(service).max_decoding_message_size(limit);
-        let kv = Guard::new(kv, limit, port.gateway.arrivals());
-        Self { port, ends, kv, reconnect }
+        let kv = Guard::new(kv, limit, &port.gateway.arrivals().of(Some(&ends)));
+        let precedes_tenants =
+            ends.is_encrypted && ends.proven.is_none() && port.gateway.roles().tenants().is_empty();
+        Self { port, ends, kv, precedes_tenants, reconnect }
     }
 
     /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
     pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
+        let roles = self.port.gateway.roles();
+        if self.precedes_tenants && roles.are_enabled() && !roles.tenants().is_empty() {
+            self.precedes_tenants = false;
+            self.reconnect.request();
+        }
         match is_grpc(&request) || is_probe(&request) {
             true => Serving::begin(|| self.route(request)).on(self.reconnect.clone()),
             false => Serving::begin(|| self.page(request)).of_page(),

@@ -24,7 +24,7 @@ use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::v1;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use super::inspection::until_error;
 use crate::admission::Admission;
@@ -34,6 +34,7 @@ use crate::limits::at_most;
 use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec, Reply, of_later_release};
 use crate::router::Router;
+use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Locator, Part, Topology};
 
 /// Maximum number of counts that a node serves at the same time.
@@ -47,6 +48,7 @@ type Totals = Result<v1::CountKeysResponse, ApiError>;
 
 /// Serves [`crate::api::Gateway::count_keys`].
 pub(crate) struct KeyCounter {
+    pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
@@ -90,12 +92,13 @@ impl KeyCounter {
             counter.allow(&who, &count.keyspace)?;
             counter.admission.enter(&count.call(), &count.keyspace).await?;
             let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
+            let of_tenant = counter.jobs.scan(&who)?;
             let place = counter.places.clone().try_acquire_owned();
             let place = place.map_err(|_| ApiError::Overloaded {
                 what: format!("this node is already serving {COUNTS_MAX} key counts"),
                 retry_after: RETRY_AFTER,
             })?;
-            let totals = run_in_task(until_error(count.clone().totals(ranges)), place);
+            let totals = run_in_task(until_error(count.clone().totals(ranges)), (place, of_tenant));
             let allowed =
                 totals.map(move |totals| counter.allow(&who, &count.keyspace).and(totals));
             Ok::<_, ApiError>(until_error(allowed))
@@ -106,7 +109,8 @@ impl KeyCounter {
     /// Allows a count to those whose map shows the keyspace.
     fn allow(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
         self.authorizer.permit(who, Access::Observe)?;
-        if self.authorizer.sees(who, keyspace) { Ok(()) } else { Err(ApiError::PermissionDenied) }
+        let is_seen = self.authorizer.sees(who, keyspace) && !who.is_foreign_to(keyspace);
+        if is_seen { Ok(()) } else { Err(ApiError::PermissionDenied) }
     }
 }
 
@@ -114,7 +118,7 @@ impl KeyCounter {
 /// stream ends the task.
 fn run_in_task(
     totals: impl Stream<Item = Totals> + Send + 'static,
-    place: OwnedSemaphorePermit,
+    place: impl Send + 'static,
 ) -> impl Stream<Item = Totals> {
     let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
     spawn(contain(Box::pin(async move {

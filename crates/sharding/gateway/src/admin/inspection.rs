@@ -52,6 +52,10 @@ impl AdminService {
         call: &Call,
         with_differences: bool,
     ) -> Items<MapUpdate> {
+        let place = match self.jobs.map_stream(&call.identity) {
+            Ok(place) => place,
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
         let sources = (self.topology.map.feed(with_differences), self.authorizer.roles.changes());
         let updates = stream::unfold(sources, |(mut feed, mut roles)| async move {
             let update = loop {
@@ -67,6 +71,7 @@ impl AdminService {
         let who = call.identity.clone();
         let mut is_partial = false;
         let maps = updates.map(move |MapUpdate { mut map, is_difference }| {
+            let _taken_until_the_end = &place;
             if is_difference {
                 // A partial map also hides the ranges of keyspaces that are still being created.
                 Arc::make_mut(&mut map).is_partial = is_partial;

@@ -19,6 +19,7 @@ use crate::disk::DiskReader;
 use crate::local::HotKeyCounter;
 use crate::monitoring::Meter;
 use crate::permissions::Authorizer;
+use crate::tenant_jobs::TenantJobs;
 use crate::topology::Topology;
 
 pub(crate) use changes::Scope;
@@ -27,6 +28,7 @@ pub(crate) use users::steps_of;
 
 /// Serves administration and the status of the cluster.
 pub(crate) struct AdminService {
+    pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,

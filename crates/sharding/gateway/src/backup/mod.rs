@@ -63,7 +63,7 @@ impl BackupService {
         let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
         let page = self.router.read_page(call, &query).await?;
         messages::check_sendable(&page)?;
-        let held = self.memory.hold_answer(page.encoded_len(), call.deadline).await?;
+        let held = self.memory.hold_answer("", page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }
 

@@ -214,7 +214,7 @@ impl CoordinationService {
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
             let held = match room.take() {
                 Some(room) => Ok(Some(room.keep(bytes))),
-                None => self.memory.hold_read(bytes),
+                None => self.memory.hold_read("", bytes),
             };
             if let Ok(held) = held {
                 if let Some(lease) = &mut value {

@@ -16,6 +16,7 @@ use crate::disk::{DiskReader, Effort};
 use crate::permissions::Authorizer;
 use crate::query::{Query, Reply};
 use crate::router::Router;
+use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
 use crate::validation::{Validator, check_options};
 
@@ -24,6 +25,7 @@ const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Serves the requests that only keyspaces of etcd's kind have.
 pub(crate) struct EtcdService {
+    pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
@@ -95,7 +97,11 @@ impl EtcdService {
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let hash = move |reader: &kv::Reader| reader.history_hash(revision);
+        let place = Arc::new(self.jobs.scan(&call.identity)?);
+        let hash = move |reader: &kv::Reader| {
+            let _taken_until_the_end = &place;
+            reader.history_hash(revision)
+        };
         let value =
             self.disk.read_disk(Effort::Everything, call.deadline, replica.reader(), hash).await?;
         Ok(Answer { header: self.own_header(&replica), value })

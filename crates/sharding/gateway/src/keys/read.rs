@@ -52,7 +52,7 @@ impl KvService {
                 Some(room) => Ok(Some(room.keep(bytes))),
                 // The cluster's own work does not wait for clients.
                 None if call.identity.is_system() => Ok(None),
-                None => self.memory.hold_read(bytes),
+                None => self.memory.hold_read("", bytes),
             };
             if let Ok(held) = held {
                 return Ok(Answer { header, value: GetResult { entry, now_ms, staleness, held } });

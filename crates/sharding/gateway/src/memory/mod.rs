@@ -16,29 +16,32 @@
 //! another. The connection between them bounds it: answers are made as fast as they are sent.
 
 mod batch;
+mod pool;
 
 use std::sync::Arc;
 
 use holdfast_model::limits::{ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
 use holdfast_runtime::Deadline;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use holdfast_runtime::tls::Tenants;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::ApiError;
+use pool::Pool;
 
 pub(crate) use batch::{Room, too_large};
 
 /// Largest answer that needs no room, bytes.
 pub(crate) const SMALL_BYTES_MAX: usize = 1 << 20;
 
-/// The room of an answer that is being read.
+/// The room of an answer that is being read: in the node's memory, and in its tenant's share.
 #[derive(Debug)]
-pub struct AnswerRoom(OwnedSemaphorePermit);
+pub struct AnswerRoom(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 /// The room of an answer that was read. In the extensions of a response on a client port, it is
 /// held until the response has been sent.
 #[derive(Clone, Debug)]
 pub struct AnswerHeld {
-    _room: Arc<OwnedSemaphorePermit>,
+    _room: Arc<AnswerRoom>,
 }
 
 /// Answers are equal whatever room they take.
@@ -55,7 +58,7 @@ pub struct NoRoom;
 impl AnswerRoom {
     /// The room that `taken` stands for, a permit for each byte.
     pub fn of(taken: OwnedSemaphorePermit) -> Self {
-        Self(taken)
+        Self(taken, None)
     }
 
     /// The largest size that the answer may have, bytes.
@@ -64,68 +67,73 @@ impl AnswerRoom {
     }
 
     /// Gives back the room that an answer of `bytes` does not need.
-    pub fn keep(self, bytes: usize) -> AnswerHeld {
-        let Self(mut room) = self;
-        drop(room.split(room.num_permits().saturating_sub(bytes)));
-        AnswerHeld { _room: Arc::new(room) }
+    pub fn keep(mut self, bytes: usize) -> AnswerHeld {
+        for room in std::iter::once(&mut self.0).chain(&mut self.1) {
+            drop(room.split(room.num_permits().saturating_sub(bytes)));
+        }
+        AnswerHeld { _room: Arc::new(self) }
     }
 }
 
-/// Room for all large answers of a kind: as much as for arriving requests.
-fn room_of_all(bytes_max: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(bytes_max.min(Semaphore::MAX_PERMITS)))
-}
-
-/// The memory that the large answers of a node share.
+/// The memory that the large answers of a node share. Each of its two parts is as large as that for
+/// arriving requests. An answer that is not charged to a keyspace has an empty name for it.
 pub(crate) struct AnswerMemory {
-    /// Room for answers that are assembled from several reads, bytes.
-    answers: Arc<Semaphore>,
-    /// Room for the other large answers, bytes.
-    reads: Arc<Semaphore>,
-    /// The size of each of the two.
-    bytes_max: usize,
+    /// Room for answers that are assembled from several reads.
+    answers: Pool,
+    /// Room for the other large answers.
+    reads: Pool,
 }
 
 impl AnswerMemory {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { answers: room_of_all(bytes_max), reads: room_of_all(bytes_max), bytes_max }
+    pub(crate) fn new(bytes_max: usize, tenants: &Arc<Tenants>) -> Self {
+        Self { answers: Pool::new(bytes_max, tenants), reads: Pool::new(bytes_max, tenants) }
     }
 
     /// Returns the room for the answer of a batch, which it takes from that of reads as it grows.
     pub(crate) fn batch_room(&self) -> Room {
-        Room::within(self.reads.clone())
+        Room::within(self.reads.all.clone())
     }
 
     /// Serves [`crate::api::Gateway::answer_room`].
-    pub(crate) async fn answer_room(&self, deadline: Deadline) -> Result<AnswerRoom, ApiError> {
-        self.room_in(&self.answers, ANSWER_BYTES_MAX, deadline).await
+    pub(crate) async fn answer_room(
+        &self,
+        keyspace: &str,
+        deadline: Deadline,
+    ) -> Result<AnswerRoom, ApiError> {
+        self.answers.take(keyspace, ANSWER_BYTES_MAX, deadline).await
     }
 
     /// Serves [`crate::api::Gateway::hold_answer`].
     pub(crate) async fn hold_answer(
         &self,
+        keyspace: &str,
         bytes: usize,
         deadline: Deadline,
     ) -> Result<AnswerHeld, ApiError> {
-        Ok(self.room_in(&self.answers, bytes, deadline).await?.keep(bytes))
+        Ok(self.answers.take(keyspace, bytes, deadline).await?.keep(bytes))
     }
 
     /// Serves [`crate::api::Gateway::hold_spare`].
-    pub(crate) fn hold_spare(&self, bytes: usize) -> Option<AnswerHeld> {
-        if self.answers.available_permits().checked_sub(bytes)? < self.bytes_max / 2 {
+    pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+        if self.answers.all.available_permits().checked_sub(bytes)? < self.answers.bytes_max / 2 {
             return None;
         }
-        let taken = self.answers.clone().try_acquire_many_owned(self.permits(bytes)).ok()?;
-        Some(AnswerRoom(taken).keep(bytes))
+        let room = self.answers.try_take(keyspace, bytes)?;
+        // Half of a tenant's share stays free too.
+        let left = room.1.as_ref().map(|share| share.semaphore().available_permits());
+        left.is_none_or(|left| left >= self.answers.bytes_max / 4).then(|| room.keep(bytes))
     }
 
     /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.
-    pub(crate) fn hold_read(&self, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
+    pub(crate) fn hold_read(
+        &self,
+        keyspace: &str,
+        bytes: usize,
+    ) -> Result<Option<AnswerHeld>, NoRoom> {
         if bytes <= SMALL_BYTES_MAX {
             return Ok(None);
         }
-        let taken = self.reads.clone().try_acquire_many_owned(self.permits(bytes));
-        taken.map(|room| Some(AnswerRoom(room).keep(bytes))).map_err(|_| NoRoom)
+        self.reads.try_take(keyspace, bytes).map(|room| Some(room.keep(bytes))).ok_or(NoRoom)
     }
 
     /// Serves [`crate::api::Gateway::hold_written`].
@@ -133,9 +141,8 @@ impl AnswerMemory {
         if bytes <= SMALL_BYTES_MAX {
             return None;
         }
-        let take = |permits| self.reads.clone().try_acquire_many_owned(permits).ok();
-        let taken = take(self.permits(bytes)).or_else(|| take(0))?;
-        Some(AnswerRoom(taken).keep(bytes))
+        let take = |bytes| self.reads.try_take("", bytes);
+        Some(take(bytes).or_else(|| take(0))?.keep(bytes))
     }
 
     /// Waits for room for the largest answer of a single read. The caller must hold no other one.
@@ -143,24 +150,7 @@ impl AnswerMemory {
     /// # Errors
     /// As [`Self::answer_room`].
     pub(crate) async fn read_room(&self, deadline: Deadline) -> Result<AnswerRoom, ApiError> {
-        self.room_in(&self.reads, REQUEST_BYTES_MAX, deadline).await
-    }
-
-    async fn room_in(
-        &self,
-        all: &Arc<Semaphore>,
-        bytes: usize,
-        deadline: Deadline,
-    ) -> Result<AnswerRoom, ApiError> {
-        let taken = deadline.limit(all.clone().acquire_many_owned(self.permits(bytes))).await;
-        let late = |_| ApiError::Deadline("other large responses are still being sent".into());
-        let closed = |_| ApiError::NotReady("the node is stopping".into());
-        taken.map_err(late)?.map_err(closed).map(AnswerRoom)
-    }
-
-    /// Returns the permits of an answer: those of all answers for one that is larger.
-    fn permits(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX)
+        self.reads.take("", REQUEST_BYTES_MAX, deadline).await
     }
 }
 
@@ -175,17 +165,17 @@ mod tests {
         assert_eq!(gateway.hold_written(SMALL_BYTES_MAX), None);
         let long = 2 * SMALL_BYTES_MAX;
         let told = gateway.hold_written(long).unwrap();
-        assert_eq!(gateway.hold_read(long), Err(NoRoom));
+        assert_eq!(gateway.hold_read("", long), Err(NoRoom));
         assert!(gateway.hold_written(long).is_some());
-        assert_eq!(gateway.hold_read(long), Err(NoRoom), "the first one has not been sent");
+        assert_eq!(gateway.hold_read("", long), Err(NoRoom), "the first one has not been sent");
         drop(told);
-        assert!(gateway.hold_read(long).is_ok());
+        assert!(gateway.hold_read("", long).is_ok());
     }
 
     #[tokio::test]
     async fn an_answer_keeps_what_it_needs_until_it_has_left() {
-        let all = room_of_all(100);
-        let room = AnswerRoom(all.clone().acquire_many_owned(80).await.unwrap());
+        let all = Arc::new(tokio::sync::Semaphore::new(100));
+        let room = AnswerRoom::of(all.clone().acquire_many_owned(80).await.unwrap());
         assert_eq!((room.bytes(), all.available_permits()), (80, 20));
         let held = room.keep(30);
         assert_eq!(all.available_permits(), 70);
@@ -194,7 +184,7 @@ mod tests {
         assert_eq!(all.available_permits(), 70);
         drop(other);
         assert_eq!(all.available_permits(), 100);
-        let room = AnswerRoom(all.clone().acquire_many_owned(80).await.unwrap());
+        let room = AnswerRoom::of(all.clone().acquire_many_owned(80).await.unwrap());
         let _held = room.keep(90);
         assert_eq!(all.available_permits(), 20, "it is not larger than its room");
     }

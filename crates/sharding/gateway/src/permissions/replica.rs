@@ -317,15 +317,23 @@ impl Authorizer {
             return self.caller_of_cluster(range, who);
         }
         let own = self.users.who(auth, who, &*self.clock);
-        // The CA of any tenant can sign the name of a user of this keyspace.
-        let is_known =
-            who.tenant().is_none() && matches!(&own, Ok(Some(name)) if auth.user(name).is_some());
+        let is_known = matches!(&own, Ok(Some(name)) if auth.user(name).is_some())
+            && !self.may_be_namesake(range, who);
         let stranger = if is_known { None } else { self.caller_of_cluster(range, who)? };
         if let Some(stranger) = stranger {
             // The refusals of a keyspace with users of its own would reveal that it exists.
             stranger.may_in_cluster(Verb::Any, Keys::None)?;
         }
         Ok(Some(Caller::OfKeyspace { auth, name: own?.unwrap_or_default() }))
+    }
+
+    /// Whether a caller may have the name of a user of the keyspace from an unrelated CA: that of
+    /// another tenant, or in a tenant's keyspace that of the cluster.
+    fn may_be_namesake(&self, range: RangeId, who: &Identity) -> bool {
+        let tenants = self.roles.tenants();
+        let is_of_tenant =
+            || self.topology.keyspace_of_range(range).is_none_or(|name| tenants.has(&name));
+        who.tenant().is_some() || who.token().is_none() && !tenants.is_empty() && is_of_tenant()
     }
 
     /// Returns the caller as the rules of the cluster judge it; `None` if there are none.

@@ -11,6 +11,7 @@
 mod cursor;
 mod fill;
 mod import;
+pub(crate) mod owners;
 mod plan;
 mod range;
 mod run;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 use crate::When;
 use crate::format::backup_time_ms;
 
+pub use cursor::is_temporary_name;
 pub use plan::{KeyspacePlan, Occupant, Plan, Users, plan};
 pub use range::{RangeSource, fill_range};
 pub use run::{Failure, Outcome, Restored, run};

@@ -13,7 +13,7 @@ use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 
 use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary, restorer};
-use super::{Options, Point, select};
+use super::{Options, Point, owners, select};
 use crate::catalog::{Catalog, Layer, Moment};
 use crate::format::{KeyspaceSummary, Run, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
@@ -493,18 +493,28 @@ async fn with_tenants(
     catalog: &Catalog,
     version: u32,
 ) -> Result<Plan> {
-    let saved = catalog.manifest(&plan.backup).await?.tenants();
-    let Some(names) = listed(&saved.imported) else { return Ok(plan) };
+    let manifest = catalog.manifest(&plan.backup).await?;
+    let saved = manifest.tenants();
     let is_restored = |name: &String| plan.keyspaces.iter().any(|one| one.source.name == *name);
     let (restored, others): (Vec<_>, _) = saved.imported.iter().cloned().partition(is_restored);
     if !matches!(plan.users, Users::Imported { .. }) {
-        match backups.export_users(<_>::default()).await {
-            // The caller may restore a keyspace, but not know the tenants.
-            Err(holdfast_client::Error::PermissionDenied(_)) => {}
-            present => plan.tenants = Tenants::skipped(&restored, &present?.tenants),
+        if plan.keyspaces.iter().all(|one| one.source.kind() != KeyspaceKind::Etcd) {
+            return Ok(plan);
         }
+        let present = match backups.export_users(<_>::default()).await {
+            // The caller may restore a keyspace, but not know the tenants.
+            Err(
+                holdfast_client::Error::PermissionDenied(_)
+                | holdfast_client::Error::Unauthenticated(_),
+            ) => return Ok(plan),
+            present => present?,
+        };
+        let export = manifest.contents.users.clone().unwrap_or_default().content;
+        plan.warnings.extend(owners::warnings(&plan.keyspaces, &export, &present.content));
+        plan.tenants = Tenants::skipped(&restored, &present.tenants);
         return Ok(plan);
     }
+    let Some(names) = listed(&saved.imported) else { return Ok(plan) };
     if version < TENANTS_VERSION {
         return Err(Error::Invalid(format!(
             "restoring {names} requires cluster version {TENANTS_VERSION}, but the cluster is at \

@@ -56,7 +56,14 @@ impl Tenants {
     pub fn replace(&self, all: &[TenantSettings<'_>]) {
         let previous = self.directory();
         let tenants = all.iter().filter_map(|settings| {
-            let tenant = Tenant::updated(previous.get(settings.name), settings);
+            let known = previous.get(settings.name);
+            // Only the node that stored the tenant has compared it with its own files.
+            if known.is_none_or(|known| known.revision != settings.revision)
+                && let Err(problem) = self.check_against_node(settings)
+            {
+                tracing::error!(settings.name, "a tenant conflicts with this node: {problem}");
+            }
+            let tenant = Tenant::updated(known, settings);
             let log = |error: &Error| tracing::error!(settings.name, "unusable tenant: {error}");
             tenant.inspect_err(log).ok()
         });

@@ -1,0 +1,62 @@
+//! The room for one kind of answers, of which a tenant's keyspace gets at most half.
+
+use std::sync::Arc;
+
+use holdfast_runtime::Deadline;
+use holdfast_runtime::tls::Tenants;
+use tokio::sync::Semaphore;
+
+use super::AnswerRoom;
+use crate::api::ApiError;
+use crate::turns::Turns;
+
+/// A permit for each byte. An answer that is larger than what it may take, takes all of that.
+pub(super) struct Pool {
+    pub all: Arc<Semaphore>,
+    pub bytes_max: usize,
+    tenants: Arc<Tenants>,
+    shares: Turns<String>,
+}
+
+impl Pool {
+    pub fn new(bytes_max: usize, tenants: &Arc<Tenants>) -> Self {
+        let bytes_max = bytes_max.min(Semaphore::MAX_PERMITS);
+        let all = Arc::new(Semaphore::new(bytes_max));
+        Self { all, bytes_max, tenants: tenants.clone(), shares: Turns::default() }
+    }
+
+    pub fn try_take(&self, keyspace: &str, bytes: usize) -> Option<AnswerRoom> {
+        let (share, permits) = self.share(keyspace, bytes);
+        let share = share.map(|share| share.try_acquire_many_owned(permits)).transpose().ok()?;
+        Some(AnswerRoom(self.all.clone().try_acquire_many_owned(permits).ok()?, share))
+    }
+
+    pub async fn take(
+        &self,
+        keyspace: &str,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> Result<AnswerRoom, ApiError> {
+        let (share, permits) = self.share(keyspace, bytes);
+        let taken = async {
+            // The share comes first, so that a tenant does not wait in the queue of the others.
+            let share = match share {
+                Some(share) => Some(share.acquire_many_owned(permits).await.ok()?),
+                None => None,
+            };
+            Some(AnswerRoom(self.all.clone().acquire_many_owned(permits).await.ok()?, share))
+        };
+        let late = |_| ApiError::Deadline("other large responses are still being sent".into());
+        let closed = || ApiError::NotReady("the node is stopping".into());
+        deadline.limit(taken).await.map_err(late)?.ok_or_else(closed)
+    }
+
+    /// Returns the share of `keyspace` if it is a tenant's, and the permits for `bytes`.
+    fn share(&self, keyspace: &str, bytes: usize) -> (Option<Arc<Semaphore>>, u32) {
+        let half = self.bytes_max / 2;
+        let share =
+            self.tenants.has(keyspace).then(|| self.shares.semaphore(keyspace.into(), half));
+        let bytes = bytes.min(if share.is_some() { half } else { self.bytes_max });
+        (share, u32::try_from(bytes).unwrap_or(u32::MAX))
+    }
+}

@@ -1,0 +1,56 @@
+//! Bounds on the work of one tenant that no rate limit counts, and that takes what a node shares.
+
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::api::ApiError;
+use crate::auth::Identity;
+use crate::turns::Turns;
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The place of a job until this is dropped; `None` if its caller is no tenant's client.
+type Place = Result<Option<OwnedSemaphorePermit>, ApiError>;
+
+/// The jobs in progress on this node, by tenant.
+#[derive(Default)]
+pub(crate) struct TenantJobs {
+    scans: Turns<String, 2>,
+    map_streams: Turns<String, 256>,
+}
+
+impl TenantJobs {
+    /// Admits a job that reads all keys.
+    pub(crate) fn scan(&self, who: &Identity) -> Place {
+        admit(&self.scans, who, "hashes or key counts")
+    }
+
+    /// Admits a stream of the cluster map.
+    pub(crate) fn map_stream(&self, who: &Identity) -> Place {
+        admit(&self.map_streams, who, "streams of the cluster map")
+    }
+}
+
+fn admit<const N: usize>(jobs: &Turns<String, N>, who: &Identity, kind: &str) -> Place {
+    let Some(tenant) = who.tenant() else { return Ok(None) };
+    jobs.try_take(tenant.to_owned()).map(Some).ok_or_else(|| ApiError::Overloaded {
+        what: format!("this node is already serving {N} {kind} to the tenant"),
+        retry_after: RETRY_AFTER,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_jobs_of_one_tenant_leave_places_to_the_others() {
+        let jobs = TenantJobs::default();
+        let [red, blue] = ["red", "blue"].map(|name| Identity::of_tenant(1, name, "root"));
+        let running = [jobs.scan(&red).unwrap(), jobs.scan(&red).unwrap()];
+        assert!(jobs.scan(&red).is_err() && jobs.scan(&blue).is_ok());
+        drop(running);
+        assert!(jobs.scan(&red).is_ok());
+    }
+}
