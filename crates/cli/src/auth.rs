@@ -19,7 +19,7 @@ use crate::exit::{Exit, refused, unavailable};
 use crate::output::{self, Table};
 
 /// Time limit if `--timeout` is not set: a change returns once other nodes know it.
-const LIMIT: Duration = Duration::from_secs(30);
+pub const LIMIT: Duration = Duration::from_secs(30);
 /// Size limit of a response. The list of users also has the certificates of all tenants.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
@@ -106,7 +106,7 @@ fn change_of_role(command: &AuthRole) -> Change {
 }
 
 /// Connects to the endpoint that answers first: one that hangs accepts connections as well.
-async fn connect(cli: &Cli, limit: Duration) -> Result<AuthClient<Channel>> {
+pub async fn connect(cli: &Cli, limit: Duration) -> Result<AuthClient<Channel>> {
     admin::first_of(&cli.endpoints, |address| answering(address, limit)).await
 }
 
@@ -135,10 +135,15 @@ pub async fn change(cli: &Cli, change: Change) -> Result<String> {
     Ok(answer.map_err(|status| failed(&status))?.into_inner().key)
 }
 
-async fn status(cli: &Cli) -> Result<Exit> {
+/// Returns the identity of the caller.
+pub async fn whoami(cli: &Cli) -> Result<v1::WhoamiResponse> {
     let mut client = connect(cli, cli.timeout()).await?;
     let answer = client.whoami(admin::within(cli.timeout(), v1::WhoamiRequest::default())).await;
-    let answer = answer.map_err(|status| failed(&status))?.into_inner();
+    Ok(answer.map_err(|status| failed(&status))?.into_inner())
+}
+
+async fn status(cli: &Cli) -> Result<Exit> {
+    let answer = whoami(cli).await?;
     let v1::WhoamiResponse { enabled, user, proof, roles, administers, tenant, .. } = answer;
     let document = json!({
         "enabled": enabled, "user": user, "proof": proof, "roles": roles,

@@ -252,7 +252,10 @@ async fn run(cli: &Cli) -> Result<Exit> {
             let exit = exit.map_err(|error| guarded::explain(&client, guard.as_ref(), error));
             // Release what the command dropped, for example a place in a queue.
             client.close().await;
-            exit
+            match exit {
+                Err(error) => Err(session::explain_denial(cli, error).await),
+                done => done,
+            }
         }
     }
 }

@@ -210,7 +210,7 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
     if plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Replaced) {
         let text = "A replaced keyspace stays suspended under another name until you drop it. Its \
                     watches start over, its locks are lost, and leases whose keys change can no \
-                    longer be renewed.";
+                    longer be renewed. Its quota and other limits become those of the backup.";
         lines.push(text.into());
     }
     lines.extend(match plan.users {

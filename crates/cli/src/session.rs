@@ -5,7 +5,9 @@ use holdfast_admin::network;
 use holdfast_client::{Client, Error, ReadLevel};
 
 use crate::args::{Cli, Read, ReadArgs};
-use crate::exit::refused;
+use crate::auth;
+use crate::exit::{self, Exit, refused};
+use crate::output::word;
 
 /// Returns a client with the endpoints, keyspace and deadline of the command line.
 ///
@@ -20,6 +22,24 @@ pub fn client(cli: &Cli) -> Result<Client, Error> {
         .token(cli.token.clone().unwrap_or_default())
         .environment(network::environment())
         .build()
+}
+
+/// Names the keyspace of a tenant's client in the denial of another one.
+pub async fn explain_denial(cli: &Cli, error: anyhow::Error) -> anyhow::Error {
+    const DENIED: &str = "PermissionDenied";
+    if !network::is_encrypted() || exit::name(&error) != DENIED {
+        return error;
+    }
+    let tenant = auth::whoami(cli).await.unwrap_or_default().tenant;
+    if tenant.is_empty() || tenant == cli.keyspace {
+        return error;
+    }
+    let text = format!(
+        "a client of tenant {tenant} has no access to keyspace {:?}; pass --keyspace {}",
+        cli.keyspace,
+        word(&tenant)
+    );
+    exit::failure(DENIED, Exit::from(&error), text)
 }
 
 /// Converts a read level to that of the SDK.

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use holdfast_admin::health::{Health, health};
 use holdfast_health::{Kind, Presence, describe_backups, named};
-use holdfast_model::NodeDescriptor;
-use holdfast_wire::v1::{BackupSchedule, StatusResponse};
+use holdfast_model::{ETCD_KEYSPACE, NodeDescriptor};
+use holdfast_wire::v1::{Availability, BackupSchedule, StatusResponse};
 use serde_json::json;
 
-use crate::args::Cli;
+use crate::args::{Cli, Output};
 use crate::cluster::{STATUS_LIMIT, print, say};
 use crate::exit::{Exit, late, unavailable};
 use crate::output::{self, Table};
-use crate::{moves, upgrade};
+use crate::{moves, tenant, upgrade};
 
 /// Time limit of `cluster wait` if `--timeout` is not set.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
@@ -139,7 +139,10 @@ fn foreign_bytes(status: &StatusResponse) -> u64 {
 /// No endpoint responds.
 pub async fn show(cli: &Cli) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(STATUS_LIMIT);
-    let health = health(&cli.endpoints, limit).await.permitted()?;
+    let (health, of_tenants) =
+        tokio::join!(health(&cli.endpoints, limit), tenant::warnings::of_cluster(cli, limit));
+    let mut health = health.permitted()?;
+    health.warnings.extend(of_tenants);
     if health.answers.is_empty() {
         return Err(unavailable(health.problems.join("; ")));
     }
@@ -154,12 +157,27 @@ pub async fn show(cli: &Cli) -> Result<Exit> {
     let punctual = health.assessment.backups.iter().filter(|schedule| !schedule.late);
     punctual.for_each(|schedule| output::note(&describe_backups(schedule)));
     health.problems.iter().for_each(|problem| output::note(problem));
+    note_alarms(&health);
     warn(&health.warnings);
     unfinished.iter().chain(&notes).for_each(|note| output::note(note));
     Ok(if health.problems.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-fn warn(warnings: &[String]) {
+/// Explains how to see the alarms that are not in etcdctl's default keyspace.
+fn note_alarms(health: &Health) {
+    let ranges = health.assessment.ranges.iter();
+    let alarmed = ranges.filter(|(_, range)| range.availability == Availability::Alarm);
+    let mut keyspaces = alarmed.filter_map(|(id, _)| health.map.keyspace_of_range(*id));
+    if keyspaces.any(|keyspace| keyspace.name != ETCD_KEYSPACE) {
+        output::note(
+            "each keyspace has its own alarms; run etcdctl with the endpoints and the certificate \
+             of that keyspace's clients",
+        );
+    }
+}
+
+/// Prints warnings for people.
+pub fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
 }
 
@@ -187,6 +205,9 @@ pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
             output::note(&format!("waiting up to {limit:?}: {}", problems.join("; ")));
         }
         if began.elapsed() >= limit {
+            if cli.output != Output::Json {
+                note_alarms(&health);
+            }
             let hint = if is_only(Kind::Quota) { " (--ignore-quotas accepts this)" } else { "" };
             return Err(late(format!(
                 "not healthy after {limit:?}: {}{hint}",

@@ -21,9 +21,14 @@ use crate::checkout::{Checkout, PATH};
 
 const START: &str = "holdfast local start --tls --nodes 1 --set log.level=debug \
                      --set audit.level=all && holdfast auth enable";
+const STATUS: &str = "holdfast cluster wait && holdfast cluster status --timeout 30s";
 /// Adds the tenant whose files [`Operator::bring_files`] has written.
 const ADD_GREEN: &str = "holdfast tenant add green --server-name green.test --client-ca own/ca.pem \
                          --server-cert own/server.pem";
+/// The settings with which `openssl ca` signs revocation lists and other CAs.
+const OPENSSL_CA: &str = "[ca]\ndatabase=index\ncrlnumber=number\nserial=serial\npolicy=names\n\
+                          default_md=sha256\nx509_extensions=usage\n[names]\nCN=supplied\n\
+                          [usage]\nbasicConstraints=CA:true\n";
 
 /// The shell of a cluster administrator.
 struct Operator {
@@ -67,8 +72,13 @@ impl Operator {
     }
 
     fn refused(&self, script: &str, reason: &str) -> Result<()> {
-        let finished = self.exits(script, 2)?;
-        ensure!(finished.stderr.contains(reason), "{script}: {finished:?}");
+        self.says(script, 2, reason)
+    }
+
+    /// Checks the exit code, and that standard error has `text`.
+    fn says(&self, script: &str, code: i32, text: &str) -> Result<()> {
+        let finished = self.exits(script, code)?;
+        ensure!(finished.stderr.contains(text), "{script}: {finished:?}");
         Ok(())
     }
 
@@ -160,6 +170,7 @@ fn added_tenant_works_with_the_printed_flags_and_gets_no_data_by_accident() {
             ("add red --client-ca blue*/ca.key", "no certificate"),
             ("add red --server-cert blue*/client.crt", "key usage for servers"),
             ("add red --existing-keyspace", "does not exist"),
+            ("add red --transaction-operations 10241", "10240"),
             ("add etcd", "--existing-keyspace"),
             ("add default --existing-keyspace", "not an etcd keyspace"),
             ("alter blue", "no change"),
@@ -169,6 +180,7 @@ fn added_tenant_works_with_the_printed_flags_and_gets_no_data_by_accident() {
         ] {
             operator.refused(&format!("holdfast tenant {arguments}"), reason)?;
         }
+        operator.says("holdfast tenant add red --dir Makefile/red", 3, "cannot be written")?;
         ensure!(operator.ok(state)? == before);
 
         operator.ok("holdfast tenant remove blue --yes --keep-data")?;
@@ -185,9 +197,19 @@ fn added_tenant_works_with_the_printed_flags_and_gets_no_data_by_accident() {
 }
 
 #[test]
-fn interrupted_removal_is_completed_by_repeating_it() {
+fn interrupted_commands_are_completed_by_repeating_them() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let operator = Operator::start(cluster, &START.replace("--nodes 1", "--nodes 3"))?;
+        operator
+            .ok("for s in 0.05 0.1 0.2; do timeout -sINT $s holdfast tenant add t$s || true; \
+             holdfast tenant add t$s; done")?;
+        let twice = |add: &str| format!("{add} 2>&1 & {add} 2>&1 || true; wait; {add}");
+        operator.ok("holdfast cert ca --dir own")?;
+        let same = operator.ok(&twice("holdfast tenant add same --client-ca own/ca.crt"))?;
+        ensure!(!same.contains("holdfast: "), "{same}");
+        let raced = operator.ok(&twice("holdfast tenant add race"))?;
+        ensure!(!raced.contains("--force"), "{raced}");
+
         operator.ok("holdfast tenant add blue --replication-factor 1")?;
         let ranges = operator.json("holdfast cluster ranges")?;
         let range = ranges.as_array().into_iter().flatten().find(|one| one["keyspace"] == "blue");
@@ -214,6 +236,10 @@ fn altered_certificates_names_and_limits_take_effect() {
         let ca = Authority::new("green");
         operator.bring_files(&ca)?;
         ensure!(operator.json(ADD_GREEN)?["ca_file"].is_null(), "that file has a key");
+        operator.write("own/marked.crt", format!("\u{feff}{}", ca.certificate))?;
+        let marked = operator.ok(&ADD_GREEN.replace("ca.pem", "marked.crt"))?;
+        ensure!(marked.contains("own/marked.crt has a byte order mark"), "{marked}");
+        operator.refused("holdfast tenant alter green --server-name lime.test", "--ca-key")?;
         operator.write("own/revoked.der", ca.list(2, &[2]))?;
         for list in ["own/revoked.pem", "own/revoked.der"] {
             alter(&format!("--revoked {list}"))?;
@@ -255,6 +281,17 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
         let kept = operator.json("holdfast restore plain --keyspace blue --replace --yes")?;
         ensure!(kept["tenants"]["kept"] == json!(["blue"]), "{kept}");
         operator.expect("blue.test", "tenants/blue", Some("blue")).await?;
+        ensure!(!kept["warnings"].to_string().contains("owner"), "{kept}");
+        let copy = kept["keyspaces"][0]["replaced"].as_str().context("nothing was replaced")?;
+        operator.says("holdfast tenant remove blue --yes", 0, &format!("keyspace drop {copy}"))?;
+        operator.ok(
+            "holdfast tenant add blue --dir next; holdfast backup create one --keyspace blue",
+        )?;
+        for (store, warning) in [("plain", "with another CA"), ("one", "records no tenant")] {
+            let restore = format!("holdfast restore {store} --keyspace blue --replace --dry-run");
+            let plan = operator.json(&restore)?;
+            ensure!(plan["warnings"].to_string().contains(warning), "{plan}");
+        }
         check_secrecy(&operator, &key)?;
 
         operator.ok("holdfast local wipe; holdfast local start --nodes 1")?;
@@ -269,6 +306,7 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
             ensure!(restored["warnings"].to_string().contains("tenant alter") != has_keys);
             if !has_keys {
                 ensure!(operator.json("holdfast tenant show blue")?["state"] == "needs_key");
+                operator.says(STATUS, 0, "no server key for tenants blue, green")?;
                 operator.ok("holdfast tenant alter blue --ca-key tenants/blue/ca.key")?;
                 operator.ok("holdfast tenant alter green --server-key own/server.pem")?;
             }
@@ -278,6 +316,51 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
             ensure!(operator.json("holdfast tenant show blue")?["watches"] == 10_000);
         }
         Ok(())
+    });
+}
+
+#[test]
+fn commands_explain_what_stands_in_the_way_of_a_tenant() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let operator = Operator::start(cluster, START)?;
+        let add = "holdfast tenant add blue --server-name blue.test";
+        operator.ok(&format!("{add} --days 2"))?;
+        operator.says(STATUS, 0, "tenant blue expires within a week")?;
+        let renewed = operator.ok("holdfast tenant alter blue --ca-key tenants/blue/ca.key")?;
+        ensure!(renewed.contains(", expires 2"), "{renewed}");
+        ensure!(!operator.exits(STATUS, 0)?.stderr.contains("tenant"));
+
+        let client = "holdfast --ca .cluster/certs/ca.crt --cert tenants/blue/client.crt \
+                      --key tenants/blue/client.key";
+        operator.refused(&format!("{client} cluster status --timeout 30s"), "permission denied")?;
+        operator.refused(&format!("{client} get owner"), "pass --keyspace blue")?;
+
+        operator.ok("holdfast tenant add etcd --existing-keyspace")?;
+        operator.refused("holdfast tenant remove etcd --yes", "--keep-data")?;
+        operator.ok("holdfast tenant show etcd; holdfast tenant remove etcd --yes --keep-data")?;
+
+        if operator.ok("command -v curl; command -v openssl").is_err() {
+            println!("SKIPPED: revocation, expiry and alarms, for lack of curl or openssl");
+            return Ok(());
+        }
+        operator.write("tenants/blue/config", OPENSSL_CA)?;
+        operator.ok("cd tenants/blue; touch index; echo 01 | tee number > serial; \
+             ca='openssl ca -batch -config config -name ca -cert ca.crt -keyfile ca.key'; \
+             $ca -revoke client.crt; $ca -gencrl -crldays 1 -out crl; \
+             openssl req -new -key client.key -subj /CN=old -out request; \
+             $ca -in request -outdir . -startdate 200101000000Z -enddate 210101000000Z -out old")?;
+        operator.ok("holdfast tenant alter blue --revoked tenants/blue/crl")?;
+        ensure!(operator.ok(add)?.contains("The client certificate is revoked"));
+        operator.ok("holdfast tenant alter blue --client-ca <(cat tenants/blue/{ca.crt,old})")?;
+        operator.says(STATUS, 0, "tenant blue has expired")?;
+
+        let alarm = json!({"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"});
+        operator.ok(&format!(
+            "cd .cluster/certs; curl --fail --cacert ca.crt --cert client.crt --key client.key \
+             -H 'holdfast-keyspace: blue' -d '{alarm}' https://{}/v3/maintenance/alarm",
+            operator.node.0
+        ))?;
+        until(async || operator.says("holdfast cluster status", 3, "has its own alarms")).await
     });
 }
 

@@ -18,8 +18,8 @@ pub enum Tenant {
     Add(Box<AddTenant>),
     /// Change the certificates, server names or limits of a tenant.
     ///
-    /// Each option replaces the previous value. Connections whose certificate is no longer accepted
-    /// are closed.
+    /// Each option replaces the previous value, so repeat every --server-name that clients still
+    /// dial. Connections whose certificate is no longer accepted are closed.
     Alter(Box<AlterTenant>),
     /// List all tenants.
     List,

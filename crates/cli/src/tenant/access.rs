@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use holdfast_admin::cert::tenant::{PemFile, Signer};
+use holdfast_runtime::tls::TenantSettings;
 use holdfast_wire::v1::Tenant;
 
 use crate::args::TenantAccess;
@@ -37,7 +38,23 @@ pub fn apply(
              --ca-key to issue one",
         ));
     }
+    check_names(tenant)?;
     Ok(client_ca)
+}
+
+/// Refuses a server certificate that does not cover the names. Other problems are left to the
+/// cluster, whose messages need no options.
+fn check_names(tenant: &Tenant) -> Result<()> {
+    let Tenant { client_ca, certificate, server_names, .. } = tenant;
+    let both = TenantSettings { client_ca, certificate, server_names, ..<_>::default() };
+    let each =
+        [TenantSettings { certificate: &[], ..both }, TenantSettings { server_names: &[], ..both }];
+    match both.check() {
+        Err(problem) if each.iter().all(|one| one.check().is_ok()) => Err(refused(format!(
+            "{problem}; issue one for all names with --ca-key, or pass one as --server-cert"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn load_certificate(tenant: &mut Tenant, given: &TenantAccess) -> Result<()> {

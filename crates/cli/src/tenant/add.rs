@@ -1,9 +1,10 @@
 //! `holdfast tenant add`.
 //!
-//! The credentials are saved before the cluster changes, and the keyspace has its limits before the
-//! tenant gets access. A repeated command recognizes the results of both steps.
+//! The keyspace comes first, because the cluster may refuse its limits. Then the credentials are
+//! saved, and then the tenant gets access. A repeated command recognizes the results of each step.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin::cert::tenant::Directory;
@@ -13,41 +14,33 @@ use holdfast_wire::v1::{KeyspaceKind, Tenant};
 use super::flags::Flags;
 use super::{Survey, access, incomplete, report, storage, store, validate};
 use crate::args::{AddTenant, Cli};
-use crate::cluster::say;
+use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
 use crate::output::{self, word};
 
-pub async fn run(cli: &Cli, survey: Survey, arguments: &AddTenant) -> Result<Exit> {
+/// Pause between two looks for the result of another command.
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result<Exit> {
     let name = &arguments.name;
-    let directory = directory(arguments)?;
+    let mut directory = directory(arguments)?;
     let mut tenant = Tenant { name: name.clone(), ..Tenant::default() };
     let signer = directory.as_ref().map(|directory| &directory.signer);
     let client_ca = access::apply(&mut tenant, &arguments.access, signer)?;
-    let is_new = survey.tenant(name).is_none();
-    if let Some(stored) = survey.tenant(name) {
-        check_repetition(&survey, stored, &tenant, arguments)?;
-    } else {
-        validate(cli, &tenant).await?;
-        check_keyspace(&survey, arguments).await?;
-    }
-    if let Some(directory) = &directory {
-        directory.save()?;
-        if is_new && directory.had_ca() {
-            let [ca, ..] = directory.client_files();
-            let ca = ca.display();
-            output::note(&format!("using the existing CA {ca}; all its certificates get access"));
+    let began = Instant::now();
+    // The request of an interrupted command can take effect after the survey.
+    while let Err(error) = complete(cli, &survey, arguments, &tenant, directory.as_mut()).await {
+        if !is_overtaken(&error) {
+            return Err(error);
         }
+        if began.elapsed() >= cli.patience.unwrap_or(CREATE_LIMIT) {
+            return Err(incomplete("the keyspace is still being created", &error));
+        }
+        tokio::time::sleep(PAUSE).await;
+        survey = Survey::take(cli, survey.requests).await?;
     }
-    if survey.keyspace(name).is_none() {
-        storage::create(cli, name, arguments.storage).await?;
-    } else if is_new && arguments.existing_keyspace {
-        storage::alter(cli, name, arguments.storage, false).await?;
-    }
-    if is_new {
-        let state = "the keyspace exists, but the tenant may not";
-        store(cli, tenant).await.map_err(|error| incomplete(state, &error))?;
-    }
-    let survey = survey.after_change().await?;
+    let is_new = survey.tenant(name).is_none();
+    let survey = survey.after_change(cli).await?;
     let tenant = survey.required(name)?;
     let flags = Flags::new(cli, &survey.map, tenant, directory.as_ref(), client_ca)?;
     let mut document = report::document(&survey, tenant);
@@ -55,10 +48,56 @@ pub async fn run(cli: &Cli, survey: Survey, arguments: &AddTenant) -> Result<Exi
     flags.add_to(&mut document);
     let state = if is_new { "added" } else { "already exists" };
     let mut settings = report::summary(&survey, tenant);
-    if let Some(end_s) = directory.and_then(|directory| directory.client_end_s()) {
+    if directory.as_ref().is_some_and(|directory| directory.is_client_revoked(&tenant.revoked)) {
+        settings += "\nThe client certificate is revoked; issue one with `holdfast cert client`.";
+    } else if let Some(end_s) = directory.and_then(|directory| directory.client_end_s()) {
         settings += &format!("\nThe client certificate is valid until {}.", date(end_s));
     }
     say(cli, &format!("tenant {name} {state}: {settings}\n{}", flags.text()), &document)
+}
+
+/// Takes the steps whose results `survey` lacks.
+async fn complete(
+    cli: &Cli,
+    survey: &Survey,
+    arguments: &AddTenant,
+    tenant: &Tenant,
+    directory: Option<&mut Directory>,
+) -> Result<()> {
+    let name = &arguments.name;
+    let stored = survey.tenant(name);
+    if let Some(stored) = stored {
+        check_repetition(survey, stored, tenant, arguments)?;
+    } else {
+        validate(cli, tenant).await?;
+        check_keyspace(survey, arguments).await?;
+    }
+    if survey.keyspace(name).is_none() {
+        storage::create(cli, name, arguments.storage).await?;
+    } else if stored.is_none() && arguments.existing_keyspace {
+        storage::alter(cli, name, arguments.storage, false).await?;
+    }
+    let halfway = |error| match is_overtaken(&error) {
+        true => error,
+        false => incomplete("the keyspace exists, but the tenant may not", &error),
+    };
+    if let Some(directory) = directory {
+        if stored.is_none() && directory.had_ca() {
+            let [ca, ..] = directory.client_files();
+            let ca = ca.display();
+            output::note(&format!("using the existing CA {ca}; all its certificates get access"));
+        }
+        directory.save().map_err(halfway)?;
+    }
+    if stored.is_none() {
+        store(cli, tenant.clone()).await.map_err(halfway)?;
+    }
+    Ok(())
+}
+
+/// Whether another command has created the keyspace or the tenant, or is creating it.
+fn is_overtaken(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(holdfast_client::Error::AlreadyExists(_)))
 }
 
 /// Prepares the credentials of a tenant that brings no CA.

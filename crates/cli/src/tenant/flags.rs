@@ -21,6 +21,8 @@ pub struct Flags {
     /// In the order of [`Names`]. `None` stands for a file that only the tenant has.
     values: [Option<String>; 4],
     has_server_names: bool,
+    /// The reason why clients cannot be given the file with the server certificate's CA.
+    obstacle: Option<String>,
 }
 
 impl Flags {
@@ -37,16 +39,20 @@ impl Flags {
             client_ca = Some(PemFile::read(&path)?);
         }
         let has_server_names = !tenant.server_names.is_empty();
+        let issuer =
+            client_ca.filter(|ca| has_server_names && ca.has_issuer_of(&tenant.certificate));
+        let (file, obstacle) = match issuer.as_ref().map(PemFile::for_clients).transpose() {
+            Ok(file) => (file.map(Path::to_owned), None),
+            Err(obstacle) => (None, Some(format!("{obstacle}, so clients need a plain copy."))),
+        };
         let ca = match has_server_names {
-            true => {
-                client_ca.and_then(|ca| ca.as_trust_for(&tenant.certificate).map(Path::to_owned))
-            }
+            true => file,
             false => cli.tls.as_ref().and_then(|files| files.ca.clone()),
         };
         let shown = |path: PathBuf| absolute(&path).unwrap_or(path).display().to_string();
         let [ca, certificate, key] = [ca, certificate, key].map(|path| path.map(shown));
         let values = [Some(urls(map, tenant).join(",")), ca, certificate, key];
-        Ok(Self { values, has_server_names })
+        Ok(Self { values, has_server_names, obstacle })
     }
 
     /// Returns the lines for people, in which the flags are quoted for a shell.
@@ -59,6 +65,7 @@ impl Flags {
                 false => "Clients dial the nodes, and verify them against the cluster's CA.",
             }),
             ca.is_none().then_some("Add the server certificate's CA as --etcd-cafile or --cacert."),
+            self.obstacle.as_deref(),
             certificate.is_none().then_some(
                 "Add a client certificate of the tenant's CA as --etcd-certfile and \
                  --etcd-keyfile, or --cert and --key.",

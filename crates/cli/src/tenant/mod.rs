@@ -9,15 +9,16 @@ mod flags;
 mod remove;
 mod report;
 mod storage;
+pub mod warnings;
 
 use anyhow::{Context, Result};
-use holdfast_client::Backups;
+use holdfast_client::{Backups, Error};
 use holdfast_wire::v1;
 use holdfast_wire::v1::change_users_request::Change;
 
 use crate::args::{AlterTenant, Cli, Tenant, TenantAccess, TenantStorage};
-use crate::cluster::say;
-use crate::exit::{Exit, refused};
+use crate::cluster::{failed, say};
+use crate::exit::{Exit, late, refused};
 use crate::{auth, session};
 
 /// The tenants, keyspaces and nodes of the cluster.
@@ -32,7 +33,7 @@ struct Survey {
 /// # Errors
 /// A file cannot be used, or the cluster refuses.
 pub async fn run(cli: &Cli, command: &Tenant) -> Result<Exit> {
-    let survey = Survey::take(session::client(cli)?.backups()).await?;
+    let survey = Survey::take(cli, session::client(cli)?.backups()).await?;
     match command {
         Tenant::Add(arguments) => add::run(cli, survey, arguments).await,
         Tenant::Alter(arguments) => alter(cli, survey, arguments).await,
@@ -43,14 +44,18 @@ pub async fn run(cli: &Cli, command: &Tenant) -> Result<Exit> {
 }
 
 impl Survey {
-    async fn take(requests: Backups) -> Result<Self> {
-        let tenants = requests.tenants().await?;
+    async fn take(cli: &Cli, requests: Backups) -> Result<Self> {
+        // The SDK gives this request at least 30 s.
+        let limit = cli.timeout();
+        let tenants = tokio::time::timeout(limit, requests.tenants()).await;
+        let tenants =
+            tenants.map_err(|_| late(format!("no list of tenants within {limit:?}")))??;
         Ok(Self { map: requests.current_map().await?, tenants, requests })
     }
 
     /// Reads the state after a change. A failure must not suggest that nothing has changed.
-    async fn after_change(self) -> Result<Self> {
-        let survey = Self::take(self.requests).await;
+    async fn after_change(self, cli: &Cli) -> Result<Self> {
+        let survey = Self::take(cli, self.requests).await;
         survey.map_err(|error| incomplete("the change was made, but cannot be shown", &error))
     }
 
@@ -91,20 +96,31 @@ async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exi
             false => error,
         })?;
     }
-    let survey = survey.after_change().await?;
-    let mut document = report::document(&survey, survey.required(name)?);
+    let survey = survey.after_change(cli).await?;
+    let tenant = survey.required(name)?;
+    let mut document = report::document(&survey, tenant);
     document["altered"] = true.into();
-    say(cli, &format!("tenant {name} altered"), &document)
+    say(cli, &format!("tenant {name} altered: {}", report::summary(&survey, tenant)), &document)
 }
 
 async fn validate(cli: &Cli, tenant: &v1::Tenant) -> Result<()> {
-    let put = v1::PutTenant { tenant: Some(tenant.clone()), validate_only: true };
-    auth::change(cli, Change::PutTenant(put)).await.map(drop).context("nothing was changed")
+    put(cli, tenant.clone(), true).await.context("nothing was changed")
 }
 
 async fn store(cli: &Cli, tenant: v1::Tenant) -> Result<()> {
-    let put = v1::PutTenant { tenant: Some(tenant), validate_only: false };
-    auth::change(cli, Change::PutTenant(put)).await.map(drop)
+    put(cli, tenant, false).await
+}
+
+async fn put(cli: &Cli, tenant: v1::Tenant, validate_only: bool) -> Result<()> {
+    let limit = cli.patience.unwrap_or(auth::LIMIT);
+    let change = Change::PutTenant(v1::PutTenant { tenant: Some(tenant), validate_only });
+    let request = holdfast_admin::within(limit, v1::ChangeUsersRequest { change: Some(change) });
+    let Err(status) = auth::connect(cli, limit).await?.change(request).await else { return Ok(()) };
+    // The gRPC code does not tell a name that is taken from other refusals.
+    Err(match holdfast_wire::error_info(&status).map(|info| info.code()) {
+        Some(v1::ErrorCode::AlreadyExists) => Error::AlreadyExists(status.message().into()).into(),
+        _ => failed(&status),
+    })
 }
 
 /// Returns the error of a command that has failed after its first change.

@@ -8,18 +8,19 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::Result;
+use holdfast_backup::restore::is_temporary_name;
 use holdfast_client::Error;
-use holdfast_model::ClusterId;
+use holdfast_model::{ClusterId, ETCD_KEYSPACE};
 use holdfast_terminal::files::state_directory;
 use holdfast_wire::v1::DropKeyspaceRequest;
 use holdfast_wire::v1::change_users_request::Change;
 use serde_json::json;
 
 use super::{Survey, incomplete};
-use crate::args::Cli;
+use crate::args::{Cli, Output};
 use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
-use crate::output::word;
+use crate::output::{self, word};
 use crate::{auth, session};
 
 /// The note of an unfinished removal. It is optional: if it cannot be written, a repeated command
@@ -27,6 +28,13 @@ use crate::{auth, session};
 struct Note(Option<PathBuf>);
 
 pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Result<Exit> {
+    if name == ETCD_KEYSPACE && !keeps_data {
+        survey.required(name)?;
+        return Err(refused(format!(
+            "keyspace {name:?} is built in and cannot be dropped; add --keep-data to remove only \
+             the tenant"
+        )));
+    }
     let note = Note::of(survey, name);
     let current = survey.keyspace(name).map(|keyspace| keyspace.id);
     let noted = note.read().filter(|id| current.is_none_or(|current| current == *id));
@@ -53,8 +61,26 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         (None, Some(_)) => "; its keyspace was kept",
         (None, None) => "",
     };
-    let document = json!({"tenant": name, "removed": true, "dropped": doomed.is_some()});
+    let copies = copies(survey, name);
+    for copy in copies.iter().filter(|_| !keeps_data && cli.output != Output::Json) {
+        output::note(&format!(
+            "warning: a restore or replacement has left data of {name} in another keyspace; delete \
+             it with `holdfast keyspace drop {} --yes`",
+            word(copy)
+        ));
+    }
+    let document =
+        json!({"tenant": name, "removed": true, "dropped": doomed.is_some(), "copies": copies});
     say(cli, &format!("tenant {name} removed{data}"), &document)
+}
+
+/// Returns the suspended keyspaces that have had `name`, or were restored to take it. They are not
+/// dropped, because they may be those of an earlier owner of the name.
+fn copies<'a>(survey: &'a Survey, name: &str) -> Vec<&'a str> {
+    let is_related = |other: &str| other == name || is_temporary_name(other, name);
+    let others = survey.map.keyspaces.iter().filter(|one| one.suspended && one.name != name);
+    let copies = others.filter(|one| is_related(&one.name) || is_related(&one.original_name));
+    copies.map(|one| one.name.as_str()).collect()
 }
 
 async fn drop_keyspace(cli: &Cli, name: &str, id: u64) -> Result<()> {

@@ -2,19 +2,18 @@
 
 use anyhow::Result;
 use holdfast_backup::format::format_time;
-use holdfast_backup::tenants::missing_key_warning;
 use holdfast_model::KeyspaceDescriptor;
 use holdfast_runtime::tls::date;
 use holdfast_wire::v1::Tenant;
 use serde_json::{Value, json};
 
-use super::Survey;
 use super::flags::urls;
+use super::{Survey, warnings};
 use crate::args::{Cli, Output};
 use crate::cluster::print;
 use crate::exit::Exit;
 use crate::keyspace::{history_text, size_text};
-use crate::output::{self, Table};
+use crate::output::Table;
 
 /// The limit of a tenant whose `connections_max` is 0.
 const CONNECTIONS_DEFAULT: u32 = 1_000;
@@ -114,9 +113,7 @@ fn connections(tenant: &Tenant) -> u32 {
 }
 
 fn warn(cli: &Cli, tenants: &[Tenant]) {
-    let lacking = tenants.iter().filter(|tenant| tenant.lacks_private_key);
-    let names: Vec<String> = lacking.map(|tenant| tenant.name.clone()).collect();
-    if let Some(warning) = missing_key_warning(&names).filter(|_| cli.output != Output::Json) {
-        output::note(&format!("warning: {warning}"));
+    if cli.output != Output::Json {
+        crate::status::warn(&warnings::of(tenants));
     }
 }

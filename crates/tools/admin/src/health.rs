@@ -121,7 +121,18 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
     assessment.findings.extend(outsiders);
     let answer = |asked: Asked| asked.direct.or_else(|error| asked.relayed.ok_or(error));
     let answers = asked.into_iter().map(|(node, asked)| (node, answer(asked))).collect();
-    Health::new(map, answers, assessment)
+    let denial = denial(&answers, endpoints, limit).await;
+    Health { denial, ..Health::new(map, answers, assessment) }
+}
+
+/// Returns the rejection of a caller who may read the map, but no status. The endpoints decide,
+/// because such a caller may not even trust the certificates at the advertised addresses.
+async fn denial(answers: &Answers, endpoints: &[String], limit: Duration) -> Option<anyhow::Error> {
+    if answers.values().any(Result::is_ok) {
+        return None;
+    }
+    let asked = join_all(endpoints.iter().map(|address| requests::status(address, limit))).await;
+    asked.into_iter().filter_map(Result::err).find(|error| Exit::from(error) == Exit::Usage)
 }
 
 /// Asks the nodes of `map` that are not among those `known`.

@@ -148,14 +148,18 @@ pub fn report(form: Output, error: &anyhow::Error) -> Exit {
 
 /// Returns the error that ends a command as JSON.
 fn error_json(error: &anyhow::Error) -> Value {
-    let name = if let Some(failure) = error.downcast_ref::<Failure>() {
+    document(&name(error), &message(error), Exit::from(error) == Exit::Unknown)
+}
+
+/// Returns the name of the SDK's error with the same meaning, wherever `error` comes from.
+pub fn name(error: &anyhow::Error) -> String {
+    if let Some(failure) = error.downcast_ref::<Failure>() {
         failure.name.to_owned()
     } else if let Some(error) = error.downcast_ref::<Error>() {
         name_of_call(error)
     } else {
         error.downcast_ref::<Status>().map_or("Failed", |s| code_name(s.code())).to_owned()
-    };
-    document(&name, &message(error), Exit::from(error) == Exit::Unknown)
+    }
 }
 
 /// Returns the error with its causes, without a status whose message they already quote.

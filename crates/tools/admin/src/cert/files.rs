@@ -13,7 +13,7 @@ use holdfast_runtime::tls::{Certificate, formats};
 use holdfast_terminal::exit::refused;
 use holdfast_terminal::output::word;
 use rcgen::KeyPair;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{Access, CWD, RenameFlags, access, renameat_with};
 use rustix::io::Errno;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -157,6 +157,15 @@ pub fn write(folder: &Path, files: &[(&str, String)], force: bool) -> Result<()>
         files.iter().for_each(|(name, _)| drop(fs::remove_file(draft(name))));
     }
     done
+}
+
+/// Checks that files can be created in `folder`, which need not exist, without creating anything.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn check_writable(folder: &Path) -> Result<()> {
+    let nearest = folder.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    access(nearest.join("."), Access::WRITE_OK).map_err(|error| unwritable(folder, &error.into()))
 }
 
 fn taken(path: &Path) -> anyhow::Error {

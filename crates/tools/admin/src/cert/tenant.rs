@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use holdfast_model::setting;
 use holdfast_runtime::tls::pem::sections;
 use holdfast_runtime::tls::{check_lists, date, formats};
-use holdfast_terminal::exit::refused;
+use holdfast_terminal::exit::{Exit, refused};
 use holdfast_terminal::files::{can_be_read_again, read_exactly};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateRevocationListDer, PrivateKeyDer};
@@ -124,13 +124,28 @@ impl PemFile {
         })
     }
 
-    /// Returns its path if clients can be given this file to verify `chain`.
-    pub fn as_trust_for(&self, chain: &[u8]) -> Option<&Path> {
+    /// Whether it has the CA of a certificate in `chain`.
+    pub fn has_issuer_of(&self, chain: &[u8]) -> bool {
         let parsed = |text| files::certificates_in(&self.path, text).unwrap_or_default();
         let own = parsed(&self.text);
         let is_issued = |(_, der): &Whole| own.iter().any(|(_, ca)| issuer::names(der, ca));
-        let is_usable = self.is_verbatim && !self.has_key() && can_be_read_again(&self.path);
-        (is_usable && parsed(chain).iter().any(is_issued)).then_some(&self.path)
+        parsed(chain).iter().any(is_issued)
+    }
+
+    /// Returns its path, for other programs to read certificates from.
+    ///
+    /// # Errors
+    /// The reason why they cannot, or must not.
+    pub fn for_clients(&self) -> Result<&Path> {
+        let obstacles = [
+            (self.has_key(), "contains a private key"),
+            (!self.is_verbatim, "has a byte order mark or is not in UTF-8"),
+            (!can_be_read_again(&self.path), "can be read only once"),
+        ];
+        match obstacles.iter().find(|(applies, _)| *applies) {
+            Some((_, obstacle)) => Err(self.refusal(obstacle)),
+            None => Ok(&self.path),
+        }
     }
 
     fn refusal(&self, problem: &str) -> anyhow::Error {
@@ -174,7 +189,7 @@ impl Directory {
     /// Uses the credentials in `path`, and creates the missing ones in memory.
     ///
     /// # Errors
-    /// The directory has files that do not belong together.
+    /// The directory has files that do not belong together, or cannot take the missing ones.
     pub fn prepare(path: &Path, days: Option<u32>) -> Result<Self> {
         let names = [CA_KEY, CA, CLIENT_KEY, CLIENT];
         let exists = |name: &&str| path.join(name).symlink_metadata().is_ok();
@@ -197,9 +212,10 @@ impl Directory {
             Signer(Authority::open(path)?)
         };
         if !found.contains(&CLIENT) {
+            files::check_writable(path)?;
             let Pair { certificate, key, .. } = signer.0.client(ROOT, days.unwrap_or(DAYS))?;
             unsaved.extend([(CLIENT_KEY, key), (CLIENT, certificate)]);
-        } else if read(CA)?.as_trust_for(&read(CLIENT)?.text).is_none() {
+        } else if !read(CA)?.has_issuer_of(&read(CLIENT)?.text) {
             return Err(unusable(format!("has a {CLIENT} that was not issued by its {CA}")));
         }
         Ok(Self { path: path.to_owned(), signer, unsaved })
@@ -220,12 +236,37 @@ impl Directory {
         Some(files::read(&self.path.join(CLIENT)).ok()?.first()?.0.not_after_s)
     }
 
+    /// Whether one of `lists`, in PEM or DER format, revokes the saved client certificate.
+    pub fn is_client_revoked(&self, lists: &[u8]) -> bool {
+        let chain = files::read(&self.path.join(CLIENT)).unwrap_or_default();
+        let client = chain.first().map(|(_, der)| x509_parser::parse_x509_certificate(der));
+        let Some(Ok((_, client))) = client else { return false };
+        let found = sections::<CertificateRevocationListDer<'_>>(lists, "X509 CRL");
+        let decoded: Vec<u8> = found.iter().flatten().flat_map(|der| der.to_vec()).collect();
+        let mut rest = if decoded.is_empty() { lists } else { &decoded };
+        while let Ok((next, list)) = x509_parser::parse_x509_crl(rest) {
+            if list.issuer().as_raw() == client.issuer().as_raw()
+                && list.iter_revoked_certificates().any(|one| *one.serial() == client.serial)
+            {
+                return true;
+            }
+            rest = next;
+        }
+        false
+    }
+
     /// Writes the missing files durably. It never replaces one.
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn save(&self) -> Result<()> {
-        files::write(&self.path, &self.unsaved, false)?;
+    pub fn save(&mut self) -> Result<()> {
+        let taken = format!("another command has written credentials to {}", self.path.display());
+        let written = files::write(&self.path, &self.unsaved, false);
+        written.map_err(|error| match Exit::from(&error) {
+            Exit::Usage => refused(taken),
+            _ => error,
+        })?;
+        self.unsaved.clear();
         let synced = std::fs::File::open(&self.path).and_then(|directory| directory.sync_all());
         synced.with_context(|| format!("cannot sync {}", self.path.display()))
     }
