@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_env::lock::Mutex;
-use holdfast_model::limits::REQUEST_DEADLINE_MAX;
+use holdfast_model::limits::{REQUEST_BYTES_MAX, REQUEST_DEADLINE_MAX};
 use holdfast_runtime::Deadline;
 use holdfast_runtime::net::Ends;
 use http_body::Body;
@@ -129,7 +129,7 @@ impl Arrival {
         let mut shares = share.map(|share| (budget.shares.lock(), share));
         let of_tenant = shares.as_mut().map(|(all, share)| all.entry(*share).or_default());
         if let Some(taken) = &of_tenant
-            && taken.saturating_add(bytes) > budget.bytes_max / 2
+            && taken.saturating_add(bytes) > (budget.bytes_max / 2).max(REQUEST_BYTES_MAX)
         {
             let what = format!("the node is already receiving {taken} bytes from this tenant");
             return Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER });
@@ -247,5 +247,14 @@ mod tests {
         assert_eq!(second.add(50_000), Ok(()));
         drop(second);
         assert_eq!(arrivals.0.bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn the_share_of_a_tenant_fits_the_largest_request() {
+        let share = Arrivals(Arrivals::new(REQUEST_BYTES_MAX + 1).0, Some((1, true)));
+        let mut arrival = share.begin(REQUEST_BYTES_MAX);
+        assert!(arrival.add(REQUEST_BYTES_MAX).is_ok() && arrival.add(1).is_err());
+        drop(arrival);
+        assert!(share.0.shares.lock().is_empty());
     }
 }

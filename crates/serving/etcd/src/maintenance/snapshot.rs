@@ -144,8 +144,8 @@ impl Memory {
         spared.add(SPARED_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {
             ApiError::FailedPrecondition(format!(
                 "the snapshot needs at least {} MiB of memory, which is more than this node has \
-                 left of admission.node_bytes_max; use `holdfast etcd export`, wait for other \
-                 snapshots to finish, or raise the limit",
+                 left of admission.node_bytes_max, or of a tenant's half of it; use `holdfast \
+                 etcd export`, wait for other snapshots to finish, or raise the limit",
                 bytes.div_ceil(1 << 20)
             ))
         })?;

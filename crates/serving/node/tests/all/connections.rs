@@ -154,7 +154,7 @@ async fn histograms_end_in_infinity_and_errors_are_counted_from_zero() {
     let page = running.node.metrics().render().unwrap();
     let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let histograms: Vec<&str> = types.filter_map(|line| line.strip_suffix(" histogram")).collect();
-    assert_eq!(histograms.len(), 3, "{histograms:?}");
+    assert_eq!(histograms.len(), 4, "{histograms:?}");
     for name in histograms {
         let samples = |start: String| page.lines().filter(move |line| line.starts_with(&start));
         let infinite =

@@ -74,21 +74,16 @@ impl Executor {
             permitted = self.permission(replica, &request) => permitted,
             error = gives_up => return Err(error),
         };
-        let view = match permitted {
-            Ok(view) => view,
-            Err(error) => return Err(self.read_error(replica.options().range, error, spec)),
-        };
+        let range = replica.options().range;
+        let view = permitted.map_err(|error| self.read_error(range, error, spec))?;
         let epoch = check_epoch(replica, spec.epoch)?;
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
         check_served(replica, query)?;
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
-        let staleness = (spec.level == ReadLevel::Follower)
-            .then_some(view.staleness)
-            .flatten()
-            .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
-        let range = replica.options().range;
+        let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
+        let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
         let _turn = match budget.as_ref().filter(|budget| budget.limits_bytes() && is_list(query)) {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,

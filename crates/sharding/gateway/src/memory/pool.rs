@@ -56,7 +56,25 @@ impl Pool {
         let half = self.bytes_max / 2;
         let share =
             self.tenants.has(keyspace).then(|| self.shares.semaphore(keyspace.into(), half));
-        let bytes = bytes.min(if share.is_some() { half } else { self.bytes_max });
+        // An answer that needed the whole share would wait for all others, and block later ones.
+        let bytes = bytes.min(if share.is_some() { half / 2 } else { self.bytes_max });
         (share, u32::try_from(bytes).unwrap_or(u32::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_runtime::tls::TenantSettings;
+
+    use super::*;
+
+    #[test]
+    fn the_largest_answer_of_a_tenant_fits_beside_another_and_within_its_half() {
+        let tenants = Arc::<Tenants>::default();
+        let client_ca = include_bytes!("../../../../serving/node/tests/data/ca.crt");
+        tenants.replace(&[TenantSettings { name: "red", client_ca, ..<_>::default() }]);
+        let pool = Pool::new(100, &tenants);
+        let _held = [1, usize::MAX].map(|bytes| pool.try_take("red", bytes).unwrap());
+        assert!(pool.try_take("red", 25).is_none() && pool.try_take("other", 74).is_some());
     }
 }
