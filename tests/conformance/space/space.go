@@ -27,6 +27,8 @@ const (
 	valueBytes = 256 << 10
 	// putsMost is how many of these are tried: many times the quota.
 	putsMost = 1_000
+	// refusalsInARow show that the quota is used up.
+	refusalsInARow = 50
 	// allTime is how long everything may take.
 	allTime = 2 * time.Minute
 	// changeWithin is how long the state of a store may take to follow what was done.
@@ -79,8 +81,8 @@ func Tell(store Store) ([]string, error) {
 	return t.lines, errors.Join(t.late...)
 }
 
-// fill puts values until two in a row are refused. The first refusal may come from where etcd
-// applies the put, which raises no alarm.
+// fill puts values until they stay refused. The first refusal may come from where etcd applies the
+// put, which raises no alarm. Holdfast applies a new quota to its files until it has counted.
 func (t *telling) fill() error {
 	value := make([]byte, valueBytes)
 	refused := 0
@@ -94,10 +96,11 @@ func (t *telling) fill() error {
 			refused = 0
 			continue
 		}
-		if refused++; refused == 2 {
+		if refused++; refused == refusalsInARow {
 			t.say("a large put", err)
 			return nil
 		}
+		time.Sleep(pause)
 	}
 	return errors.New("the quota is never used up")
 }

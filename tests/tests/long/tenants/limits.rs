@@ -109,7 +109,8 @@ fn stalled_uploads_and_downloads_of_a_tenant_leave_memory_to_its_neighbour() {
         while downloads.len() < 40 {
             let mut client = tonic::client::Grpc::new(slow.rpc(address)?.channel());
             client.ready().await?;
-            let request = tonic::Request::new(all.encode_to_vec().into());
+            let mut request = tonic::Request::new(all.encode_to_vec().into());
+            request.set_timeout(if downloads.is_empty() { PATIENCE } else { PATIENCE / 15 });
             let path = "/etcdserverpb.KV/Range".parse()?;
             let Ok(unread) = client.server_streaming(request, path, RawCodec).await else { break };
             downloads.push((client, unread));

@@ -61,28 +61,32 @@ fn nodes_without_a_replica_serve_a_tenant_under_their_own_ids() {
     });
 }
 
-#[test]
-fn a_recovery_does_not_give_a_removed_tenant_the_data_of_its_successor() {
-    let options = Options::nodes(3).left_empty().set("cluster.dead_after_ms=10000");
-    scenario(options, async |cluster| {
-        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
-        let removed = fleet.add("shop", "").await?;
-        cluster.node_mut(1).stop().await?;
-        until(async || fleet.cli.ok("tenant remove shop --yes")).await?;
-        std::fs::remove_dir_all(fleet.directory.join("tenants"))?;
-        until(async || fleet.add("shop", "").await).await?;
-        fleet.cli.ok("--keyspace shop put k secret")?;
-        fleet.cli.ok("backup create store")?;
-        cluster.kill([2, 3])?;
-        cluster.node_mut(1).start()?;
-        let recover = "cluster recover --lost 2,3 --from store";
-        until(async || fleet.cli.ok(&format!("{recover} --dry-run"))).await?;
-        let report = fleet.cli.ok(&format!("{recover} --yes"))?;
-        let mut kv = KvClient::new(removed.rpc(&cluster.node(1).client)?.channel());
-        let found = until(async || Ok(kv.range(one("k")).await?.into_inner().kvs)).await?;
-        ensure!(found.is_empty(), "{found:?}");
-        let report = report.text() + &report.stderr;
-        ensure!(report.contains("has an older CA") && report.contains("other CAs"), "{report}");
-        Ok(())
-    });
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_recovery_does_not_give_a_removed_tenant_the_data_of_its_successor() {
+        let options = Options::nodes(3).left_empty().set("cluster.dead_after_ms=10000");
+        scenario(options, async |cluster| {
+            let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+            let removed = fleet.add("shop", "").await?;
+            cluster.node_mut(1).stop().await?;
+            until(async || fleet.cli.ok("tenant remove shop --yes")).await?;
+            std::fs::remove_dir_all(fleet.directory.join("tenants"))?;
+            until(async || fleet.add("shop", "").await).await?;
+            fleet.cli.ok("--keyspace shop put k secret")?;
+            fleet.cli.ok("backup create store")?;
+            cluster.kill([2, 3])?;
+            cluster.node_mut(1).start()?;
+            let recover = "cluster recover --lost 2,3 --from store";
+            until(async || fleet.cli.ok(&format!("{recover} --dry-run"))).await?;
+            let report = fleet.cli.ok(&format!("{recover} --yes"))?;
+            let mut kv = KvClient::new(removed.rpc(&cluster.node(1).client)?.channel());
+            let found = until(async || Ok(kv.range(one("k")).await?.into_inner().kvs)).await?;
+            ensure!(found.is_empty(), "{found:?}");
+            let report = report.text() + &report.stderr;
+            ensure!(report.contains("has an older CA") && report.contains("other CAs"), "{report}");
+            Ok(())
+        });
+    }
 }
