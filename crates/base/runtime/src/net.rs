@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -81,6 +82,7 @@ pub struct Stream {
     carrier: Carrier,
     held: Held,
     ends: Ends,
+    tenancy: Option<Arc<Tenancy>>,
     opening: Option<Opening>,
     /// Set until the socket has moved.
     affinity: Option<Affinity>,
@@ -98,8 +100,8 @@ impl Debug for Opening {
     }
 }
 
-/// The two ends of a connection. A port hands it to services that serve many connections as an
-/// extension of the request.
+/// The two ends of a connection. Programs that give the SDK a network construct it, so it must not
+/// gain fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ends {
     /// Our address.
@@ -110,6 +112,14 @@ pub struct Ends {
     pub is_encrypted: bool,
     /// The facts that the certificate of the other end proves, if it has shown one.
     pub proven: Option<Arc<Proven>>,
+}
+
+/// The facts about a connection that its server knows. A port hands them to services that serve
+/// many connections as an extension of the request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConnectionInfo {
+    ends: Ends,
     /// The tenant that the server name, the port or the certificate has selected.
     pub tenancy: Option<Arc<Tenancy>>,
 }
@@ -117,9 +127,25 @@ pub struct Ends {
 impl Ends {
     /// The ends of a connection that is not encrypted.
     pub fn plain(local: SocketAddr, remote: SocketAddr) -> Self {
-        Self { local, remote, is_encrypted: false, proven: None, tenancy: None }
+        Self { local, remote, is_encrypted: false, proven: None }
     }
+}
 
+impl From<Ends> for ConnectionInfo {
+    fn from(ends: Ends) -> Self {
+        Self { ends, tenancy: None }
+    }
+}
+
+impl Deref for ConnectionInfo {
+    type Target = Ends;
+
+    fn deref(&self) -> &Ends {
+        &self.ends
+    }
+}
+
+impl ConnectionInfo {
     /// The keyspace that the connection has selected in place of that of its port.
     pub fn keyspace(&self) -> Option<&str> {
         self.tenancy.as_ref().map(|tenancy| &*tenancy.name)
@@ -138,7 +164,7 @@ impl Stream {
     }
 
     pub(crate) fn of(carrier: Carrier, ends: Ends) -> Self {
-        Self { carrier, held: Held::default(), ends, opening: None, affinity: None }
+        Self { carrier, held: Held::default(), ends, tenancy: None, opening: None, affinity: None }
     }
 
     /// Takes a connection apart on which nothing has been written.
@@ -156,8 +182,8 @@ impl Stream {
         Box::pin(async move {
             match self.carrier {
                 Carrier::Waiting(carrier, tls) => {
-                    let (carrier, ends) = tls.establish(*carrier, self.ends).await?;
-                    Ok(Self { carrier, ends, ..self })
+                    let (carrier, ends, tenancy) = tls.establish(*carrier, self.ends).await?;
+                    Ok(Self { carrier, ends, tenancy, ..self })
                 }
                 _ => Ok(self),
             }
@@ -188,6 +214,11 @@ impl Stream {
     /// Its two ends.
     pub fn ends(&self) -> Ends {
         self.ends.clone()
+    }
+
+    /// Its ends and its tenant.
+    pub fn info(&self) -> ConnectionInfo {
+        ConnectionInfo { ends: self.ends(), tenancy: self.tenancy.clone() }
     }
 
     fn tcp(stream: TcpStream) -> io::Result<Self> {
@@ -266,10 +297,10 @@ impl AsyncWrite for Stream {
 }
 
 impl Connected for Stream {
-    type ConnectInfo = Ends;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Ends {
-        self.ends()
+    fn connect_info(&self) -> ConnectionInfo {
+        self.info()
     }
 }
 

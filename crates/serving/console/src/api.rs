@@ -13,7 +13,7 @@ use axum::{Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::{answer_by, origin};
-use holdfast_runtime::net::{Ends, Net};
+use holdfast_runtime::net::{ConnectionInfo, Net};
 use holdfast_wire::v1::TransferLeaderRequest;
 use serde::{Deserialize, Serialize};
 use tonic::Code;
@@ -89,7 +89,7 @@ impl Console {
         origin::check(&head.headers, &head.uri, |name| gateway.has_name(name))
             .map_err(|foreign| Problem::of(StatusCode::FORBIDDEN, foreign.to_string()))?;
         let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let identity = gateway.caller(head.extensions.get::<Ends>(), shown);
+        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), shown);
         let deadline = answer_by(gateway.limits().deadline(None));
         Ok((gateway, Call { identity, deadline, direct: false }))
     }

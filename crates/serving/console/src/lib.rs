@@ -32,7 +32,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use holdfast_node::Node;
 use holdfast_runtime::Tasks;
-use holdfast_runtime::net::{BoxFuture, Ends, Net};
+use holdfast_runtime::net::{BoxFuture, ConnectionInfo, Net};
 use holdfast_runtime::request::contain;
 
 pub use api::Console;
@@ -95,7 +95,7 @@ pub trait Source: Send + Sync + 'static {
 impl Source for Node {
     fn audience(&self, head: &Parts) -> Audience {
         let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = self.gateway().caller(head.extensions.get::<Ends>(), shown);
+        let caller = self.gateway().caller(head.extensions.get::<ConnectionInfo>(), shown);
         if self.gateway().may_monitor_all(&caller) { Audience::Operator } else { Audience::Public }
     }
 

@@ -20,7 +20,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use holdfast_gateway::Lingering;
-use holdfast_runtime::net::{BoxFuture, Ends, Listener, Stream};
+use holdfast_runtime::net::{BoxFuture, ConnectionInfo, Listener, Stream};
 use holdfast_runtime::{Stop, Tasks, sleep, timeout};
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
@@ -60,7 +60,7 @@ impl Pages {
     fn answer(
         &self,
         mut request: Request,
-        ends: Ends,
+        ends: ConnectionInfo,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         let is_admitted = !self.demand_certificates || ends.proven.is_some();
         // The client ports do the same.
@@ -142,7 +142,7 @@ async fn answer(
     stop: Stop,
     crowded: Arc<Notify>,
 ) -> hyper::Result<()> {
-    let ends = stream.ends();
+    let ends = stream.info();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let request = Lingering::wrap(request);
         pages.answer(request.map(|body| Body::new(Arriving::of(body))), ends.clone())
@@ -262,6 +262,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
     use axum::routing::{get, post};
+    use holdfast_runtime::net::Ends;
     use holdfast_runtime::tls::Proven;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use tokio::sync::{Mutex, mpsc};

@@ -18,7 +18,7 @@ use holdfast_kv::command::{
 };
 use holdfast_kv::{AuthAnswer, Outcome};
 use holdfast_model::KeyspaceId;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::etcd::authpb::Permission;
 use holdfast_wire::etcd::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -307,7 +307,7 @@ impl Service {
 
 /// Returns the address of the client if others could read the request on its way from there.
 fn from_afar(extensions: &Extensions) -> Option<IpAddr> {
-    let ends = extensions.get::<Ends>().filter(|ends| !ends.is_encrypted)?;
+    let ends = extensions.get::<ConnectionInfo>().filter(|ends| !ends.is_encrypted)?;
     Some(ends.remote.ip().to_canonical()).filter(|from| !from.is_loopback())
 }
 
@@ -318,6 +318,7 @@ fn permission(permission: AuthPermission) -> Permission {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_runtime::net::Ends;
     use std::net::SocketAddr;
 
     use super::*;
@@ -327,7 +328,7 @@ mod tests {
         let from = |address: &str| {
             let remote: SocketAddr = address.parse().unwrap();
             let mut extensions = Extensions::new();
-            extensions.insert(Ends::plain(remote, remote));
+            extensions.insert(ConnectionInfo::from(Ends::plain(remote, remote)));
             from_afar(&extensions)
         };
         for near in ["127.0.0.1:9", "127.8.8.8:9", "[::1]:9", "[::ffff:127.0.0.1]:9"] {
@@ -338,7 +339,8 @@ mod tests {
         }
         let far = "192.0.2.7:9".parse().unwrap();
         let mut extensions = Extensions::new();
-        extensions.insert(Ends { is_encrypted: true, ..Ends::plain(far, far) });
+        extensions
+            .insert(ConnectionInfo::from(Ends { is_encrypted: true, ..Ends::plain(far, far) }));
         assert_eq!(from_afar(&extensions), None, "encrypted passwords cannot be read");
         assert_eq!(from_afar(&Extensions::new()), None);
     }

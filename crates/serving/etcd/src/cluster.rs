@@ -8,7 +8,7 @@
 
 use holdfast_gateway::api::{EtcdRead, Header, Operation, RequiredRole};
 use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, ReplicaRole};
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::tls::Selector;
 use holdfast_wire::etcd::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -126,7 +126,7 @@ impl Service {
 
     /// Returns members with the URLs that are right for the caller's connection.
     fn as_reached(&self, mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
-        let tenancy = extensions.get::<Ends>().and_then(|ends| ends.tenancy.as_deref());
+        let tenancy = extensions.get::<ConnectionInfo>().and_then(|ends| ends.tenancy.as_deref());
         match tenancy.map(|tenancy| (tenancy.selector, &tenancy.name)) {
             Some((Selector::ServerName, tenant)) => {
                 let names = self.gateway.roles().tenants().server_names(tenant);
@@ -169,7 +169,7 @@ impl Service {
 /// Returns members with their URLs as the caller reaches them: clients go on with the scheme of
 /// these URLs, and all nodes have encryption, or none.
 fn reached(mut members: Vec<Member>, extensions: &Extensions) -> Vec<Member> {
-    if extensions.get::<Ends>().is_some_and(|ends| ends.is_encrypted) {
+    if extensions.get::<ConnectionInfo>().is_some_and(|ends| ends.is_encrypted) {
         for member in &mut members {
             for url in member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls) {
                 *url = url.replacen("http:", "https:", 1);
@@ -257,6 +257,8 @@ fn members_of(
 
 #[cfg(test)]
 mod tests {
+    use holdfast_runtime::net::Ends;
+
     use super::*;
 
     #[test]
@@ -296,7 +298,10 @@ mod tests {
         let address = "192.0.2.7:9".parse().unwrap();
         for (is_encrypted, scheme) in [(false, "http"), (true, "https")] {
             let mut extensions = Extensions::new();
-            extensions.insert(Ends { is_encrypted, ..Ends::plain(address, address) });
+            extensions.insert(ConnectionInfo::from(Ends {
+                is_encrypted,
+                ..Ends::plain(address, address)
+            }));
             let [member] = reached(vec![member.clone()], &extensions).try_into().unwrap();
             assert_eq!(member.peer_ur_ls, [format!("{scheme}://a:1")]);
             assert_eq!(member.client_ur_ls, [format!("{scheme}://a:2")]);

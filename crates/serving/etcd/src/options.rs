@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_gateway::users::Settings;
 use holdfast_grpc::ClientPort;
 use holdfast_model::{ETCD_KEYSPACE, limits, setting};
-use holdfast_runtime::net::{Ends, check_reachable};
+use holdfast_runtime::net::{ConnectionInfo, check_reachable};
 use serde::{Deserialize, Serialize};
 
 /// The section's name.
@@ -153,8 +153,8 @@ impl Options {
     }
 
     /// Returns the keyspace that a connection has selected, or else that of the port.
-    pub(crate) fn keyspace_at<'a>(&'a self, ends: Option<&'a Ends>) -> &'a str {
-        ends.and_then(Ends::keyspace).unwrap_or(&self.keyspace)
+    pub(crate) fn keyspace_at<'a>(&'a self, ends: Option<&'a ConnectionInfo>) -> &'a str {
+        ends.and_then(ConnectionInfo::keyspace).unwrap_or(&self.keyspace)
     }
 
     /// Returns the settings for users.

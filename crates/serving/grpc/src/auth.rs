@@ -1,7 +1,7 @@
 //! Service `Auth`.
 
 use holdfast_gateway::api::{Operation, Password, note_open_password};
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::{self, change_users_request::Change};
 use tonic::{Request, Response, Status, async_trait};
 
@@ -66,7 +66,7 @@ impl v1::auth_server::Auth for Service {
 
 /// Warns if others could read a password on its way from another machine.
 fn note_readable<T>(request: &Request<T>) {
-    let Some(ends) = request.extensions().get::<Ends>() else { return };
+    let Some(ends) = request.extensions().get::<ConnectionInfo>() else { return };
     let from = ends.remote.ip().to_canonical();
     if !ends.is_encrypted && !from.is_loopback() {
         note_open_password(from);

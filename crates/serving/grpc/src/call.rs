@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_gateway::answer_by;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Call, Gateway, Operation, ReadLevel};
 use holdfast_gateway::auth::Identity;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use prost::Message;
@@ -81,7 +81,7 @@ pub(super) fn until_sent<T>(held: Option<AnswerHeld>, mut response: Response<T>)
 /// Identifies the caller of a gRPC service by the token or API key that its request carries, or
 /// else by the certificate of its connection. Requests to `holdfast.v1.Kv` do not name that.
 pub fn identity(gateway: &Gateway, metadata: &MetadataMap, extensions: &Extensions) -> Identity {
-    gateway.caller(extensions.get::<Ends>(), shown(metadata))
+    gateway.caller(extensions.get::<ConnectionInfo>(), shown(metadata))
 }
 
 /// Returns the header that carries a token.

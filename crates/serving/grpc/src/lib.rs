@@ -30,7 +30,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use holdfast_gateway::api::{ApiError, Gateway};
 use holdfast_runtime::Stop;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1;
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
@@ -148,5 +148,5 @@ fn services_of(descriptors: &[u8]) -> Vec<String> {
 pub(crate) struct Service {
     gateway: Gateway,
     /// The connection, if it serves only one. Otherwise each request names its own.
-    ends: Option<Ends>,
+    ends: Option<ConnectionInfo>,
 }

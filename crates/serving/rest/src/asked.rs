@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, ReadLevel, ReadOptions};
 use holdfast_gateway::{Arrival, answer_by};
 use holdfast_runtime::Deadline;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::names::Names;
@@ -56,7 +56,7 @@ impl ApiRequest {
     pub fn call(gateway: &Gateway, head: &Parts, parameters: &Parameters) -> Result<Call, Problem> {
         let deadline = Self::deadline(gateway, parameters)?;
         let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
-        let identity = gateway.caller(head.extensions.get::<Ends>(), shown);
+        let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), shown);
         Ok(Call { identity, deadline, direct: false })
     }
 

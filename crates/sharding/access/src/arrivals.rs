@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use holdfast_env::lock::Mutex;
 use holdfast_model::limits::{REQUEST_BYTES_MAX, REQUEST_DEADLINE_MAX};
 use holdfast_runtime::Deadline;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use http_body::Body;
 
 use crate::errors::ApiError;
@@ -54,7 +54,7 @@ impl Arrivals {
 
     /// Returns the part of the budget that a connection may use.
     #[must_use]
-    pub fn of(&self, ends: Option<&Ends>) -> Self {
+    pub fn of(&self, ends: Option<&ConnectionInfo>) -> Self {
         let tenancy = ends.and_then(|ends| ends.tenancy.as_deref());
         Self(self.0.clone(), tenancy.map(|tenancy| (tenancy.id, tenancy.is_certified)).or(self.1))
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_model::limits::NAME_BYTES_MAX;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 
 use crate::roles::{ROOT, is_of_cluster};
 
@@ -117,7 +117,7 @@ impl Identity {
 
     /// The caller at the other end of a connection: the user that its certificate names, anonymous
     /// without one.
-    pub fn of_connection(ends: &Ends) -> Self {
+    pub fn of_connection(ends: &ConnectionInfo) -> Self {
         let tenancy = ends.tenancy.as_deref().filter(|tenancy| tenancy.is_certified);
         let identity = match (ends.proven.as_deref(), tenancy) {
             (proven, Some(tenancy)) => {
@@ -305,6 +305,7 @@ pub enum Access<'a> {
 mod tests {
     use std::net::SocketAddr;
 
+    use holdfast_runtime::net::Ends;
     use holdfast_runtime::tls::Proven;
 
     use super::*;
@@ -349,7 +350,7 @@ mod tests {
                 serial: String::new(),
             };
             let ends = Ends { proven: Some(Arc::new(proven)), ..Ends::plain(remote, remote) };
-            Identity::of_connection(&ends)
+            Identity::of_connection(&ends.into())
         };
         let anna = caller("anna", false);
         assert_eq!((anna.name(), anna.proof()), ("anna", &Proof::Certificate));
@@ -358,6 +359,6 @@ mod tests {
             assert_eq!(caller(name, false).name(), "", "{name:?}");
         }
         assert_eq!(caller("anna", true).name(), NODE_USER);
-        assert_eq!(Identity::of_connection(&Ends::plain(remote, remote)).name(), "");
+        assert_eq!(Identity::of_connection(&Ends::plain(remote, remote).into()).name(), "");
     }
 }

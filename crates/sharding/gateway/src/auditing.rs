@@ -456,7 +456,7 @@ mod tests {
     async fn the_log_tells_who_tried_to_drop_a_keyspace() {
         let gateway = recording(Arc::new(Mute), Level::Admin, WhenFull::Drop);
         let remote = "192.0.2.7:9".parse().unwrap();
-        let identity = Identity::of_connection(&Ends::plain(remote, remote));
+        let identity = Identity::of_connection(&Ends::plain(remote, remote).into());
         let request = v1::DropKeyspaceRequest { name: "team".to_owned(), force: false, id: 0 };
         let refused = gateway.drop_keyspace(&Call { identity, ..call() }, request).await;
         assert!(refused.unwrap_err().is_about_caller());

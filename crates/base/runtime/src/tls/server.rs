@@ -23,6 +23,9 @@ use crate::{Elapsed, timeout};
 /// The first byte of every TLS connection: a handshake record. No request of HTTP begins so.
 const HANDSHAKE: u8 = 22;
 
+/// A connection after its handshake, with the tenant that it has selected.
+type Established = (Carrier, Ends, Option<Arc<Tenancy>>);
+
 /// The certificates that a port requests from clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
@@ -83,11 +86,7 @@ impl ServerTls {
     }
 
     /// Makes the handshake of a connection, or refuses it.
-    pub(crate) async fn establish(
-        &self,
-        carrier: Carrier,
-        ends: Ends,
-    ) -> io::Result<(Carrier, Ends)> {
+    pub(crate) async fn establish(&self, carrier: Carrier, ends: Ends) -> io::Result<Established> {
         let from = ends.remote;
         let begun = timeout(OPENING_MAX, self.begin(carrier, ends)).await;
         let (error, carrier) = match begun {
@@ -120,12 +119,12 @@ impl ServerTls {
         &self,
         carrier: Carrier,
         ends: Ends,
-    ) -> Result<(Carrier, Ends), (io::Error, Option<Carrier>)> {
+    ) -> Result<Established, (io::Error, Option<Carrier>)> {
         let mut ahead = Ahead::new(carrier);
         let first = ahead.first().await.map_err(|error| (error, None))?;
         if first != HANDSHAKE {
             if self.0.rules.accepts_plain {
-                return Ok((Carrier::Other(Box::new(ahead)), ends));
+                return Ok((Carrier::Other(Box::new(ahead)), ends, None));
             }
             plain::refuse(&mut ahead).await.map_err(|error| (error, None))?;
             let problem = "it is not encrypted; the client must use --ca or https://";
@@ -148,7 +147,7 @@ impl ServerTls {
         let tenancy = tenancy.transpose().map_err(|error| (io::Error::other(error), None))?;
         judge.tenants.note(handshake, &shown, &directory);
         let stream = Encrypted::new(TlsStream::from(stream), Some(shown), &judge.material);
-        Ok((Carrier::Tls(Box::new(stream)), Ends { is_encrypted: true, proven, tenancy, ..ends }))
+        Ok((Carrier::Tls(Box::new(stream)), Ends { is_encrypted: true, proven, ..ends }, tenancy))
     }
 
     /// Returns the judge of a client that has dialed `server_name`, and the current tenants.

@@ -26,7 +26,7 @@ use axum::{Extension, Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::origin;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
 use holdfast_wire::names::Method;
@@ -141,7 +141,7 @@ impl Pages {
     /// Returns the subject of a probe or a scrape.
     fn target<'a>(&'a self, head: &'a Parts) -> Result<Target<'a>, &'static str> {
         let gateway = &self.node.get().ok_or(STARTING)?.gateway;
-        let ends = head.extensions.get::<Ends>();
+        let ends = head.extensions.get::<ConnectionInfo>();
         let port = head.extensions.get::<MetricsPort>();
         let published = port.and_then(|port| port.keyspace.as_deref());
         // Credentials have no effect on a port without TLS, so there is no reason to send them.
@@ -239,7 +239,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     let asked = async move {
         let request = json::request_of(method, &head.headers, &body).map(|mut request| {
             request.extensions_mut().insert(Translated);
-            if let Some(ends) = head.extensions.get::<Ends>() {
+            if let Some(ends) = head.extensions.get::<ConnectionInfo>() {
                 request.extensions_mut().insert(ends.clone());
             }
             request

@@ -25,7 +25,7 @@ impl Port {
         // Each connection holds a receiver until it has ended.
         let closing = watch::Sender::new(());
         let accepting = counted(listener, places, stop.clone()).for_each(|stream| {
-            let (port, ends) = (self.clone(), stream.stream.ends());
+            let (port, ends) = (self.clone(), stream.stream.info());
             let mut closing = closing.subscribe();
             spawn(async move { connection::serve(port, stream, ends, closing.changed()).await });
             std::future::ready(())

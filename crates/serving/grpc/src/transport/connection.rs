@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::timeout;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -40,7 +40,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(3);
 pub(super) async fn serve(
     port: Port,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ends: Ends,
+    ends: ConnectionInfo,
     closing: impl Future,
 ) {
     let builder = builder(port.has_pages());

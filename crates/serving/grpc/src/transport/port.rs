@@ -16,7 +16,7 @@ use holdfast_gateway::Lingering;
 use holdfast_gateway::api::Gateway;
 use holdfast_gateway::roles::is_for_tenants;
 use holdfast_runtime::Stop;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::kv_server::KvServer;
 use http::{Method, Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
@@ -150,7 +150,7 @@ fn parts_of(path: &str) -> Option<(&str, &str)> {
 /// The services of a port for one connection.
 pub(super) struct Router {
     port: Port,
-    ends: Ends,
+    ends: ConnectionInfo,
     /// It knows the connection, so its requests need no extension and no box around their body.
     kv: Kv,
     reconnect: Reconnect,
@@ -161,7 +161,7 @@ pub(super) struct Router {
 
 impl Router {
     /// Returns the services of `port` for the connection with these `ends`.
-    pub(super) fn new(port: Port, ends: Ends, reconnect: Reconnect) -> Self {
+    pub(super) fn new(port: Port, ends: ConnectionInfo, reconnect: Reconnect) -> Self {
         let limit = port.gateway.limits().request_bytes_max;
         let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
         let kv = KvServer::new(service).max_decoding_message_size(limit);
@@ -231,7 +231,7 @@ impl Router {
 }
 
 /// Returns the error for a request on a tenant's connection that no service is to see.
-fn refusal_of_tenant(gateway: &Gateway, ends: &Ends, path: &str) -> Option<Status> {
+fn refusal_of_tenant(gateway: &Gateway, ends: &ConnectionInfo, path: &str) -> Option<Status> {
     if let Some(reason) = ends.refusal() {
         return Some(Status::resource_exhausted(reason));
     }
@@ -240,7 +240,7 @@ fn refusal_of_tenant(gateway: &Gateway, ends: &Ends, path: &str) -> Option<Statu
 }
 
 /// Returns the request for a service that all connections share.
-fn with_ends<B>(request: Request<B>, ends: &Ends) -> Request<Body>
+fn with_ends<B>(request: Request<B>, ends: &ConnectionInfo) -> Request<Body>
 where
     B: http_body::Body<Data = bytes::Bytes, Error = hyper::Error> + Send + 'static,
 {

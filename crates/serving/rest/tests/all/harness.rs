@@ -17,7 +17,7 @@ use holdfast_kv::command::Compact;
 use holdfast_node::Node;
 use holdfast_node::config::Config;
 use holdfast_rest::{Api, KEYS};
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::{ConnectionInfo, Ends};
 use holdfast_runtime::tls::Proven;
 use holdfast_runtime::{Deadline, sleep};
 pub use holdfast_testnode::soon;
@@ -162,7 +162,11 @@ impl Running {
         let proven =
             Proven { user: user.into(), is_node: false, not_after_s: u64::MAX, serial: "1".into() };
         let ends = Ends { proven: Some(Arc::new(proven)), ..Ends::plain(address, address) };
-        Answer::read(self.send(Request::builder().extension(ends), what, headers, "").await).await
+        Answer::read(
+            self.send(Request::builder().extension(ConnectionInfo::from(ends)), what, headers, "")
+                .await,
+        )
+        .await
     }
 
     async fn send(

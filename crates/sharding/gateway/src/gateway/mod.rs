@@ -24,7 +24,7 @@ use holdfast_env::Entropy;
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
-use holdfast_runtime::net::Ends;
+use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::{
     ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, KeyspacePort,
@@ -223,7 +223,7 @@ impl Gateway {
 
     /// Identifies a caller by the token or API key that it has `shown`, the value of a header, or
     /// else by the certificate of its connection. Adapters ask once for each call.
-    pub fn caller(&self, ends: Option<&Ends>, shown: Option<&[u8]>) -> Identity {
+    pub fn caller(&self, ends: Option<&ConnectionInfo>, shown: Option<&[u8]>) -> Identity {
         let caller = ends.map_or(Identity::ANONYMOUS, Identity::of_connection);
         match shown {
             Some(value) => self.shared.authorizer.identify(caller.showing(token_in(value))),
@@ -263,7 +263,7 @@ impl Gateway {
     }
 
     /// Records in the audit log that a connection may not call `path`, and returns the error.
-    pub fn deny(&self, ends: &Ends, path: &str) -> ApiError {
+    pub fn deny(&self, ends: &ConnectionInfo, path: &str) -> ApiError {
         let deadline = Deadline::after(Duration::ZERO);
         let call = &Call { identity: self.caller(Some(ends), None), deadline, direct: false };
         let audited = self.shared.auditor.audited(call, None, || Steps::unread(path));
