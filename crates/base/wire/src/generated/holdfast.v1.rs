@@ -108,6 +108,7 @@ pub struct SessionTag {
     pub watermark: u64,
 }
 /// A condition on the current state of a key. The write is applied only if it holds.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Condition {
     #[prost(oneof = "condition::Kind", tags = "1, 2, 3, 4")]
@@ -115,6 +116,7 @@ pub struct Condition {
 }
 /// Nested message and enum types in `Condition`.
 pub mod condition {
+    #[derive(Eq, Hash)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// The key must not exist. The value of this field is ignored.
@@ -132,6 +134,7 @@ pub mod condition {
     }
 }
 /// A guard, and the condition that is tested if it holds.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GuardedCondition {
     #[prost(message, optional, tag = "1")]
@@ -6016,6 +6019,7 @@ pub struct GetResponse {
     #[prost(message, optional, tag = "4")]
     pub staleness: ::core::option::Option<Staleness>,
 }
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutRequest {
     /// The keyspace. Empty means `default`.
@@ -6078,6 +6082,7 @@ pub struct PutResponse {
     #[prost(uint64, tag = "7")]
     pub version: u64,
 }
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRequest {
     /// The keyspace. Empty means `default`.
@@ -6460,6 +6465,7 @@ pub struct BatchGetResponse {
     pub items: ::prost::alloc::vec::Vec<BatchGetItem>,
 }
 /// One write of a batch.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchWriteItem {
     /// An optional condition, for puts and deletes only.

@@ -72,6 +72,10 @@ const LONG: [&str; 6] = [
     ".holdfast.peer.v1.Message.body.forward_response",
 ];
 
+/// Messages that programs may hash. prost derives that for no recursive type, such as a condition.
+const HASHABLE: [&str; 5] =
+    ["Condition", "GuardedCondition", "PutRequest", "DeleteRequest", "BatchWriteItem"];
+
 /// The packages whose services any client may call.
 const PUBLIC: [&str; 4] = ["holdfast.v1", "etcdserverpb", "v3lockpb", "v3electionpb"];
 
@@ -121,7 +125,12 @@ fn generate(folder: &Path) {
     fs::write(folder.join("names.rs"), names(&set)).unwrap();
     let requests = requests(&set);
     let builder = LONG.into_iter().fold(tonic_prost_build::configure(), |all, one| all.boxed(one));
+    let hash = "#[derive(Eq, Hash)]";
+    let builder = HASHABLE
+        .into_iter()
+        .fold(builder, |all, name| all.message_attribute(format!(".holdfast.v1.{name}"), hash));
     builder
+        .enum_attribute(".holdfast.v1.Condition.kind", hash)
         .out_dir(folder)
         .bytes(".")
         .codec_path("crate::Codec")
