@@ -85,9 +85,9 @@ fn freshness(read: &Read, floors: &[(Duration, u64)], clocks: &Clocks) -> Result
 fn events(watch: &Watch, replay: &Replay) -> Result<(), Finding> {
     let covered = watch.from..=watch.upto;
     let mut due = replay.model.changes.iter().filter(|(revision, ..)| covered.contains(revision));
-    let what = format_args!("the next event of a watch from revision {}", watch.from);
+    let what = format!("the next event of a watch from revision {}", watch.from);
     for delivered in &watch.changes {
-        same(what, &Some(delivered), &due.next())?;
+        same(format_args!("{what}"), &Some(delivered), &due.next())?;
     }
-    same(what, &None, &due.next())
+    same(format_args!("{what}"), &None, &due.next())
 }
