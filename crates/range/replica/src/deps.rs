@@ -56,6 +56,10 @@ pub struct Deps {
 /// Reports a bad sector in the files of a replica, with a description.
 pub type SectorHook = Arc<dyn Fn(&str) + Send + Sync>;
 
+/// Threads of [`ApplyPools::bulk`]. They bound the memory of such batches however many keyspaces
+/// there are. A range uses one at a time, so it never makes another wait by itself.
+pub const BULK_THREADS: usize = 2;
+
 /// Threads that apply waits for. No client's read runs there, or slow reads would hold
 /// up every write.
 #[derive(Clone, Debug)]

@@ -51,7 +51,7 @@ mod unapplied;
 
 pub use admission::{Admission, Permit};
 pub use contention::{ClaimWait, DecisionHold, Recheck, Waited};
-pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};
+pub use deps::{ApplyPools, BULK_THREADS, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{Force, highest_term};
 pub use health::Failure;

@@ -100,7 +100,7 @@ impl kv_server::Kv for Service {
             }
         });
         let response = self.done(Operation::Put, None, started, result)?.into_inner();
-        Ok(self.written(response).into_response(identity))
+        Ok(self.written(&asked, response).into_response(identity))
     }
 
     async fn delete_range(
@@ -174,8 +174,8 @@ impl Service {
 
     /// Reserves memory for an answer that may contain what a write has replaced, if it is large and
     /// there is some. The answer is sent in any case.
-    fn written<T: Message>(&self, response: T) -> Reply<T> {
-        let held = self.gateway.hold_written(response.encoded_len());
+    fn written<T: Message>(&self, asked: &KeyspaceCall, response: T) -> Reply<T> {
+        let held = self.gateway.hold_written(&asked.keyspace, response.encoded_len());
         Reply::Whole(response, held)
     }
 
@@ -260,7 +260,7 @@ impl Service {
             return Box::pin(self.run_large(asked, &txn, None, Form::Txn)).await;
         }
         let (header, outcome) = result?;
-        Ok(self.written(self.answers(asked).txn(&header, outcome)))
+        Ok(self.written(asked, self.answers(asked).txn(&header, outcome)))
     }
 
     /// Deletes a key or an interval.
@@ -284,7 +284,7 @@ impl Service {
             (header, Outcome::Etcd(outcome)) => answers.delete_range(&header, outcome),
             (_, other) => return Err(unexpected("delete", &other)),
         };
-        Ok(self.written(response.ok_or_else(|| unexpected("delete", &"another step"))?))
+        Ok(self.written(asked, response.ok_or_else(|| unexpected("delete", &"another step"))?))
     }
 
     async fn look_up(

@@ -65,7 +65,8 @@ impl Service {
         result: Result<T, ApiError>,
     ) -> Result<Response<T>, Status> {
         let response = self.done(operation, None, started, result)?;
-        let held = self.gateway.hold_written(response.get_ref().encoded_len());
+        let tenant = self.ends.as_ref().and_then(ConnectionInfo::keyspace).unwrap_or_default();
+        let held = self.gateway.hold_written(tenant, response.get_ref().encoded_len());
         Ok(until_sent(held, response))
     }
 }

@@ -129,7 +129,7 @@ impl Api {
         let asked = ApiRequest {
             gateway: gateway.clone(),
             call,
-            keyspace,
+            keyspace: keyspace.clone(),
             subject,
             parameters,
             headers: head.headers,
@@ -145,7 +145,7 @@ impl Api {
             false => contain(handled).await.map_err(defect)??,
         };
         // The outcome of a write must be returned, room or not.
-        if effect == Effect::None { held(response, gateway).await } else { Ok(response) }
+        if effect == Effect::None { held(response, gateway, &keyspace).await } else { Ok(response) }
     }
 
     /// Handles a request on a thread for long documents.
@@ -196,7 +196,11 @@ pub(crate) fn keeping(held: Option<AnswerHeld>, mut response: Response) -> Respo
 }
 
 /// Takes room for an answer if it is large. A stream has no size, and takes none.
-async fn held(mut response: Response, gateway: &Gateway) -> Result<Response, Problem> {
+async fn held(
+    mut response: Response,
+    gateway: &Gateway,
+    keyspace: &str,
+) -> Result<Response, Problem> {
     // Given back at the end: a client may take any time to receive the answer.
     let _read = response.extensions_mut().remove::<AnswerHeld>();
     let length = response.body().size_hint().exact().unwrap_or_default();
@@ -205,7 +209,7 @@ async fn held(mut response: Response, gateway: &Gateway) -> Result<Response, Pro
         return Ok(response);
     }
     let deadline = answer_by(gateway.limits().deadline(None));
-    let room = gateway.hold_answer("", length, deadline).await;
+    let room = gateway.hold_answer(keyspace, length, deadline).await;
     let _room = room.map_err(|error| Problem::of(&error, Effect::None))?;
     let (head, body) = response.into_parts();
     let text = to_bytes(body, length).await;

@@ -1,7 +1,8 @@
 //! Reads that may wait for the disk: how they share threads, and when they are given up.
 //!
 //! Each kind of read has its own threads, so that no kind blocks the others. A read ends when its
-//! request does, whether that was answered, was cancelled or ran out of time.
+//! request does, whether that was answered, was cancelled or ran out of time. A tenant gets at most half
+//! of the threads for walks.
 
 use std::io;
 use std::time::Duration;
@@ -9,8 +10,10 @@ use std::time::Duration;
 use holdfast_kv as kv;
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::{BoxFuture, Deadline, Pool, PoolError, Priority, Wanted, Workers};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::ApiError;
+use crate::turns::Turns;
 
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
@@ -48,6 +51,8 @@ pub struct DiskReader {
     walks: Pool,
     everything: Pool,
     backups: Pool,
+    tenants: Turns<String>,
+    walks_per_tenant: usize,
 }
 
 impl DiskReader {
@@ -63,18 +68,42 @@ impl DiskReader {
             walks: workers.pool("scans", threads(WALK_THREADS_PER_REACTOR), READS_MAX)?,
             everything: workers.pool("counts", 1, READS_MAX)?,
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
+            tenants: Turns::default(),
+            walks_per_tenant: threads(WALK_THREADS_PER_REACTOR) / 2,
         })
     }
 
     /// Uses `pool` for all kinds of reads.
     #[cfg(test)]
     pub(crate) fn sharing(pool: Pool) -> Self {
-        Self { lookups: pool.clone(), walks: pool.clone(), everything: pool.clone(), backups: pool }
+        Self {
+            lookups: pool.clone(),
+            walks: pool.clone(),
+            everything: pool.clone(),
+            backups: pool,
+            tenants: Turns::default(),
+            walks_per_tenant: 1,
+        }
     }
 
     /// Returns the number of reads that wait for a thread.
     pub fn queued(&self) -> usize {
         [&self.lookups, &self.walks, &self.everything, &self.backups].map(Pool::queued).iter().sum()
+    }
+
+    /// Waits until `tenant` may start another walk. Keep the result until that has finished.
+    ///
+    /// # Errors
+    /// [`ApiError::Deadline`].
+    pub(crate) async fn walk_turn(
+        &self,
+        tenant: String,
+        deadline: Deadline,
+    ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
+        let turn = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
+        let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
+        // The semaphore is never closed.
+        Ok(deadline.limit(turn).await.map_err(late)?.ok())
     }
 
     /// Serves [`crate::api::Gateway::in_background`].

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::ApiError;
-use crate::auth::Identity;
 use crate::turns::Turns;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -22,18 +21,18 @@ pub(crate) struct TenantJobs {
 
 impl TenantJobs {
     /// Admits a job that reads all keys.
-    pub(crate) fn scan(&self, who: &Identity) -> Place {
-        admit(&self.scans, who, "hashes or key counts")
+    pub(crate) fn scan(&self, tenant: Option<&str>) -> Place {
+        admit(&self.scans, tenant, "hashes or key counts")
     }
 
     /// Admits a stream of the cluster map.
-    pub(crate) fn map_stream(&self, who: &Identity) -> Place {
-        admit(&self.map_streams, who, "streams of the cluster map")
+    pub(crate) fn map_stream(&self, tenant: Option<&str>) -> Place {
+        admit(&self.map_streams, tenant, "streams of the cluster map")
     }
 }
 
-fn admit<const N: usize>(jobs: &Turns<String, N>, who: &Identity, kind: &str) -> Place {
-    let Some(tenant) = who.tenant() else { return Ok(None) };
+fn admit<const N: usize>(jobs: &Turns<String, N>, tenant: Option<&str>, kind: &str) -> Place {
+    let Some(tenant) = tenant else { return Ok(None) };
     jobs.try_take(tenant.to_owned()).map(Some).ok_or_else(|| ApiError::Overloaded {
         what: format!("this node is already serving {N} {kind} to the tenant"),
         retry_after: RETRY_AFTER,
@@ -47,10 +46,10 @@ mod tests {
     #[test]
     fn the_jobs_of_one_tenant_leave_places_to_the_others() {
         let jobs = TenantJobs::default();
-        let [red, blue] = ["red", "blue"].map(|name| Identity::of_tenant(1, name, "root"));
-        let running = [jobs.scan(&red).unwrap(), jobs.scan(&red).unwrap()];
-        assert!(jobs.scan(&red).is_err() && jobs.scan(&blue).is_ok());
+        let [red, blue] = ["red", "blue"].map(Some);
+        let running = [jobs.scan(red).unwrap(), jobs.scan(red).unwrap()];
+        assert!(jobs.scan(red).is_err() && jobs.scan(blue).is_ok());
         drop(running);
-        assert!(jobs.scan(&red).is_ok());
+        assert!(jobs.scan(red).is_ok());
     }
 }

@@ -90,7 +90,6 @@ fn try_credentials(is_complete: bool) {
             let [users, tenants] = ["auth list", "tenant list"].map(|line| fleet.cli.json(line));
             anyhow::Ok((alpha.revision().await?, bravo.revision().await?, users?, tenants?))
         };
-        let before = state().await?;
         let node = cluster.node(1);
         let mut ports = vec![&node.client, &node.http, &node.peer];
         ports.extend([&a, &b].into_iter().filter(|_| is_complete));
@@ -99,6 +98,8 @@ fn try_credentials(is_complete: bool) {
         let namesake = Dialer::of_directory(&fleet.directory.join("certs").join(CLIENT))?;
         let found = namesake.https(&node.http, "GET /v1/keys/k00?keyspace=bravo", "", "").await?;
         ensure!(found.status == 403, "{found:?}");
+        watch_ends_with_its_role(&fleet, &namesake.rpc(&node.client)?).await?;
+        let before = state().await?;
         let of_system = v1::CountKeysRequest { keyspace: "sys".into() };
         let counted =
             async { alpha.rpc.cluster().count_keys(of_system).await?.get_mut().message().await };
@@ -134,6 +135,23 @@ fn try_credentials(is_complete: bool) {
     });
 }
 
+/// A user of the cluster with the name of a user of `bravo` needs its role for as long as it watches.
+async fn watch_ends_with_its_role(fleet: &Fleet, rpc: &Rpc) -> Result<()> {
+    let user = format!("user add {CLIENT} --role guest");
+    for line in ["role add guest", "role grant guest all bravo", &user] {
+        fleet.cli.ok(&format!("auth {line}"))?;
+    }
+    let create = v1::WatchCreate { keyspace: "bravo".into(), prefix: true, ..<_>::default() };
+    let create = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
+    let mut open = rpc.kv().watch(stream::iter([create])).await?.into_inner();
+    ensure!(open.message().await?.is_some_and(|created| !created.canceled));
+    fleet.cli.ok(&format!("auth user revoke {CLIENT} guest"))?;
+    let closed = async {
+        while open.message().await.is_ok_and(|next| next.is_some_and(|next| !next.canceled)) {}
+    };
+    tokio::time::timeout(PATIENCE, closed).await.context("the watch outlives the role")
+}
+
 impl Tenant {
     async fn add(
         cluster: &Cluster,
@@ -151,7 +169,8 @@ impl Tenant {
         let hosts = [&format!("{name}.test"), address.split(':').next().unwrap_or_default()];
         let server = ca.sign(&Subject { hosts: &hosts, is_node: true, ..subject("server", 1) });
         std::fs::write(fleet.directory.join(format!("{name}.pem")), server.concat())?;
-        fleet.cli.ok(&format!("tenant add {name} --existing-keyspace --quota {quota} {flags}"))?;
+        let add = format!("tenant add {name} --existing-keyspace --quota {quota} {flags}");
+        fleet.cli.reports(&add, 0, "of etcd.listen now presents")?;
         let root = dialer(fleet, &[], Some(&ca.sign(&subject("root", 9))))?;
         let rpc = root.rpc(address)?;
         KvClient::new(rpc.channel()).put(put("k00", SECRET[0])).await?;

@@ -1,13 +1,21 @@
 //! A tenant at each of its limits, beside one that must not notice.
 
+use std::thread::available_parallelism;
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::join_all;
 use holdfast_runtime::net::Net;
 use holdfast_tests::trials::writing_during;
 use holdfast_tests::{Dialer, Fleet, Options, PATIENCE, RawCodec, Rpc, scenario, until};
-use holdfast_wire::etcd::etcdserverpb::RangeRequest;
-use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
+use holdfast_wire::etcd::etcdserverpb as pb;
+use pb::RangeRequest;
+use pb::kv_client::KvClient;
+use pb::maintenance_client::MaintenanceClient;
+use pb::request_op::Request as Step;
 use prost::Message;
 use tokio::io::AsyncWriteExt;
+use tokio::task::JoinSet;
 
 use super::watch;
 use crate::support::etcd::{one, put};
@@ -104,21 +112,88 @@ fn stalled_uploads_and_downloads_of_a_tenant_leave_memory_to_its_neighbour() {
         neighbour.put(put("k0", &value)).await.context("beside uploads")?;
 
         let all = RangeRequest { range_end: "l".into(), ..one("k") };
-        let mut downloads = Vec::new();
-        // Each holds at least 4 MiB once it has begun. The last one waits for the others.
-        while downloads.len() < 40 {
-            let mut client = tonic::client::Grpc::new(slow.rpc(address)?.channel());
-            client.ready().await?;
-            let mut request = tonic::Request::new(all.encode_to_vec().into());
-            request.set_timeout(if downloads.is_empty() { PATIENCE } else { PATIENCE / 15 });
-            let path = "/etcdserverpb.KV/Range".parse()?;
-            let Ok(unread) = client.server_streaming(request, path, RawCodec).await else { break };
-            downloads.push((client, unread));
+        // Each download holds at least 4 MiB, or its value. The last one waits for the others.
+        for (range, keys, downloads_max) in [(one("k0"), 1, 100), (all, 7, 40)] {
+            // They share a connection, whose window takes only a few values.
+            let (channel, mut downloads) = (slow.rpc(address)?.channel(), Vec::new());
+            while downloads.len() < downloads_max {
+                let mut client = tonic::client::Grpc::new(channel.clone());
+                client.ready().await?;
+                let mut request = tonic::Request::new(range.encode_to_vec().into());
+                request.set_timeout(if downloads.is_empty() { PATIENCE } else { PATIENCE / 15 });
+                let path = "/etcdserverpb.KV/Range".parse()?;
+                let sent = client.server_streaming(request, path, RawCodec).await;
+                let Ok(unread) = sent else { break };
+                downloads.push((client, unread));
+            }
+            ensure!((1..downloads_max).contains(&downloads.len()), "{}", downloads.len());
+            ensure!(neighbour.range(patient(range)).await?.into_inner().kvs.len() == keys);
         }
-        ensure!((1..40).contains(&downloads.len()), "{} downloads", downloads.len());
-        let mut request = tonic::Request::new(all);
-        request.set_timeout(PATIENCE / 2);
-        ensure!(neighbour.range(request).await?.into_inner().kvs.len() == 7);
         Ok(())
+    });
+}
+
+fn patient<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(PATIENCE / 2);
+    request
+}
+
+#[test]
+fn scans_hashes_and_bulk_transactions_of_a_tenant_leave_threads_to_its_neighbour() {
+    const OPERATIONS: usize = 4_096;
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        let connect = async |name| {
+            let tenant = fleet.add(name, &format!("--transaction-operations {OPERATIONS}")).await?;
+            anyhow::Ok(tenant.rpc(&cluster.node(1).client)?.channel())
+        };
+        let busy = connect("busy").await?;
+        let mut own = KvClient::new(busy.clone());
+        let mut neighbour = KvClient::new(connect("other").await?);
+        let step = |request| pb::RequestOp { request: Some(request) };
+        let steps = |success| pb::TxnRequest { success, ..<_>::default() };
+        for batch in 0..20 {
+            let each = |key| step(Step::RequestPut(put(&format!("k{batch}/{key}"), "")));
+            own.txn(steps((0..OPERATIONS).map(each).collect())).await?;
+        }
+        let mut maintenance = MaintenanceClient::new(busy);
+        let hashes = (0..16).map(async |_| maintenance.clone().hash(pb::HashRequest {}).await);
+        let refusals = join_all(hashes).await.into_iter().filter_map(Result::err);
+        let refusals: Vec<_> = refusals.map(|status| status.message().to_owned()).collect();
+        ensure!(refusals.iter().any(|text| text.contains("too many requests")), "{refusals:?}");
+        until(async || Ok(maintenance.hash(pb::HashRequest {}).await?)).await?;
+
+        // Each of these transactions reads 300 million records, and does not finish in this test.
+        let beside = async |txn: pb::TxnRequest, copies| {
+            let mut running = JoinSet::new();
+            for _ in 0..copies {
+                let (mut own, mut request) = (own.clone(), tonic::Request::new(txn.clone()));
+                request.set_timeout(PATIENCE);
+                running.spawn(async move { own.txn(request).await });
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            running
+        };
+        let all = RangeRequest { range_end: "l".into(), ..one("k") };
+        let exist = pb::Compare {
+            key: all.key.clone(),
+            range_end: all.range_end.clone(),
+            result: pb::compare::CompareResult::Greater.into(),
+            target_union: Some(pb::compare::TargetUnion::Version(0)),
+            ..<_>::default()
+        };
+        let compares = pb::TxnRequest { compare: vec![exist; OPERATIONS], ..<_>::default() };
+        let scans = beside(compares, 2 * available_parallelism()?.get().max(4)).await;
+        neighbour.range(patient(all.clone())).await.context("beside scans")?;
+        drop(scans);
+
+        let (key, range_end) = (all.key.clone(), all.range_end.clone());
+        own.clone().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
+        own.clone().put(put("k", "")).await?;
+        let mut counts = vec![step(Step::RequestRange(all)); OPERATIONS];
+        counts[0] = step(Step::RequestPut(put("other", "")));
+        let _bulk = beside(steps(counts.clone()), 1).await;
+        neighbour.txn(patient(steps(counts))).await.context("beside a bulk transaction").map(drop)
     });
 }

@@ -170,7 +170,8 @@ impl<'a> Planner<'a> {
         use EtcdOperation::{DeleteRange, Put, Range, Txn};
         if step == stripped {
             let mut layout = Layout::of(result);
-            layout.hold(self.reader.gateway().hold_written(result.encoded_len()));
+            let (gateway, keyspace) = (self.reader.gateway(), self.reader.keyspace());
+            layout.hold(gateway.hold_written(keyspace, result.encoded_len()));
             return Ok(layout);
         }
         Ok(match (&step.operation, &stripped.operation, &result.response) {

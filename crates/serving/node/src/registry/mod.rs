@@ -45,7 +45,7 @@ use holdfast_lsm::{Engine, Shared};
 use holdfast_model::{ClusterId, NodeId, RangeDescriptor, RangeId};
 use holdfast_placement::Refusal;
 use holdfast_replica::{
-    Admission, ApplyPools, Deps, Failure, FatalHook, Hosted, Landing, Peers, Replica,
+    Admission, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, Hosted, Landing, Peers, Replica,
     ReplicaOptions, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Pool, Priority, Reactors, Stop, Workers};
@@ -510,8 +510,12 @@ fn apply_pools(workers: &Workers, reactors: usize) -> io::Result<ApplyPools> {
             long_threads,
             APPLY_QUEUE_MAX,
         )?,
-        // One at a time, which bounds their memory however many keyspaces there are.
-        bulk: workers.pool_with_priority("apply-bulk", Priority::Low, 1, APPLY_QUEUE_MAX)?,
+        bulk: workers.pool_with_priority(
+            "apply-bulk",
+            Priority::Low,
+            BULK_THREADS,
+            APPLY_QUEUE_MAX,
+        )?,
     })
 }
 

@@ -33,6 +33,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use hmac::{Hmac, Mac};
 use holdfast_env::Entropy;
 use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
 use holdfast_runtime::{Deadline, Pool, Wanted};
 use sha2::Sha256;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -95,6 +96,9 @@ impl fmt::Debug for Password {
 /// The caller of a login.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
+    /// The range that stores the user. Keyspaces share no queues, since all have a `root`, and
+    /// their clients may come through one load balancer.
+    pub range: RangeId,
     /// The name of the user that it claims to be.
     pub name: &'a str,
     /// The address that it comes from, if it is known.
@@ -146,9 +150,9 @@ type Queues = Mutex<BTreeMap<Group, Queue>>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     /// Logins for this name.
-    Name(String),
+    Name(RangeId, String),
     /// Logins from this address. Hosts of one IPv6 network are different addresses, as with IPv4.
-    Address(Option<IpAddr>),
+    Address(RangeId, Option<IpAddr>),
     /// Logins for names that no user has.
     Strangers,
     /// Requests with a password to store.
@@ -429,8 +433,8 @@ impl Passwords {
         }
         let login = Login { password, hash, seal };
         let highest = || self.guess_cost(highest());
-        let by_name = self.names.place(Group::Name(caller.name.to_owned()));
-        let by_address = self.addresses.place(Group::Address(caller.address));
+        let by_name = self.names.place(Group::Name(caller.range, caller.name.to_owned()));
+        let by_address = self.addresses.place(Group::Address(caller.range, caller.address));
         let number = by_name.as_ref().ok().map(|place| place.number);
         let is_begun = AtomicBool::new(false);
         let places = [(&self.names, by_name), (&self.addresses, by_address)];
@@ -450,7 +454,7 @@ impl Passwords {
         };
         let among_users = async {
             let is_user = login.hash.is_some();
-            let name = || Group::Name(caller.name.to_owned());
+            let name = || Group::Name(caller.range, caller.name.to_owned());
             let group = if is_user { name() } else { Group::Strangers };
             let place = self.users.place(group)?;
             let turn = self.users.turn(place, is_proven, deadline).await?;
@@ -569,7 +573,7 @@ mod tests {
     /// The lowest cost of bcrypt.
     const COST: u32 = 4;
     const NO_COST: HighestCost<'static> = &|| None;
-    const ANNA: Caller<'static> = Caller { name: "anna", address: None };
+    const ANNA: Caller<'static> = Caller { range: RangeId(0), name: "anna", address: None };
 
     fn soon() -> Deadline {
         Deadline::after(Duration::from_secs(60))
@@ -615,13 +619,13 @@ mod tests {
         let hash = passwords.hash(&pool, &entropy, Password::new("p"), soon()).await.unwrap();
         let login = async |name: &str, text: &'static str| {
             let (password, hash) = (Password::new(text), (Some(hash.clone()), NO_COST));
-            let caller = Caller { name, address: None };
+            let caller = Caller { name, ..ANNA };
             passwords.matches(&pool, &entropy, caller, password, hash, soon()).await
         };
         assert_eq!(login("anna", "p").await, Ok(true));
         let places = |_| {
-            let by_name = passwords.names.place(Group::Name("anna".to_owned()));
-            [by_name, passwords.addresses.place(Group::Address(None))]
+            let by_name = passwords.names.place(Group::Name(ANNA.range, "anna".to_owned()));
+            [by_name, passwords.addresses.place(Group::Address(ANNA.range, None))]
         };
         let crowd: Result<Vec<_>, _> = (0..CALLERS_PER_QUEUE_MAX).flat_map(places).collect();
         assert!(crowd.is_ok());
@@ -629,6 +633,8 @@ mod tests {
         assert!(matches!(sent_away, Err(ApiError::Overloaded { .. })), "{sent_away:?}");
         assert_eq!(login("anna", "p").await, Ok(true));
         assert_eq!((login("ben", "p").await, login("ben", "q").await), (Ok(true), Ok(false)));
+        let namesake = Caller { range: RangeId(7), ..ANNA };
+        assert_eq!(login_of(&passwords, namesake, "q", Some(&hash)).await, Ok(false));
         drop(crowd);
         assert_eq!(login("anna", "guess").await, Ok(false));
         for lane in [&passwords.names, &passwords.addresses] {
@@ -643,7 +649,7 @@ mod tests {
         text: &'static str,
         hash: Option<&Bytes>,
     ) -> Result<bool, ApiError> {
-        login_of(passwords, Caller { name, address: None }, text, hash).await
+        login_of(passwords, Caller { name, ..ANNA }, text, hash).await
     }
 
     async fn login_of(
@@ -708,13 +714,13 @@ mod tests {
             let all: Vec<String> = (0..names).map(|number: u8| format!("user-{number}")).collect();
             let callers = (0..200).zip(all.iter().cycle());
             let guesses = callers.map(|(number, name)| {
-                let caller = Caller { name, address: from(number % 4) };
+                let caller = Caller { name, address: from(number % 4), ..ANNA };
                 login_of(&passwords, caller, "guess", Some(&hash))
             });
             let mut crowd: FuturesUnordered<_> = guesses.collect();
             assert_eq!(unconstrained(crowd.next()).now_or_never(), None);
             lanes.iter().for_each(|lane| lane.threads.add_permits(HASHES_PER_LANE_MAX));
-            let user = Caller { name: "user-0", address: from(9) };
+            let user = Caller { name: "user-0", address: from(9), ..ANNA };
             let mut login = pin!(login_of(&passwords, user, "p", Some(&hash)));
             let mut answered = 0;
             let answer = loop {
@@ -746,7 +752,7 @@ mod tests {
         });
         let names: Vec<String> = names.collect();
         let guesses = names.iter().map(|name| {
-            let caller = Caller { name, address: from(1) };
+            let caller = Caller { name, address: from(1), ..ANNA };
             let known = name.starts_with("user").then_some(hash);
             let guess = move || login_on(pool, passwords, caller, "guess", known);
             async move { while guess().await == Ok(false) {} }
@@ -754,7 +760,7 @@ mod tests {
         let user = async {
             // By then, the whole crowd waits.
             sleep(Duration::from_secs(2)).await;
-            let caller = Caller { name: "user-0", address: from(9) };
+            let caller = Caller { name: "user-0", address: from(9), ..ANNA };
             let login = login_on(pool, passwords, caller, "p", Some(hash));
             timeout(Duration::from_secs(1), login).await
         };

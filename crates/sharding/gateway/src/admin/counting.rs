@@ -92,7 +92,9 @@ impl KeyCounter {
             counter.allow(&who, &count.keyspace)?;
             counter.admission.enter(&count.call(), &count.keyspace).await?;
             let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
-            let of_tenant = counter.jobs.scan(&who)?;
+            let tenant =
+                ranges.first().and_then(|part| counter.authorizer.tenant_of(part.range, &who));
+            let of_tenant = counter.jobs.scan(tenant.as_deref())?;
             let place = counter.places.clone().try_acquire_owned();
             let place = place.map_err(|_| ApiError::Overloaded {
                 what: format!("this node is already serving {COUNTS_MAX} key counts"),

@@ -52,7 +52,7 @@ impl AdminService {
         call: &Call,
         with_differences: bool,
     ) -> Items<MapUpdate> {
-        let place = match self.jobs.map_stream(&call.identity) {
+        let place = match self.jobs.map_stream(call.identity.tenant()) {
             Ok(place) => place,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
@@ -205,7 +205,9 @@ impl AdminService {
             return Err(ApiError::NotHere(text));
         };
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let hash = |reader: &holdfast_kv::Reader| {
+        let place = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
+        let hash = move |reader: &holdfast_kv::Reader| {
+            let _taken_until_the_end = &place;
             let before = reader.point().index;
             let hash = reader.state_hash()?;
             Ok((reader.point().index == before).then_some((before.0, hash)))

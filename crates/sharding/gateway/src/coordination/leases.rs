@@ -214,7 +214,7 @@ impl CoordinationService {
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
             let held = match room.take() {
                 Some(room) => Ok(Some(room.keep(bytes))),
-                None => self.memory.hold_read("", bytes),
+                None => self.memory.hold_read(keyspace, bytes),
             };
             if let Ok(held) = held {
                 if let Some(lease) = &mut value {
@@ -223,7 +223,7 @@ impl CoordinationService {
                 return Ok(Answer { header: served.header, value });
             }
             drop(value);
-            room = Some(Box::pin(self.memory.read_room(call.deadline)).await?);
+            room = Some(Box::pin(self.memory.read_room(keyspace, call.deadline)).await?);
             spec.is_admitted = true;
         }
     }

@@ -97,7 +97,7 @@ impl EtcdService {
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let place = Arc::new(self.jobs.scan(&call.identity)?);
+        let place = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
         let hash = move |reader: &kv::Reader| {
             let _taken_until_the_end = &place;
             reader.history_hash(revision)

@@ -330,8 +330,8 @@ impl Gateway {
 
     /// Takes room for an answer of `bytes` to a write, or none if others take it: the outcome of a
     /// write must be returned. `None` if it is small.
-    pub fn hold_written(&self, bytes: usize) -> Option<AnswerHeld> {
-        self.shared.memory.hold_written(bytes)
+    pub fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
+        self.shared.memory.hold_written(keyspace, bytes)
     }
 }
 

@@ -52,14 +52,14 @@ impl KvService {
                 Some(room) => Ok(Some(room.keep(bytes))),
                 // The cluster's own work does not wait for clients.
                 None if call.identity.is_system() => Ok(None),
-                None => self.memory.hold_read("", bytes),
+                None => self.memory.hold_read(&request.keyspace, bytes),
             };
             if let Ok(held) = held {
                 return Ok(Answer { header, value: GetResult { entry, now_ms, staleness, held } });
             }
             drop(entry);
             // In a box, because this is rare.
-            room = Some(Box::pin(self.memory.read_room(call.deadline)).await?);
+            room = Some(Box::pin(self.memory.read_room(&request.keyspace, call.deadline)).await?);
             spec.is_admitted = true;
         }
     }
@@ -94,7 +94,7 @@ impl KvService {
         loop {
             let room = match reserved.is_some() || call.identity.is_system() {
                 true => Room::default(),
-                false => self.memory.batch_room(),
+                false => self.memory.batch_room(&request.keyspace),
             };
             let mut value = self.read_ranges(call, &request, &positions, &room).await;
             if !room.is_refused() {
@@ -109,7 +109,7 @@ impl KvService {
             }
             // It holds nothing while it waits, or two batches could wait for each other.
             drop(value);
-            reserved = Some(self.memory.read_room(call.deadline).await?);
+            reserved = Some(self.memory.read_room(&request.keyspace, call.deadline).await?);
             request.read.is_admitted = true;
         }
     }

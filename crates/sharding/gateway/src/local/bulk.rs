@@ -2,27 +2,26 @@
 //!
 //! Every transaction is first proposed with that limit. If apply refuses it, which changes nothing,
 //! the leader proposes it again with the limit of the keyspace. So replicas take the limit from the
-//! log and not from their maps, and only transactions that need it wait for the bulk thread.
+//! log and not from their maps, and only transactions that need it wait for a bulk thread.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::BULK_APPLY_VERSION;
 use holdfast_model::RangeId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_RAISED_MAX;
-use holdfast_replica::Replica;
+use holdfast_replica::{BULK_THREADS, Replica};
 use holdfast_runtime::Deadline;
-use tokio::sync::Mutex;
 
 use super::Executor;
 use crate::api::ApiError;
 use crate::turns::Turns;
 
 /// The bulk transactions that this node is about to propose. They wait here, because one that waits
-/// for the bulk thread in the log holds up its whole range, including the renewals of leases.
+/// for a bulk thread in the log holds up its whole range, including the renewals of leases.
 #[derive(Default)]
 pub(super) struct BulkQueue {
     /// Taken first, so that ranges alternate.
     ranges: Turns<RangeId, 1>,
-    node: Mutex<()>,
+    node: Turns<(), BULK_THREADS>,
 }
 
 impl BulkQueue {
@@ -32,7 +31,7 @@ impl BulkQueue {
         range: RangeId,
         deadline: Deadline,
     ) -> Result<impl Send, ApiError> {
-        let turn = async { (self.ranges.take(range).await, self.node.lock().await) };
+        let turn = async { (self.ranges.take(range).await, self.node.take(()).await) };
         let late = |_| ApiError::Deadline("waiting for other large transactions".into());
         deadline.limit(turn).await.map_err(late)
     }
@@ -79,7 +78,7 @@ pub(super) fn is_etcd(command: &kv::Command) -> bool {
     matches!(*command.items, [kv::Item { operation: Some(kv::Operation::Etcd(_)), .. }])
 }
 
-/// Whether `command` is applied on the bulk thread.
+/// Whether `command` is applied on a bulk thread.
 pub(super) fn is_bulk(command: &kv::Command) -> bool {
     let mut operations = command.items.iter().filter_map(|item| item.operation.as_ref());
     operations.any(|operation| matches!(operation, kv::Operation::Etcd(txn) if txn.is_bulk()))
@@ -94,12 +93,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ranges_alternate_in_proposing_one_bulk_transaction_at_a_time() {
+    async fn ranges_alternate_in_proposing_two_bulk_transactions_at_a_time() {
         let queue = BulkQueue::default();
         let deadline = Deadline::after(Duration::from_secs(1_000));
-        let [first, mut same, mut other] =
-            [1, 1, 2].map(|range| Box::pin(queue.turn(RangeId(range), deadline)));
-        let first = first.await.unwrap();
+        let [first, second, mut same, mut other] =
+            [1, 3, 1, 2].map(|range| Box::pin(queue.turn(RangeId(range), deadline)));
+        let (first, _second) = (first.await.unwrap(), second.now_or_never().unwrap());
         assert!(same.as_mut().now_or_never().is_none() && other.as_mut().now_or_never().is_none());
         drop(first);
         assert!(same.as_mut().now_or_never().is_none());

@@ -88,6 +88,11 @@ impl Executor {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,
         };
+        let is_walk = query.effort() == Effort::Walk;
+        let _walk = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
+            Some(tenant) => Box::pin(self.disk.walk_turn(tenant, deadline)).await?,
+            None => None,
+        };
         let answer = self.judged_answer(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
@@ -133,7 +138,7 @@ impl Executor {
             let answer = match query {
                 Query::Role(_) => (reader.point(), Reply::Role),
                 Query::Authenticate { name, password, address } => {
-                    let caller = Caller { name, address: *address };
+                    let caller = Caller { range, name, address: *address };
                     let token =
                         self.authorizer.token_for(&auth, caller, password, deadline).await?;
                     (reader.point(), Reply::Token(token))

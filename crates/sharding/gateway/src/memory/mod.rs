@@ -90,8 +90,8 @@ impl AnswerMemory {
     }
 
     /// Returns the room for the answer of a batch, which it takes from that of reads as it grows.
-    pub(crate) fn batch_room(&self) -> Room {
-        Room::within(self.reads.all.clone())
+    pub(crate) fn batch_room(&self, keyspace: &str) -> Room {
+        Room::within(self.reads.unshared(keyspace))
     }
 
     /// Serves [`crate::api::Gateway::answer_room`].
@@ -137,11 +137,11 @@ impl AnswerMemory {
     }
 
     /// Serves [`crate::api::Gateway::hold_written`].
-    pub(crate) fn hold_written(&self, bytes: usize) -> Option<AnswerHeld> {
+    pub(crate) fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<AnswerHeld> {
         if bytes <= SMALL_BYTES_MAX {
             return None;
         }
-        let take = |bytes| self.reads.try_take("", bytes);
+        let take = |bytes| self.reads.try_take(keyspace, bytes);
         Some(take(bytes).or_else(|| take(0))?.keep(bytes))
     }
 
@@ -149,8 +149,12 @@ impl AnswerMemory {
     ///
     /// # Errors
     /// As [`Self::answer_room`].
-    pub(crate) async fn read_room(&self, deadline: Deadline) -> Result<AnswerRoom, ApiError> {
-        self.reads.take("", REQUEST_BYTES_MAX, deadline).await
+    pub(crate) async fn read_room(
+        &self,
+        keyspace: &str,
+        deadline: Deadline,
+    ) -> Result<AnswerRoom, ApiError> {
+        self.reads.take(keyspace, REQUEST_BYTES_MAX, deadline).await
     }
 }
 
@@ -162,11 +166,11 @@ mod tests {
     #[test]
     fn reads_wait_for_what_writes_return_and_writes_wait_for_nothing() {
         let gateway = gateway_beside(Arc::new(Elsewhere::default()), 1);
-        assert_eq!(gateway.hold_written(SMALL_BYTES_MAX), None);
+        assert_eq!(gateway.hold_written("", SMALL_BYTES_MAX), None);
         let long = 2 * SMALL_BYTES_MAX;
-        let told = gateway.hold_written(long).unwrap();
+        let told = gateway.hold_written("", long).unwrap();
         assert_eq!(gateway.hold_read("", long), Err(NoRoom));
-        assert!(gateway.hold_written(long).is_some());
+        assert!(gateway.hold_written("", long).is_some());
         assert_eq!(gateway.hold_read("", long), Err(NoRoom), "the first one has not been sent");
         drop(told);
         assert!(gateway.hold_read("", long).is_ok());

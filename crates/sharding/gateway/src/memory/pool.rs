@@ -25,6 +25,12 @@ impl Pool {
         Self { all, bytes_max, tenants: tenants.clone(), shares: Turns::default() }
     }
 
+    /// Returns the room that an answer may take bit by bit. A tenant has none, so its large answers
+    /// use [`Self::take`].
+    pub fn unshared(&self, keyspace: &str) -> Arc<Semaphore> {
+        if self.tenants.has(keyspace) { Arc::new(Semaphore::new(0)) } else { self.all.clone() }
+    }
+
     pub fn try_take(&self, keyspace: &str, bytes: usize) -> Option<AnswerRoom> {
         let (share, permits) = self.share(keyspace, bytes);
         let share = share.map(|share| share.try_acquire_many_owned(permits)).transpose().ok()?;

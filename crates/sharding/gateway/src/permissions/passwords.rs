@@ -4,6 +4,7 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::AuthStore;
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
+use holdfast_model::RangeId;
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use super::Authorizer;
@@ -69,7 +70,7 @@ impl Authorizer {
             ApiError::FailedPrecondition(text.into())
         };
         let rules = self.rules_of_cluster(&call.identity)?.ok_or_else(without_users)?;
-        let caller = Caller { name, address: call.identity.address() };
+        let caller = Caller { range: RangeId(0), name, address: call.identity.address() };
         let pool = &self.password_pool;
         let entropy = &*self.entropy;
         let users = &self.users;

@@ -243,7 +243,8 @@ impl Authorizer {
 
     /// Checks that `who` may still watch, after the rules of the cluster have changed. A keyspace
     /// with users of its own judges a watch only when it begins, as etcd does. So a watch that
-    /// began before it had them stays under the rules of the cluster.
+    /// began before it had them stays under the rules of the cluster. A caller that also needs a
+    /// tenant's certificate or a role of the cluster must keep that.
     ///
     /// # Errors
     /// As [`Self::allow_command`].
@@ -255,11 +256,15 @@ impl Authorizer {
         allowed_by: AllowedBy,
     ) -> Result<(), ApiError> {
         let has_own_users = replica.reader().auth().map_err(engine_error)?.is_enabled();
-        if who.is_system() || (allowed_by == AllowedBy::Keyspace && has_own_users) {
+        let (range, is_own) =
+            (replica.options().range, allowed_by == AllowedBy::Keyspace && has_own_users);
+        if who.is_system() || is_own && !self.may_be_namesake(range, who) {
             return Ok(());
         }
-        let caller = self.caller_of_cluster(replica.options().range, who)?;
-        caller.map_or(Ok(()), |caller| caller.watches(interval))
+        self.caller_of_cluster(range, who)?.map_or(Ok(()), |caller| match is_own {
+            true => caller.may_in_cluster(Verb::Any, Keys::None),
+            false => caller.watches(interval),
+        })
     }
 
     /// Waits until the rules of the cluster change so that `who` may no longer take the lock
@@ -334,6 +339,17 @@ impl Authorizer {
         let is_of_tenant =
             || self.topology.keyspace_of_range(range).is_none_or(|name| tenants.has(&name));
         who.tenant().is_some() || who.token().is_none() && !tenants.is_empty() && is_of_tenant()
+    }
+
+    /// Returns the tenant whose shares of a node `who` uses in `range`. A tenant's client may have
+    /// a password of its keyspace instead of a certificate.
+    pub(crate) fn tenant_of(&self, range: RangeId, who: &Identity) -> Option<String> {
+        let tenants = self.roles.tenants();
+        let is_of_cluster = who.tenant().is_none() && !who.name().is_empty();
+        if is_of_cluster || tenants.is_empty() {
+            return None;
+        }
+        self.topology.keyspace_of_range(range).filter(|name| tenants.has(name))
     }
 
     /// Returns the caller as the rules of the cluster judge it; `None` if there are none.
