@@ -158,9 +158,6 @@ impl Cluster {
     /// Starts the nodes, creates the cluster and waits until it is healthy, depending on `options`.
     pub(crate) async fn start(options: &Options) -> Result<Self> {
         let mut cluster = Self::prepare(options).await?;
-        if options.is_left_empty {
-            return Ok(cluster);
-        }
         let started = cluster.start_and_found(options).await;
         if let Err(error) = started {
             cluster.print_logs();
@@ -227,6 +224,9 @@ impl Cluster {
             for (to, node) in (1..).zip(&self.nodes) {
                 links.open(to, &node.peer, &node.peer_inside).await?;
             }
+        }
+        if options.is_left_empty {
+            return Ok(());
         }
         if !options.is_single && options.kept.is_none() {
             return self.bootstrap().await;

@@ -1,12 +1,14 @@
 //! Maintenance by a tenant and by the operator, which must leave other tenants alone.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use holdfast_tests::{Fleet, Options, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::StatusRequest;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_wire::v1;
 
 use super::watch;
 use crate::support::etcd::{next, one, put};
@@ -36,6 +38,34 @@ fn a_replacement_cannot_give_away_the_data_of_a_tenant() {
         for name in ["red", "unused"] {
             let replace = format!("keyspace replace {name} --with blue --yes");
             fleet.cli.reports(&replace, 2, "belongs to a tenant")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_has_missed_a_new_tenant_does_not_take_its_keyspace() {
+    scenario(Options::nodes(3).left_empty().linked(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        let at = |i| cluster.cli_at(i).with_certificates(fleet.directory.join("certs"));
+        at(3).ok("keyspace create red --kind etcd")?;
+        let blue = at(3).json("keyspace create blue --kind etcd")?;
+        let with_id = blue["id"].as_u64().context("no ID")?;
+        let rpc = cluster.rpc(3).await?;
+        cluster.cut_off(3, true);
+        until(async || at(1).ok("tenant add blue --existing-keyspace")).await?;
+        let drop = v1::DropKeyspaceRequest { name: "blue".into(), ..<_>::default() };
+        let (name, with) = ("red".into(), "blue".into());
+        let replace = v1::ReplaceKeyspaceRequest { name, with, with_id, ..<_>::default() };
+        let (mut one, mut other) = (rpc.cluster(), rpc.cluster());
+        let (dropped, replaced, ()) =
+            tokio::join!(one.drop_keyspace(drop), other.replace_keyspace(replace), async {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+                cluster.cut_off(3, false);
+            });
+        ensure!(dropped.is_err() && replaced.is_err(), "{dropped:?} {replaced:?}");
+        for name in ["red", "blue"] {
+            until(async || at(1).ok(&format!("--keyspace {name} put k v"))).await?;
         }
         Ok(())
     });

@@ -24,7 +24,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::Operation;
-use holdfast_kv::command::{Condition, Delete};
+use holdfast_kv::command::{Compare, Condition, Delete};
 use holdfast_model::{NodeId, RangeId, ReplicaId, SYSTEM_KEYSPACE};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{KeyspaceRecord, MoveRecord, ReplicaRecord, replica_record};
@@ -51,6 +51,18 @@ struct Remainder {
     is_closed: bool,
 }
 
+/// Refuses to take a keyspace from its tenant, whose credentials would be valid for the next one of
+/// this name. `flags` complete the command in the remedy. Returns the comparison that fails if
+/// `records` lack a tenant that was added.
+pub(super) fn no_tenant(records: &Records, name: &str, flags: &str) -> Result<Compare, ApiError> {
+    if records.has_tenant(name) {
+        return Err(ApiError::FailedPrecondition(format!(
+            "keyspace {name:?} belongs to a tenant; use `holdfast tenant remove {name}{flags}`"
+        )));
+    }
+    Ok(at_revision(layout::AUTH.into(), records.auth.as_ref().map_or(0, |auth| auth.revision)))
+}
+
 impl Keyspaces {
     /// Marks a keyspace as dropped; waits until its name is free and other nodes do not show it.
     /// A keyspace that is marked already is waited for in the same way.
@@ -66,7 +78,6 @@ impl Keyspaces {
             ));
         }
         self.can_see_changes()?;
-        self.check_no_tenant(name, "")?;
         let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
         let is_known = || async {
@@ -80,17 +91,6 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Refuses to take a keyspace from its tenant, whose credentials would be valid for the next
-    /// one of this name. `flags` complete the command in the remedy.
-    pub(super) fn check_no_tenant(&self, name: &str, flags: &str) -> Result<(), ApiError> {
-        match self.system_range.peek().has_tenant(name) {
-            true => Err(ApiError::FailedPrecondition(format!(
-                "keyspace {name:?} belongs to a tenant; use `holdfast tenant remove {name}{flags}`"
-            ))),
-            false => Ok(()),
-        }
-    }
-
     /// Decides that a keyspace is dropped, and returns its id. From then on its ranges get no more
     /// replicas.
     async fn mark_dropped(
@@ -100,7 +100,9 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<u64, ApiError> {
         let store = self.system_range.store()?;
+        let mut records = self.system_range.load();
         for _ in 0..ATTEMPTS_MAX {
+            let has_no_tenant = no_tenant(&records, name, "")?;
             let (cluster, revision) = read_cluster(&store, deadline).await?;
             let key = layout::keyspace_key(name);
             let entry = store.get(key.clone(), deadline).await?;
@@ -115,12 +117,13 @@ impl Keyspaces {
                 return Ok(id);
             }
             check_settled(&known)?;
-            let compares = vec![at_revision(key.clone(), entry.revision.0)];
+            let compares = vec![at_revision(key.clone(), entry.revision.0), has_no_tenant];
             let next = KeyspaceRecord { dropping: true, ..known };
             let steps = vec![put_step(key, next.encode_to_vec())];
             if store.decide((&cluster, revision), compares, steps, deadline).await? {
                 return Ok(id);
             }
+            records = self.system_range.current_records(true, deadline).await?;
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }

@@ -34,7 +34,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{KeyspaceRecord, KeyspaceReplacement};
 use holdfast_wire::v1;
 
-use super::dropping::{id_of, still_dropping};
+use super::dropping::{id_of, no_tenant, still_dropping};
 use super::{Keyspaces, described, ranges};
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision};
@@ -80,7 +80,6 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::ReplaceKeyspaceResponse, ApiError> {
         self.can_see_changes()?;
-        self.check_no_tenant(&request.with, " --keep-data")?;
         let begun_at = self.begin_replacement(request, deadline).await?;
         loop {
             let records = self.system_range.load();
@@ -126,7 +125,9 @@ impl Keyspaces {
             let Progress::Absent { successor } = progress(&records, request)? else {
                 return Ok(records.revision);
             };
-            let transaction = beginning(&records, request, successor)?;
+            let has_no_tenant = no_tenant(&records, &request.with, " --keep-data")?;
+            let mut transaction = beginning(&records, request, successor)?;
+            transaction.compares.push(has_no_tenant);
             let checked = deadline.limit(check_ranges(&store, &records, request, &successor.value));
             checked.await.map_err(|_| ApiError::Deadline("checking the ranges".into()))??;
             if let Some(revision) =
