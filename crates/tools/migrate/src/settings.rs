@@ -92,11 +92,21 @@ impl SourceSettings {
 
     fn history(&self, keyspace: &Keyspace) -> Difference {
         let keeps_all = keyspace.history.is_none_or(|history| history == History::Manual.into());
-        let problem = "etcd's history has been compacted, but the keyspace keeps all history until \
-                       a client compacts it; if etcd has --auto-compaction-retention, take its \
-                       value instead of 1h, and";
-        let applies = keeps_all && self.is_compacted && !self.has_compactor;
-        applies.then(|| (problem.into(), "--history 1h".into()))
+        let (problem, flag) = match (keeps_all, self.is_compacted) {
+            (true, true) => (
+                "etcd's history has been compacted, but the keyspace keeps all history until a \
+                 client compacts it; if etcd has --auto-compaction-retention, take its value \
+                 instead of 1h, and",
+                "--history 1h",
+            ),
+            (false, false) => (
+                "etcd's history has never been compacted, but the keyspace discards old history; \
+                 if clients read or watch from old revisions,",
+                "--history manual",
+            ),
+            _ => return None,
+        };
+        (!self.has_compactor).then(|| (problem.into(), flag.into()))
     }
 
     fn request_size(&self) -> Option<String> {

@@ -44,6 +44,9 @@ pub async fn rehearse(
     port: &str,
     keyspace: &str,
 ) -> Result<Reception> {
+    if url.starts_with("https://") && networks.encrypted.is_none() {
+        return Ok(Reception::Rejected("the port requires TLS, which etcd does not use".into()));
+    }
     let address = redirected(networks, url, port)?;
     if !matches!(timeout(CONNECT_MAX, networks.plain.connect(port)).await, Ok(Ok(_))) {
         return Ok(Reception::Unreachable);
@@ -57,4 +60,18 @@ pub async fn rehearse(
         }
         Err(status) => Reception::Rejected(describe(&status)),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_runtime::net::RealNet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn clients_of_an_etcd_without_tls_are_rejected_by_a_server_name() {
+        let networks = Networks { plain: Arc::new(RealNet), encrypted: None };
+        let reception = rehearse(&networks, "https://green.test:1", "127.0.0.1:1", "green").await;
+        assert!(matches!(reception, Ok(Reception::Rejected(why)) if why.contains("requires TLS")));
+    }
 }

@@ -45,6 +45,8 @@ async fn plan_warns_of_each_lower_limit_until_it_is_raised() {
         });
     });
     assert_eq!(warnings().await, given[5..], "the settings of nodes are not known");
+    world.etcd.state.borrow_mut().settings.is_compacted = false;
+    assert!(warnings().await[0].ends_with("--history manual`"));
 }
 
 #[tokio::test(start_paused = true)]
