@@ -248,11 +248,20 @@ fn altered_certificates_names_and_limits_take_effect() {
             operator.expect("green.test", "own", Some("green")).await?;
         }
 
+        operator.write("own/older.der", ca.list(1, &[]))?;
+        let revoke = "holdfast tenant alter green --revoked";
+        let older = format!("{revoke} own/revoked.der; {revoke} own/older.der; {revoke} /dev/null");
+        operator.says(&older, 0, "lack 1 of the certificates that were revoked")?;
+        ensure!(alter("--rate 5000")?["operations_per_second"] == 5_000);
+        ensure!(operator.ok("holdfast tenant show green")?.contains("5000/s"));
+
         operator.ok("holdfast cert ca --dir new; holdfast cert client root --dir new")?;
         operator.ok("cp new/ca.crt next.crt; cat own/ca.crt >> new/ca.crt; cp new/ca.crt own")?;
         alter("--client-ca new/ca.crt")?;
         operator.expect("green.test", "new", Some("green")).await?;
         operator.expect("green.test", "own", Some("green")).await?;
+        let forgetful = "holdfast tenant alter green --client-ca next.crt";
+        operator.says(forgetful, 0, "a CA that was removed")?;
         let names = "--server-name Lime.test:443 --connections 7 --watches 9";
         let altered = alter(&format!("--client-ca next.crt --ca-key new/ca.key {names}"))?;
         let settings = json!([altered["urls"], altered["connections"], altered["watches"]]);
@@ -284,6 +293,9 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
         ensure!(!kept["warnings"].to_string().contains("owner"), "{kept}");
         let copy = kept["keyspaces"][0]["replaced"].as_str().context("nothing was replaced")?;
         operator.says("holdfast tenant remove blue --yes", 0, &format!("keyspace drop {copy}"))?;
+        // An interrupted `add` leaves this, and new keyspaces now begin at a high revision.
+        operator.ok("holdfast tenant add red; holdfast tenant remove red --yes --keep-data")?;
+        operator.ok("holdfast tenant add red; holdfast tenant remove red --yes")?;
         operator.ok(
             "holdfast tenant add blue --dir next; holdfast backup create one --keyspace blue",
         )?;
@@ -320,6 +332,21 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
 }
 
 #[test]
+fn tenant_whose_keyspace_a_backup_lacks_does_not_silently_start_empty() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let operator = Operator::start(cluster, START)?;
+        let add = "holdfast tenant add blue";
+        operator
+            .ok(&format!("{add}; holdfast --keyspace blue etcd export blue.db --suspend --yes"))?;
+        operator.ok(&format!("holdfast backup create store; holdfast local wipe; {START}"))?;
+        operator.ok("holdfast restore store --yes")?;
+        operator.says(STATUS, 0, "the keyspace of tenant blue is missing")?;
+        operator.refused(add, "its keyspace is missing")?;
+        operator.ok(&format!("holdfast tenant remove blue --yes; {add}")).map(drop)
+    });
+}
+
+#[test]
 fn commands_explain_what_stands_in_the_way_of_a_tenant() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let operator = Operator::start(cluster, START)?;
@@ -351,7 +378,8 @@ fn commands_explain_what_stands_in_the_way_of_a_tenant() {
              $ca -in request -outdir . -startdate 200101000000Z -enddate 210101000000Z -out old")?;
         operator.ok("holdfast tenant alter blue --revoked tenants/blue/crl")?;
         ensure!(operator.ok(add)?.contains("The client certificate is revoked"));
-        operator.ok("holdfast tenant alter blue --client-ca <(cat tenants/blue/{ca.crt,old})")?;
+        let expired = "holdfast tenant alter blue --client-ca <(cat tenants/blue/{ca.crt,old})";
+        operator.says(expired, 0, "tenant blue has expired")?;
         operator.says(STATUS, 0, "tenant blue has expired")?;
 
         let alarm = json!({"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"});

@@ -70,7 +70,7 @@ pub fn size_text(bytes: u64) -> String {
 }
 
 /// Formats the limits of a keyspace besides its quota in bytes.
-fn limits_text(limits: KeyspaceLimits, requests: RequestLimits) -> String {
+pub fn limits_text(limits: KeyspaceLimits, requests: RequestLimits) -> String {
     let counted = |limit: Option<u64>, unit: &str| {
         let limit = limit.unwrap_or(0);
         (limit, format!("{limit} {unit}"))

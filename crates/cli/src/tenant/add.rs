@@ -12,7 +12,7 @@ use holdfast_runtime::tls::date;
 use holdfast_wire::v1::{KeyspaceKind, Tenant};
 
 use super::flags::Flags;
-use super::{Survey, access, incomplete, report, storage, store, validate};
+use super::{Survey, access, incomplete, report, storage, store, validate, warnings};
 use crate::args::{AddTenant, Cli};
 use crate::cluster::{CREATE_LIMIT, say};
 use crate::exit::{Exit, refused};
@@ -42,6 +42,10 @@ pub async fn run(cli: &Cli, mut survey: Survey, arguments: &AddTenant) -> Result
     let is_new = survey.tenant(name).is_none();
     let survey = survey.after_change(cli).await?;
     let tenant = survey.required(name)?;
+    if is_new {
+        let before = arguments.existing_keyspace.then(Tenant::default);
+        warnings::print_for_change(&survey, before.as_ref(), tenant).await;
+    }
     let flags = Flags::new(cli, &survey.map, tenant, directory.as_ref(), client_ca)?;
     let mut document = report::document(&survey, tenant);
     document["created"] = is_new.into();
@@ -124,7 +128,12 @@ fn check_repetition(
     arguments: &AddTenant,
 ) -> Result<()> {
     let AddTenant { name, access, storage: given, .. } = arguments;
-    let keyspace = survey.keyspace(name);
+    let Some(keyspace) = survey.keyspace(name) else {
+        return Err(refused(format!(
+            "tenant {name:?} already exists, but its keyspace is missing; restore it with \
+             `holdfast restore --keyspace`, or start empty after `holdfast tenant remove`"
+        )));
+    };
     let has_other_certificate = stored.certificate != wanted.certificate;
     let differences = [
         (stored.client_ca != wanted.client_ca, "another CA"),
@@ -133,7 +142,7 @@ fn check_repetition(
         (stored.lacks_private_key, "a server certificate that lacks its key"),
         (access.revoked.is_some() && stored.revoked != wanted.revoked, "other revocation lists"),
         (access.connections.is_some_and(|max| max != stored.connections_max), "other limits"),
-        (keyspace.is_some_and(|one| !storage::has_settings(one, *given)), "other limits"),
+        (!storage::has_settings(keyspace, *given), "other limits"),
     ];
     match differences.iter().find(|(differs, _)| *differs) {
         None => Ok(()),

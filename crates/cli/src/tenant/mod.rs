@@ -75,7 +75,8 @@ impl Survey {
 
 async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exit> {
     let AlterTenant { name, access, no_server_names, storage, yes } = arguments;
-    let mut tenant = survey.required(name)?.clone();
+    let before = survey.required(name)?.clone();
+    let mut tenant = before.clone();
     let alters_access = *no_server_names || *access != TenantAccess::default();
     let alters_storage = *storage != TenantStorage::default();
     if !alters_access && !alters_storage {
@@ -98,6 +99,7 @@ async fn alter(cli: &Cli, survey: Survey, arguments: &AlterTenant) -> Result<Exi
     }
     let survey = survey.after_change(cli).await?;
     let tenant = survey.required(name)?;
+    warnings::print_for_change(&survey, Some(&before), tenant).await;
     let mut document = report::document(&survey, tenant);
     document["altered"] = true.into();
     say(cli, &format!("tenant {name} altered: {}", report::summary(&survey, tenant)), &document)

@@ -12,7 +12,7 @@ use super::{Survey, warnings};
 use crate::args::{Cli, Output};
 use crate::cluster::print;
 use crate::exit::Exit;
-use crate::keyspace::{history_text, size_text};
+use crate::keyspace::{history_text, limits_text, size_text};
 use crate::output::Table;
 
 /// The limit of a tenant whose `connections_max` is 0.
@@ -29,7 +29,7 @@ pub fn list(cli: &Cli, survey: &Survey) -> Result<Exit> {
         row.extend([state(survey, tenant).into(), tenant.server_names.join(",")]);
         table.row(row);
     }
-    warn(cli, &survey.tenants);
+    warn(cli, survey, &survey.tenants);
     print(cli, &table, || survey.tenants.iter().map(|tenant| document(survey, tenant)).collect())
 }
 
@@ -48,22 +48,26 @@ pub fn show(cli: &Cli, survey: &Survey, tenant: &Tenant) -> Result<Exit> {
     for (name, value) in access.into_iter().chain(CELLS.into_iter().zip(cells(survey, tenant))) {
         table.row(vec![name.into(), value]);
     }
+    table.row(vec!["other limits".into(), other_limits(survey, tenant)]);
     let mut document = document(survey, tenant);
     document["client_ca"] = text(&tenant.client_ca).into();
     document["certificate"] = text(&tenant.certificate).into();
-    warn(cli, std::slice::from_ref(tenant));
+    warn(cli, survey, std::slice::from_ref(tenant));
     print(cli, &table, || document)
 }
 
 /// Returns the limits and the first expiry of a certificate, on one line.
 pub fn summary(survey: &Survey, tenant: &Tenant) -> String {
     let named = CELLS.iter().zip(cells(survey, tenant));
-    named.map(|(name, value)| format!("{name} {value}")).collect::<Vec<_>>().join(", ")
+    let others = Some(other_limits(survey, tenant)).filter(|text| text != "none");
+    let all = named.map(|(name, value)| format!("{name} {value}")).chain(others);
+    all.collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the fields that all documents of a tenant have.
 pub fn document(survey: &Survey, tenant: &Tenant) -> Value {
     let keyspace = survey.keyspace(&tenant.name);
+    let limits = keyspace.map(|keyspace| keyspace.limits.unwrap_or_default());
     json!({
         "tenant": tenant.name,
         "state": state(survey, tenant),
@@ -72,6 +76,11 @@ pub fn document(survey: &Survey, tenant: &Tenant) -> Value {
         "quota_bytes": keyspace.map(|keyspace| keyspace.quota_bytes),
         "history": history(survey, tenant),
         "watches": watches(survey, tenant),
+        "quota_keys": limits.map(|limits| limits.keys()),
+        "operations_per_second": limits.map(|limits| limits.operations_per_second()),
+        "bytes_per_second": limits.map(|limits| limits.bytes_per_second()),
+        "transaction_operations": limits.map(|limits| limits.transaction_operations()),
+        "deleted_keys": limits.map(|limits| limits.deleted_keys()),
         "connections": connections(tenant),
         "has_revocation_lists": !tenant.revoked.is_empty(),
         "expires": format_time(tenant.expires_at_s.saturating_mul(1_000)),
@@ -88,6 +97,15 @@ fn cells(survey: &Survey, tenant: &Tenant) -> [String; 5] {
         Some(date(tenant.expires_at_s)),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
+}
+
+/// Returns the limits that have no cell.
+fn other_limits(survey: &Survey, tenant: &Tenant) -> String {
+    let keyspace = survey.keyspace(&tenant.name).cloned().unwrap_or_default();
+    let mut requests = keyspace.request_limits();
+    requests.watches = None;
+    let limits = KeyspaceDescriptor::try_from(keyspace).map(|keyspace| keyspace.limits);
+    limits_text(limits.unwrap_or_default(), requests)
 }
 
 fn state(survey: &Survey, tenant: &Tenant) -> &'static str {
@@ -112,8 +130,8 @@ fn connections(tenant: &Tenant) -> u32 {
     if tenant.connections_max == 0 { CONNECTIONS_DEFAULT } else { tenant.connections_max }
 }
 
-fn warn(cli: &Cli, tenants: &[Tenant]) {
+fn warn(cli: &Cli, survey: &Survey, tenants: &[Tenant]) {
     if cli.output != Output::Json {
-        crate::status::warn(&warnings::of(tenants));
+        crate::status::warn(&warnings::of(tenants, &survey.map));
     }
 }

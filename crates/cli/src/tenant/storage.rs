@@ -69,8 +69,8 @@ pub fn has_settings(keyspace: &v1::Keyspace, given: TenantStorage) -> bool {
         && given.history.is_none_or(|history| keyspace.history == Some(history.into()))
 }
 
-/// Whether `keyspace` is exactly as [`create`] leaves it: it has these settings, and no client has
-/// ever written to it.
+/// Whether `keyspace` is exactly as [`create`] leaves it: it has these settings, and neither data
+/// nor history.
 pub async fn is_as_created(
     requests: &Backups,
     keyspace: &v1::Keyspace,
@@ -81,7 +81,12 @@ pub async fn is_as_created(
     }
     let handle = ClusterKeyspace::new(requests.clone(), &keyspace.name);
     let existing = holdfast_migrate::existing(&handle).await.map_err(crate::etcd::failure)?;
+    if existing != Existing::Empty {
+        return Ok(false);
+    }
     // An empty keyspace can still have deleted keys in its history.
     let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
-    Ok(existing == Existing::Empty && requests.read(read).await?.upto <= 1)
+    let read = requests.read(read).await?;
+    // After a restore, new keyspaces begin above all earlier revisions.
+    Ok(read.upto <= read.timeline.map_or(0, |timeline| timeline.oldest_revision).max(1))
 }

@@ -3,18 +3,26 @@
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::future::join_all;
+use holdfast_admin::cert::tenant::{has_issuer, readmitted};
 use holdfast_admin::network;
 use holdfast_backup::tenants::{listed, missing_key_warning};
-use holdfast_wire::v1::Tenant;
+use holdfast_model::NodeId;
+use holdfast_wire::v1::{MapResponse, Node, Tenant};
+use tokio::time::timeout;
 
+use super::Survey;
 use crate::args::Cli;
+use crate::status::warn;
 use crate::{auth, session};
 
 /// Time before an expiry from which it is announced, as for the certificates of nodes.
 const WEEK_S: u64 = 7 * 86_400;
+/// Time that a node gets to report its ports.
+const STATUS_MAX: Duration = Duration::from_secs(3);
 
 /// Returns one sentence for each kind of problem.
-pub fn of(tenants: &[Tenant]) -> Vec<String> {
+pub fn of(tenants: &[Tenant], map: &MapResponse) -> Vec<String> {
     let names = |is_affected: &dyn Fn(&Tenant) -> bool| -> Vec<String> {
         tenants.iter().filter(|one| is_affected(one)).map(|one| one.name.clone()).collect()
     };
@@ -25,7 +33,10 @@ pub fn of(tenants: &[Tenant]) -> Vec<String> {
         ))
     };
     let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let empty = names(&|one| map.keyspaces.iter().all(|keyspace| keyspace.name != one.name));
     let warnings = [
+        listed(&empty)
+            .map(|who| format!("the keyspace of {who} is missing; restore it from a backup")),
         missing_key_warning(&names(&|one| one.lacks_private_key)),
         expiry(0..now_s, "has expired"),
         expiry(now_s..now_s + WEEK_S, "expires within a week"),
@@ -35,12 +46,56 @@ pub fn of(tenants: &[Tenant]) -> Vec<String> {
 
 /// Returns the warnings for all tenants, if the caller can list them within `limit`.
 pub async fn of_cluster(cli: &Cli, limit: Duration) -> Vec<String> {
-    let tenants = async {
+    let warnings = async {
         // Tenants require TLS, and the audit log would record a denied request.
         if !network::is_encrypted() || !auth::whoami(cli).await.ok()?.administers {
             return None;
         }
-        session::client(cli).ok()?.backups().tenants().await.ok()
+        let requests = session::client(cli).ok()?.backups();
+        let tenants = requests.tenants().await.ok().filter(|tenants| !tenants.is_empty())?;
+        Some(of(&tenants, &requests.current_map().await.ok()?))
     };
-    of(&tokio::time::timeout(limit, tenants).await.ok().flatten().unwrap_or_default())
+    timeout(limit, warnings).await.ok().flatten().unwrap_or_default()
+}
+
+/// Prints the warnings about `tenant` after a change. `before` is `None` if it had no clients.
+pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, tenant: &Tenant) {
+    let mut warnings = of(std::slice::from_ref(tenant), &survey.map);
+    let Some(before) = before else { return warn(&warnings) };
+    let Tenant { client_ca, certificate, revoked, .. } = tenant;
+    if *certificate == before.certificate
+        && has_issuer(&before.client_ca, certificate)
+        && !has_issuer(client_ca, certificate)
+    {
+        let text = "the server certificate is of a CA that was removed, so clients must still \
+                    trust that CA; issue a new certificate with --ca-key";
+        warnings.push(text.into());
+    }
+    let count = readmitted(&before.revoked, revoked);
+    if count > 0 {
+        warnings.push(format!(
+            "the new revocation lists lack {count} of the certificates that were revoked; these \
+             are accepted again unless they have expired"
+        ));
+    }
+    if before.certificate.is_empty()
+        && !certificate.is_empty()
+        && let Some(port) = own_port(survey, &tenant.name).await
+    {
+        warnings.push(format!(
+            "{port} of etcd.listen now presents the tenant's certificate, so its clients must \
+             trust that CA and dial a name in it; --no-server-names of `holdfast tenant alter` \
+             undoes that"
+        ));
+    }
+    warn(&warnings);
+}
+
+/// Returns a port that is dedicated to `keyspace`, on any node that responds.
+async fn own_port(survey: &Survey, keyspace: &str) -> Option<String> {
+    let status = |node: &Node| timeout(STATUS_MAX, survey.requests.status(NodeId(node.id)));
+    let statuses = join_all(survey.map.nodes.iter().map(status)).await.into_iter().flatten();
+    // The first port of each node is the shared one.
+    let mut ports = statuses.flatten().flat_map(|status| status.etcd_ports.into_iter().skip(1));
+    ports.find(|port| port.keyspace == keyspace).map(|port| port.address)
 }

@@ -3,6 +3,7 @@
 //! Every file is parsed and encoded again, so a public field never gets a private key that was in
 //! the same file, whatever the encoding of that file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -126,10 +127,7 @@ impl PemFile {
 
     /// Whether it has the CA of a certificate in `chain`.
     pub fn has_issuer_of(&self, chain: &[u8]) -> bool {
-        let parsed = |text| files::certificates_in(&self.path, text).unwrap_or_default();
-        let own = parsed(&self.text);
-        let is_issued = |(_, der): &Whole| own.iter().any(|(_, ca)| issuer::names(der, ca));
-        parsed(chain).iter().any(is_issued)
+        has_issuer(&self.text, chain)
     }
 
     /// Returns its path, for other programs to read certificates from.
@@ -241,18 +239,8 @@ impl Directory {
         let chain = files::read(&self.path.join(CLIENT)).unwrap_or_default();
         let client = chain.first().map(|(_, der)| x509_parser::parse_x509_certificate(der));
         let Some(Ok((_, client))) = client else { return false };
-        let found = sections::<CertificateRevocationListDer<'_>>(lists, "X509 CRL");
-        let decoded: Vec<u8> = found.iter().flatten().flat_map(|der| der.to_vec()).collect();
-        let mut rest = if decoded.is_empty() { lists } else { &decoded };
-        while let Ok((next, list)) = x509_parser::parse_x509_crl(rest) {
-            if list.issuer().as_raw() == client.issuer().as_raw()
-                && list.iter_revoked_certificates().any(|one| *one.serial() == client.serial)
-            {
-                return true;
-            }
-            rest = next;
-        }
-        false
+        let serials = revoked(lists).remove(client.issuer().as_raw());
+        serials.is_some_and(|serials| serials.contains(&client.serial.to_bytes_be()))
     }
 
     /// Writes the missing files durably. It never replaces one.
@@ -270,4 +258,35 @@ impl Directory {
         let synced = std::fs::File::open(&self.path).and_then(|directory| directory.sync_all());
         synced.with_context(|| format!("cannot sync {}", self.path.display()))
     }
+}
+
+/// Whether `bundle` has the CA of a certificate in `chain`.
+pub fn has_issuer(bundle: &[u8], chain: &[u8]) -> bool {
+    let parsed = |text| files::certificates_in(Path::new(CA), text).unwrap_or_default();
+    let own = parsed(bundle);
+    let is_issued = |(_, der): &Whole| own.iter().any(|(_, ca)| issuer::names(der, ca));
+    parsed(chain).iter().any(is_issued)
+}
+
+/// Counts the certificates that the lists `before` revoke, and their CA's list `after` does not.
+pub fn readmitted(before: &[u8], after: &[u8]) -> usize {
+    let after = revoked(after);
+    let lacking = |(ca, serials): (Vec<u8>, BTreeSet<Vec<u8>>)| {
+        after.get(&ca).map_or(0, |kept| serials.difference(kept).count())
+    };
+    revoked(before).into_iter().map(lacking).sum()
+}
+
+/// Returns the serial numbers in `lists`, in PEM or DER format, by the name of their CA.
+fn revoked(lists: &[u8]) -> BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> {
+    let found = sections::<CertificateRevocationListDer<'_>>(lists, "X509 CRL");
+    let decoded: Vec<u8> = found.iter().flatten().flat_map(|der| der.to_vec()).collect();
+    let mut rest = if decoded.is_empty() { lists } else { &decoded };
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    while let Ok((next, list)) = x509_parser::parse_x509_crl(rest) {
+        let serials = list.iter_revoked_certificates().map(|one| one.serial().to_bytes_be());
+        all.entry(list.issuer().as_raw().to_vec()).or_default().extend(serials);
+        rest = next;
+    }
+    all
 }
