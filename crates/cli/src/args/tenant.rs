@@ -76,8 +76,8 @@ pub struct AlterTenant {
     #[command(flatten)]
     pub storage: TenantStorage,
     /// Confirm a lower replication factor that leaves the keyspace without fault tolerance.
-    /// Otherwise the command asks on a terminal; in a script it warns, and refuses the change unless
-    /// all replicas are healthy.
+    /// Otherwise the command asks on a terminal; in a script it warns, and refuses the change
+    /// unless all replicas are healthy.
     #[arg(long)]
     pub yes: bool,
 }

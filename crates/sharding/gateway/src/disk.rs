@@ -1,8 +1,8 @@
 //! Reads that may wait for the disk: how they share threads, and when they are given up.
 //!
 //! Each kind of read has its own threads, so that no kind blocks the others. A read ends when its
-//! request does, whether that was answered, was cancelled or ran out of time. A tenant gets at most half
-//! of the threads for walks.
+//! request does, whether that was answered, was cancelled or ran out of time. A tenant gets at
+//! most half of the threads for walks.
 
 use std::io;
 use std::time::Duration;

@@ -135,7 +135,7 @@ fn try_credentials(is_complete: bool) {
     });
 }
 
-/// A user of the cluster with the name of a user of `bravo` needs its role for as long as it watches.
+/// A user of the cluster with the name of a user of `bravo` needs its role while it watches.
 async fn watch_ends_with_its_role(fleet: &Fleet, rpc: &Rpc) -> Result<()> {
     let user = format!("user add {CLIENT} --role guest");
     for line in ["role add guest", "role grant guest all bravo", &user] {

@@ -88,11 +88,6 @@ impl Executor {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,
         };
-        let is_walk = query.effort() == Effort::Walk;
-        let _walk = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
-            Some(tenant) => Box::pin(self.disk.walk_turn(tenant, deadline)).await?,
-            None => None,
-        };
         let answer = self.judged_answer(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
@@ -132,6 +127,11 @@ impl Executor {
             return self.answer(replica, spec, query, deadline).await;
         }
         let (range, reader) = (replica.options().range, replica.reader());
+        let is_walk = query.effort() == Effort::Walk;
+        let _turn = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
+            Some(tenant) => Box::pin(self.disk.walk_turn(tenant, deadline)).await?,
+            None => None,
+        };
         for _ in 0..JUDGED_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
