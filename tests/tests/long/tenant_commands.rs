@@ -382,12 +382,21 @@ fn commands_explain_what_stands_in_the_way_of_a_tenant() {
         operator.says(expired, 0, "tenant blue has expired")?;
         operator.says(STATUS, 0, "tenant blue has expired")?;
 
+        let post = |keyspace: &str, path: &str, body: Value| {
+            operator.ok(&format!(
+                "cd .cluster/certs; curl --fail --cacert ca.crt --cert client.crt --key client.key \
+                 -H 'holdfast-keyspace: {keyspace}' -d '{body}' https://{}/v3/{path}",
+                operator.node.0
+            ))
+        };
+        // A watch from the compacted revision would get the name of the deleted key.
+        operator.ok("holdfast tenant add red; holdfast tenant remove red --yes --keep-data")?;
+        operator.ok("holdfast --keyspace red put secret x; holdfast --keyspace red del secret")?;
+        post("red", "kv/compaction", json!({"revision": 3}))?;
+        operator.refused("holdfast tenant add red", "--existing-keyspace")?;
+
         let alarm = json!({"action": "ACTIVATE", "memberID": "1", "alarm": "CORRUPT"});
-        operator.ok(&format!(
-            "cd .cluster/certs; curl --fail --cacert ca.crt --cert client.crt --key client.key \
-             -H 'holdfast-keyspace: blue' -d '{alarm}' https://{}/v3/maintenance/alarm",
-            operator.node.0
-        ))?;
+        post("blue", "maintenance/alarm", alarm)?;
         until(async || operator.says("holdfast cluster status", 3, "has its own alarms")).await
     });
 }

@@ -69,8 +69,8 @@ pub fn has_settings(keyspace: &v1::Keyspace, given: TenantStorage) -> bool {
         && given.history.is_none_or(|history| keyspace.history == Some(history.into()))
 }
 
-/// Whether `keyspace` is exactly as [`create`] leaves it: it has these settings, and neither data
-/// nor history.
+/// Whether `keyspace` is exactly as [`create`] leaves it: it has these settings, and has never had
+/// a key.
 pub async fn is_as_created(
     requests: &Backups,
     keyspace: &v1::Keyspace,
@@ -87,6 +87,7 @@ pub async fn is_as_created(
     // An empty keyspace can still have deleted keys in its history.
     let read = v1::BackupReadRequest { keyspace_id: keyspace.id, ..<_>::default() };
     let read = requests.read(read).await?;
-    // After a restore, new keyspaces begin above all earlier revisions.
-    Ok(read.upto <= read.timeline.map_or(0, |timeline| timeline.oldest_revision).max(1))
+    // After a restore, new keyspaces begin at a high revision. Time 0 means no deletion so far.
+    let is_undeleted = |mark: &v1::TimeMark| mark.revision >= read.upto && mark.before_wall_ms == 0;
+    Ok(read.upto <= 1 || read.timeline.iter().flat_map(|all| &all.marks).any(is_undeleted))
 }
