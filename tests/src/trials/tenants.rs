@@ -100,7 +100,8 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let (cluster, fleet) = start().await?;
     let count = (TENANTS * scale / 100).max(2);
     let latencies = come_and_go(&cluster, &fleet, count).await?;
-    let mut figures = vec![Figure::count("puts beside changes of tenants", latencies.len())];
+    let what = format!("puts without a failure while {count} tenants come and half of them go");
+    let mut figures = vec![Figure::at_least(&what, latencies.len() as f64, count as f64)];
     figures.extend(Figure::percentiles("latency of these puts", latencies, None, None));
     Ok(figures)
 }
