@@ -56,9 +56,12 @@ fn part_names() -> PossibleValuesParser {
 
 impl Score {
     pub fn run(self) -> Result<Report> {
-        let build = output(command("git".into()).args(["rev-parse", "--short=12", "HEAD"]))?;
+        let mut build = output(command("git".into()).args(["rev-parse", "--short=12", "HEAD"]))?;
         let directory = output_directory("score")?;
         let program = std::env::current_exe()?;
+        if program.parent().is_some_and(|profile| profile.ends_with("debug")) {
+            build += " (dev)";
+        }
         let mut records = load()?;
         let mut report = Report::new("score");
         for part in PARTS {
