@@ -38,7 +38,7 @@ var goals = []goal{
 	{"range serializable", 0.5, 0},
 	{"mix 90/10", 0.5, 0},
 	{"txn CAS", 0.25, 3.3},
-	{"watched CAS", 0.25, 4},
+	{"observed CAS", 0.25, 4},
 }
 
 // Systems, in the order of the tables.

@@ -20,7 +20,7 @@ import (
 // crates/dev/etcdload, as are keys and values.
 var workloads = []string{
 	"put", "range linearizable", "range serializable", "mix 90/10", "txn CAS", "watch",
-	"watched CAS", keepAlive,
+	"observed CAS", keepAlive,
 }
 
 // nativePut is put by Holdfast's own API; etcd has none of it.

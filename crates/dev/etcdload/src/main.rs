@@ -16,7 +16,7 @@
 //! etcd API. `list N` reads N keys at once, as Kubernetes does, from keys with ten versions each
 //! that are written and compacted meanwhile. Two workloads answer something else: `leader` prints
 //! the endpoint that leads, and `outage` the longest time in which no put succeeded anywhere.
-//! `watched CAS` is `txn CAS` with ten watches on all its keys.
+//! `observed CAS` is `txn CAS` with ten watches on all its keys.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -242,7 +242,7 @@ async fn measure(mut options: Options) -> Result<serde_json::Value> {
     filled.context("keys could not be written")?;
     let load = Load::new(&options, &channels).await?;
     let followers = match options.workload.as_str() {
-        "watched CAS" => Some(followers::Followers::new(&channels).await?),
+        "observed CAS" => Some(followers::Followers::new(&channels).await?),
         _ => None,
     };
     let begin = Instant::now();
@@ -360,7 +360,7 @@ impl Client {
             "range linearizable" => Does::Range { serializable: false },
             "range serializable" => Does::Range { serializable: true },
             "mix 90/10" => Does::Mix,
-            "txn CAS" | "watched CAS" => {
+            "txn CAS" | "observed CAS" => {
                 let key = Bytes::from(format!("swap/{number:06}"));
                 let answer = kv.put(put(key.clone(), random.value(VALUE_BYTES))).await?;
                 Does::Swap { key, revision: revision(answer.into_inner().header) }
