@@ -124,7 +124,7 @@ run_checks() {
       # In a shell of its own, because `set -e` has no effect on the left of `||`.
       env -u ONLY bash -c "source tests/lib.sh; ${commands[$name]}" </dev/null 2>&1 |
         tee -i "$log" || verdict=FAILED
-      reasons=$(grep -aE '\bSKIPPED\b|\b[1-9][0-9]* skipped$' "$log" | sort -u || true)
+      reasons=$(grep -aE '\bSKIPPED\b|, [1-9][0-9]* skipped$' "$log" | sort -u || true)
     fi
     [[ $verdict == FAILED || -z $reasons ]] || verdict=SKIPPED
     count[$verdict]=$((count[$verdict] + 1))
