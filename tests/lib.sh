@@ -41,13 +41,14 @@ build_etcd_load() {
   echo "${ETCD_LOAD:-$target/dist/etcd_load}"
 }
 
-# conda_install PACKAGE[=VERSION]: installs a package from conda-forge, unless that has been done,
-# and prints the directory of its commands.
+# conda_install PACKAGE[=VERSION]…: installs packages from conda-forge, unless that has been done,
+# and prints the directory of their commands.
 conda_install() {
-  local prefix=$target/tools/${1//[^[:alnum:].]/-}
+  local packages="$*"
+  local prefix=$target/tools/${packages//[^[:alnum:].]/-}
   if [[ ! -e $prefix/installed ]]; then
     command -v micromamba >/dev/null && rm -rf "$prefix" &&
-      micromamba create --yes --quiet -p "$prefix" --override-channels -c conda-forge "$1" >&2 &&
+      micromamba create --yes --quiet -p "$prefix" --override-channels -c conda-forge "$@" >&2 &&
       touch "$prefix/installed" || return
   fi
   echo "$prefix/bin"
