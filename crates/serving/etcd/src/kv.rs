@@ -192,12 +192,12 @@ impl Service {
         }
         let mut attempt = match may_be_large(&range) {
             true => Box::pin(self.read_without_waiting(asked, &range, &read, form)).await,
-            false => self.read_once(asked, range.clone(), &read).await,
+            false => self.read_once(asked, range.clone(), &read, form).await,
         };
         if range.revision <= 0 && attempt.as_ref().is_err_and(Failure::is_compacted) {
             // A compaction has come between two reads of the newest revision.
             read.is_admitted = true;
-            attempt = self.read_once(&self.renewed(asked), range.clone(), &read).await;
+            attempt = self.read_once(&self.renewed(asked), range.clone(), &read, form).await;
         }
         match attempt {
             Ok(Some(reply)) => return Ok(reply),
@@ -217,13 +217,15 @@ impl Service {
         asked: &KeyspaceCall,
         range: EtcdRange,
         read: &ReadOptions,
+        form: Form,
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let (header, outcome) = self.run(asked, only(range), Some(read.clone())).await?;
         let Ok(held) = self.gateway.hold_read(&asked.keyspace, bytes_of(&outcome)) else {
             return Ok(None);
         };
         let answer = self.answers(asked).range(&header, outcome);
-        Ok(Some(Reply::Whole(answer.ok_or_else(|| unexpected("range", &"another step"))?, held)))
+        let response = answer.ok_or_else(|| unexpected("range", &"another step"))?;
+        self.range_reply(asked, header, response, held, form).await.map(Some)
     }
 
     /// Executes a transaction that only reads, and reserves memory for its answer if that is large.

@@ -102,6 +102,12 @@ impl Layout {
         self.parts.append(&mut other.parts);
     }
 
+    /// Appends measured items of the list `field`, and lets the reactor serve other requests.
+    pub async fn encode(&mut self, field: u32, items: &[KeyValue], measure: Measure) {
+        self.append(Self::encoded(measure.encode(field, items)));
+        holdfast_runtime::yield_now().await;
+    }
+
     /// Appends items of the list `field` that are obtained when they are sent.
     pub fn defer(&mut self, field: u32, source: Source, measure: Measure) {
         self.bytes += measure.bytes;

@@ -4,7 +4,8 @@
 //! at a time. A gRPC message begins with its length, so such a response takes two passes over the
 //! data at one revision. The first ([`plan`]) produces the [`layout`] of the message: its parts,
 //! with their lengths. The second reads each part again when the client is ready for it. Parts for
-//! which the node has memory to spare are kept, and read only once.
+//! which the node has memory to spare are kept, and read only once. A long range that fits into one
+//! read is encoded in parts too, so that it does not block the reactor.
 //!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
@@ -19,7 +20,7 @@ mod skeleton;
 mod sorted;
 
 use futures_util::FutureExt;
-use holdfast_gateway::api::{AnswerHeld, ApiError, ReadOptions};
+use holdfast_gateway::api::{AnswerHeld, ApiError, Header, ReadOptions};
 use holdfast_grpc::{LongMessages, Splice};
 use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdTxn};
@@ -31,7 +32,7 @@ use crate::call::{Failure, KeyspaceCall, Service};
 use crate::key_value;
 use crate::kv::{answered, only};
 pub(crate) use plan::Form;
-use plan::{Executed, Planner, Stop};
+use plan::{Executed, Planner, Stop, in_parts};
 use reader::{Page, Reader, Scan, is_in_key_order};
 
 /// Size of the first read of a range that may be large: nearly all that one read may return.
@@ -88,10 +89,10 @@ impl Service {
     ) -> Result<Option<Reply<RangeResponse>>, Failure> {
         let scan = Scan::of(range, None);
         let first = only(scan.request(FIRST_PAGE_BYTES));
-        let (header, outcome) = self.run(asked, first, Some(read.clone())).await?;
+        let (read_at, outcome) = self.run(asked, first, Some(read.clone())).await?;
         let first = Page::of(outcome)?;
-        let reader = || Reader::new(self, asked, header, false);
-        let header = Some(self.answers(asked).header(&header));
+        let reader = || Reader::new(self, asked, read_at, false);
+        let header = Some(self.answers(asked).header(&read_at));
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
@@ -99,7 +100,8 @@ impl Service {
             let more = range.arrange(&mut entries);
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
-            return Ok(Some(Reply::Whole(RangeResponse { header, kvs, more, count }, held)));
+            let response = RangeResponse { header, kvs, more, count };
+            return self.range_reply(asked, read_at, response, held, form).await.map(Some);
         }
         let held = self
             .gateway
@@ -111,6 +113,20 @@ impl Service {
         let counted = RangeResponse { header, count, ..RangeResponse::default() };
         let layout = Box::pin(Planner::new(&reader).range(range, &counted, Some(first))).await?;
         Ok(Some(Reply::Long(form.frame(layout)?.send(reader, held))))
+    }
+
+    /// Returns the reply for a range that is in memory. `held` is `None` if it is small.
+    pub(crate) async fn range_reply(
+        &self,
+        asked: &KeyspaceCall,
+        read_at: Header,
+        response: RangeResponse,
+        held: Option<AnswerHeld>,
+        form: Form,
+    ) -> Result<Reply<RangeResponse>, Failure> {
+        let Some(held) = held else { return Ok(Reply::Whole(response, None)) };
+        let layout = form.frame(Box::pin(in_parts(response)).await)?;
+        Ok(Reply::Long(layout.send(Reader::new(self, asked, read_at, false), held)))
     }
 
     /// Executes a transaction whose response did not fit into one read, or into the free memory.

@@ -226,7 +226,7 @@ impl<'a> Planner<'a> {
                 let kvs = &kvs[part];
                 match self.reader.gateway().hold_spare(self.reader.keyspace(), measure.bytes) {
                     Some(held) => {
-                        layout.append(Layout::encoded(measure.encode(field, kvs)));
+                        layout.encode(field, kvs, measure).await;
                         layout.hold([held]);
                     }
                     None => layout.defer(field, Source::Range(narrowed(range, kvs)), measure),
@@ -236,6 +236,17 @@ impl<'a> Planner<'a> {
         }
         Ok(more)
     }
+}
+
+/// Encodes a response that has been read completely.
+pub(super) async fn in_parts(response: RangeResponse) -> Layout {
+    let RangeResponse { header, kvs, more, count } = response;
+    let mut layout = Layout::of(&RangeResponse { header, ..RangeResponse::default() });
+    for (part, measure) in split(kvs.iter().map(|kv| Measure::of(RANGE_KVS, kv)), PART_BYTES) {
+        layout.encode(RANGE_KVS, &kvs[part], measure).await;
+    }
+    layout.append(Layout::of(&RangeResponse { more, count, ..RangeResponse::default() }));
+    layout
 }
 
 /// Returns the range that has exactly `kvs`, which are consecutive entries of `range`.

@@ -4,8 +4,11 @@
 //! stays in memory until its last frame has. So an answer that takes some of the room for large
 //! ones is sent in pieces, and if no piece could be sent for a while, the whole answer is given up.
 //! Otherwise a client could keep the answer, and its room, for as long as it keeps its connection.
+//!
+//! Between two pieces, the reactor polls its sockets. A fast client would otherwise keep it busy
+//! with one answer for dozens of pieces.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::AnswerHeld;
 use holdfast_runtime::request::contain;
-use holdfast_runtime::{sleep, spawn};
+use holdfast_runtime::{sleep, spawn, yield_now};
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
@@ -42,6 +45,8 @@ pub struct Large<B> {
     /// Whether something was sent since the last check.
     has_moved: bool,
     is_given_up: bool,
+    /// Length of the pieces since the reactor last polled its sockets.
+    sent_bytes: usize,
 }
 
 impl<B: Send + 'static> Leaving<B> {
@@ -52,7 +57,8 @@ impl<B: Send + 'static> Leaving<B> {
         }
         let body = Some(body);
         let frame = Bytes::new();
-        let large = Large { body, frame, _held: held, has_moved: true, is_given_up: false };
+        let large =
+            Large { body, frame, _held: held, has_moved: true, is_given_up: false, sent_bytes: 0 };
         let large = Arc::new(Mutex::new(large));
         // It drops the answer, which may panic.
         spawn(contain(Box::pin(watch(Arc::downgrade(&large)))));
@@ -91,6 +97,11 @@ where
     if rest.is_given_up {
         return Poll::Ready(Some(Err(Status::aborted("the client did not read the response"))));
     }
+    if rest.sent_bytes >= PIECE_BYTES {
+        rest.sent_bytes = 0;
+        // The first poll schedules the wake-up, so the future need not be kept.
+        ready!(pin!(yield_now()).poll(context));
+    }
     if rest.frame.is_empty() {
         let Some(mut body) = rest.body.take() else { return Poll::Ready(None) };
         drop(rest);
@@ -105,6 +116,7 @@ where
         }
     }
     let length = PIECE_BYTES.min(rest.frame.len());
+    rest.sent_bytes += length;
     // A copy, since a slice of the frame would keep all of it in memory.
     let piece = Bytes::copy_from_slice(&rest.frame.split_to(length));
     Poll::Ready(Some(Ok(Frame::data(piece))))
@@ -184,6 +196,17 @@ mod tests {
         assert_eq!(room.available_permits(), 0);
         drop(leaving);
         assert_eq!(room.available_permits(), 10);
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_pieces_of_a_large_answer() {
+        let mut leaving = answer(&"x".repeat(4 * PIECE_BYTES), &Arc::new(Semaphore::new(10)));
+        next(&mut leaving).await.unwrap().unwrap();
+        for _ in 0..3 {
+            let other = spawn(async {});
+            next(&mut leaving).await.unwrap().unwrap();
+            assert!(other.is_finished());
+        }
     }
 
     /// A body that keeps a part of its answer in memory, as that of tonic does. The part records
