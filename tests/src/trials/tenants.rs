@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_runtime::Reactors;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::sync::SetOnce;
@@ -147,8 +148,11 @@ async fn noisy_neighbour(cluster: &Cluster, fleet: &Fleet, round: Duration) -> R
 /// Has `clients` list all keys for `time`. They must be both served and refused.
 async fn list(cluster: &Cluster, dialer: &Dialer, clients: usize, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
+    // Decoding a list blocks its thread, which would add to the latency that the writers measure.
+    let thread = Reactors::start("listers", 1)?;
     let mut listers = JoinSet::new();
     for number in 0..clients {
+        let _on_that_thread = thread.handle(0).enter();
         let mut kv = kv(cluster, dialer, number)?;
         listers.spawn(async move {
             let (mut served, mut refused) = (0, 0);
