@@ -361,7 +361,19 @@ impl Answers {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use futures_util::{StreamExt, stream};
+    use holdfast_gateway::api::AnswerRoom;
+    use holdfast_grpc::LongMessages;
+    use holdfast_wire::etcd::etcdserverpb::RangeResponse;
+    use holdfast_wire::etcd::mvccpb::KeyValue;
+    use prost::Message as _;
+    use tokio::sync::Semaphore;
+
     use super::*;
+    use crate::large::Reply;
 
     fn method(path: &str) -> &'static Method {
         method_of(path).unwrap()
@@ -399,6 +411,45 @@ mod tests {
         assert_eq!(answers.take(2), None, "the rest of the second one is missing");
         answers.add("e".into());
         assert_eq!(answers.take(2), Some("de".into()));
+    }
+
+    /// Returns the text of a range with eight values of 1.5 MB, which reserves all of `room`.
+    async fn long_range(room: &Arc<Semaphore>) -> axum::body::BodyDataStream {
+        let room = room.clone();
+        let range = move || async move {
+            let kv = KeyValue { value: vec![1; 1_500_000].into(), ..KeyValue::default() };
+            let message = RangeResponse { kvs: vec![kv; 8], ..<_>::default() }.encode_to_vec();
+            let prefix = [&[0][..], &(message.len() as u32).to_be_bytes()].concat();
+            let parts = stream::iter([Ok(prefix.into()), Ok(message.into())]).boxed();
+            let held = AnswerRoom::of(room.try_acquire_owned().unwrap()).keep(1);
+            let reply = Reply::<()>::Long(LongMessages::new(parts, held)).into_response(drop);
+            let mut response = Response::new(Body::empty());
+            *response.extensions_mut() = reply.into_parts().2;
+            response
+        };
+        let (routes, method) = (axum::Router::new().fallback(range), method("/v3/kv/range"));
+        let request = request_of(method, &HeaderMap::new(), b"");
+        ask(routes.into(), method, request, None).await.into_body().into_data_stream()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_response_is_dropped_only_if_its_client_stops_reading() {
+        let room = Arc::new(Semaphore::new(1));
+        let (mut slow, mut bytes) = (long_range(&room).await, 0);
+        while let Some(piece) = slow.next().await {
+            let length = piece.unwrap().len() as u64;
+            bytes += length;
+            holdfast_runtime::sleep(Duration::from_millis(length / 5)).await;
+        }
+        assert!(bytes > 16_000_000, "{bytes} bytes at 5 kB/s");
+        drop(slow);
+
+        let mut stalled = long_range(&room).await;
+        stalled.next().await.unwrap().unwrap();
+        assert_eq!(room.available_permits(), 0);
+        holdfast_runtime::sleep(Duration::from_secs(121)).await;
+        assert_eq!(room.available_permits(), 1);
+        assert!(stalled.any(async |piece| piece.is_err()).await);
     }
 
     #[test]

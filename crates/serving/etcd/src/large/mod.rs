@@ -63,7 +63,7 @@ impl<T> Reply<T> {
             Self::Whole(message, held) => answered((convert(message), held)),
             Self::Long(message) => {
                 let mut response = Response::new(convert(T::default()));
-                response.extensions_mut().insert(Splice::replacing(message));
+                Splice::replace(&mut response, message);
                 response
             }
         }

@@ -242,8 +242,12 @@ impl<'a> Planner<'a> {
 pub(super) async fn in_parts(response: RangeResponse) -> Layout {
     let RangeResponse { header, kvs, more, count } = response;
     let mut layout = Layout::of(&RangeResponse { header, ..RangeResponse::default() });
-    for (part, measure) in split(kvs.iter().map(|kv| Measure::of(RANGE_KVS, kv)), PART_BYTES) {
-        layout.encode(RANGE_KVS, &kvs[part], measure).await;
+    let parts = split(kvs.iter().map(|kv| Measure::of(RANGE_KVS, kv)), PART_BYTES);
+    let mut kvs = kvs.into_iter();
+    for (part, measure) in parts {
+        // The entries are dropped with their part, because only one copy has reserved memory.
+        let kvs: Vec<_> = kvs.by_ref().take(part.len()).collect();
+        layout.encode(RANGE_KVS, &kvs, measure).await;
     }
     layout.append(Layout::of(&RangeResponse { more, count, ..RangeResponse::default() }));
     layout

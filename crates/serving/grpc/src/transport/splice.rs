@@ -24,6 +24,12 @@ type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// One or more gRPC messages with their prefixes, in parts of any size.
 pub struct LongMessages {
+    parts: Parts,
+    held: AnswerHeld,
+}
+
+/// The messages whose turn it is.
+struct Sending {
     parts: Leaving<Parts>,
     /// Dropped with the messages, which wakes the stream that has inserted them.
     _sent: Option<oneshot::Sender<()>>,
@@ -33,7 +39,7 @@ pub struct LongMessages {
 #[derive(Clone, Default)]
 pub struct Splice {
     /// The lock lets the service and the body of its response share the slot.
-    waiting: Arc<Mutex<Option<LongMessages>>>,
+    waiting: Arc<Mutex<Option<Sending>>>,
 }
 
 struct Parts(BoxStream<'static, Result<Bytes, Status>>);
@@ -43,29 +49,33 @@ struct Spliced {
     /// The messages that tonic encodes; `None` if they are replaced.
     body: Option<tonic::body::Body>,
     splice: Splice,
-    sending: Option<LongMessages>,
+    sending: Option<Sending>,
     is_over: bool,
 }
 
 impl LongMessages {
     /// Takes each of the `parts` when the client has received the previous one. Drops them and
-    /// `held` if the client stops reading. Must be called in a runtime.
+    /// `held` if the client stops reading.
     pub fn new(parts: BoxStream<'static, Result<Bytes, Status>>, held: AnswerHeld) -> Self {
-        Self { parts: Leaving::new(Parts(parts), Some(held)), _sent: None }
+        Self { parts: Parts(parts), held }
     }
 }
 
 impl Splice {
-    /// Returns the extension that sends `messages` instead of those of the response.
-    pub fn replacing(messages: LongMessages) -> Self {
-        Self { waiting: Arc::new(Mutex::new(Some(messages))) }
+    /// Sends `messages` instead of those of `response`. Their memory is that of the response, so
+    /// the client's progress is measured on what it receives, which may be their JSON text.
+    pub fn replace<T>(response: &mut tonic::Response<T>, messages: LongMessages) {
+        let sending = Sending { parts: Leaving::Small(messages.parts), _sent: None };
+        response.extensions_mut().insert(Self { waiting: Arc::new(Mutex::new(Some(sending))) });
+        response.extensions_mut().insert(messages.held);
     }
 
     /// Sends `messages` after those that the stream of the response has yielded. Only that stream
     /// may await this: while it is pending, tonic flushes everything that it has buffered.
     pub async fn insert(&self, messages: LongMessages) {
         let (sent, is_sent) = oneshot::channel();
-        *self.waiting.lock() = Some(LongMessages { _sent: Some(sent), ..messages });
+        let parts = Leaving::new(messages.parts, Some(messages.held));
+        *self.waiting.lock() = Some(Sending { parts, _sent: Some(sent) });
         let _ = is_sent.await;
     }
 
