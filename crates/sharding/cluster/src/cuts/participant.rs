@@ -76,11 +76,12 @@ impl Participant {
     async fn prepare(&self, prepare: &CutPrepare, deadline: Deadline) -> CutStepResponse {
         let began = self.clock.monotonic();
         let hosted = self.registry.hosted();
-        let wanted = prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
-        let led: Vec<_> = wanted.filter(|hosted| hosted.leads()).collect();
-        if !led.is_empty() {
+        let wanted = || prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
+        if wanted().any(|hosted| hosted.leads()) {
             self.pause.begin();
         }
+        self.pause.await_transfers(&prepare.range_ids, deadline).await;
+        let led: Vec<_> = wanted().filter(|hosted| hosted.leads()).collect();
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
         // After the reads, so that a new leader knows the decisions of earlier terms.

@@ -84,7 +84,7 @@ impl Scope {
     }
 
     /// Returns the published ranges for which `state` has no report.
-    fn leaderless<'a>(&self, state: impl Fn(u64) -> Option<&'a CutRange>) -> Vec<u64> {
+    pub(super) fn leaderless<'a>(&self, state: impl Fn(u64) -> Option<&'a CutRange>) -> Vec<u64> {
         let ids = self.range_ids().into_iter();
         ids.filter(|id| state(*id).is_none() && !self.children.contains(id)).collect()
     }

@@ -71,7 +71,25 @@ impl Steps {
         prepare: CutPrepare,
         deadline: Deadline,
     ) -> Leaders {
-        let ranges = scope.range_ids();
+        let mut leaders = Leaders::default();
+        self.find_leaders(scope, prepare.clone(), &mut leaders, deadline).await;
+        // A range that was being transferred may have reached its new leader after the step did.
+        if !scope.leaderless(|id| leaders.state(id)).is_empty() && !deadline.has_passed() {
+            self.find_leaders(scope, prepare, &mut leaders, deadline).await;
+        }
+        leaders
+    }
+
+    /// Asks all nodes for the ranges of `scope` that `leaders` lacks.
+    async fn find_leaders(
+        &self,
+        scope: &Scope,
+        prepare: CutPrepare,
+        leaders: &mut Leaders,
+        deadline: Deadline,
+    ) {
+        let mut ranges = scope.range_ids();
+        ranges.retain(|id| leaders.state(*id).is_none());
         let began = self.clock.monotonic();
         let step =
             Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect(), ..prepare });
@@ -80,7 +98,6 @@ impl Steps {
             let response = self.send(node, step.clone(), deadline);
             responses.push(async move { (node, response.await) });
         }
-        let mut leaders = Leaders::default();
         while !scope.is_complete(|id| leaders.state(id))
             && let Some((node, response)) = responses.next().await
         {
@@ -89,7 +106,6 @@ impl Steps {
             response.ranges.retain(|range| ranges.contains(&range.range_id));
             leaders.add(node, response, elapsed);
         }
-        leaders
     }
 
     /// Closes the gates. `close` is the step without its ranges.

@@ -84,9 +84,6 @@ impl Balancer {
             // Some have to wait until a replica has caught up, which no look shows.
             self.rounds.go_on();
         }
-        if self.cut_pause.is_active() {
-            return;
-        }
         let count = transfers_per_round(misplaced.len());
         // A new leader would have to confirm the children of a split again.
         let may_go = misplaced
@@ -96,6 +93,7 @@ impl Balancer {
             .filter(|(h, target)| !self.fitness.would_lose_quorum(h, *target))
             .map(|(h, target)| (h.group.range, target));
         let chosen: Vec<_> = may_go.take(count).collect();
+        let ranges = chosen.iter().map(|(range, _)| *range).collect();
         let transfers = &self.transfers;
         let handed = chosen.into_iter().map(|(range, target)| async move {
             match transfers.hand_over(range, target).await {
@@ -103,7 +101,7 @@ impl Balancer {
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
         });
-        join_all(handed).await;
+        self.cut_pause.transfer(ranges, join_all(handed)).await;
     }
 }
 
