@@ -60,7 +60,6 @@ impl CutPause {
 #[cfg(test)]
 mod tests {
     use holdfast_runtime::sleep;
-    use tokio::time::Instant;
 
     use super::*;
 
@@ -68,10 +67,10 @@ mod tests {
     async fn wait_of(range: u64, time: Duration) -> Duration {
         let pause = CutPause::default();
         let cut = async {
-            let began = Instant::now();
+            let deadline = Deadline::after(10 * PAUSE_MAX);
             pause.begin();
-            pause.await_transfers(&[0, range], Deadline::after(10 * PAUSE_MAX)).await;
-            began.elapsed()
+            pause.await_transfers(&[0, range], deadline).await;
+            10 * PAUSE_MAX - deadline.remaining()
         };
         tokio::join!(pause.transfer(vec![RangeId(7)], sleep(time)), cut).1
     }
