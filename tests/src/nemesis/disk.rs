@@ -60,6 +60,13 @@ impl Nemesis for Full {
     }
 
     async fn step(&mut self, field: &mut Field<'_>) -> Result<()> {
+        // The node may have deleted a file while the disk was filled, or before its next check.
+        let disk = field.cluster.node(self.node).small_disk().context("it has one")?;
+        let is_due = (!self.is_seen || self.free > FREE_BYTES) && disk.free()? > FREE_BYTES;
+        // Filling fails if the node takes the space first.
+        if is_due && disk.fill(FREE_BYTES).is_ok() {
+            self.free = self.free.min(disk.free()?);
+        }
         if field.cluster.node_mut(self.node).is_running() {
             let status = field.cluster.status(self.node).await;
             self.is_seen |= status.is_ok_and(|status| status.disk_full);

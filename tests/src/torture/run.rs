@@ -331,6 +331,9 @@ async fn struck(
     for (kind, from, mut nemesis) in standing.into_iter().rev() {
         let proof = nemesis.heal(field).await.with_context(|| format!("{kind} does not heal"))?;
         fault(load.recorder(), kind.to_string(), from, proof.installed);
+        if !proof.installed {
+            println!("    {kind} had no effect: {}", proof.words);
+        }
         proofs.push(format!("{kind}: {}", proof.words));
     }
     Ok(proofs)
