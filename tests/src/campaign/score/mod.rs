@@ -73,6 +73,8 @@ impl Score {
             let named =
                 |row: Figure| Figure { name: format!("{}: {}", part.name, row.name), ..row };
             report.record(record.rows.iter().cloned().map(named));
+            // Other parts may have been run in the meantime.
+            records = load()?;
             records.retain(|old| old.part != part.name);
             records.push(Record { build: build.clone(), machine: machine(), ..record });
             let lines: Result<Vec<_>, _> = records.iter().map(serde_json::to_string).collect();
