@@ -39,7 +39,7 @@ func (s setup) requestsDuringSwitch(t *rig.T) {
 // jetcd keeps a watch of the Java client open, which has to log in again.
 func (s setup) jetcd(t *rig.T, java []string) {
 	c := s.newSmallScene(t, root)
-	watching := t.Start(nil, "java",
+	watching := t.Start(access.Variables(), "java",
 		append(java, rig.URLs(c.address.Endpoints, ","), root.Name, root.Password, "held")...)
 	await := func(value string) {
 		t.Until("jetcd sees the value "+value, func() bool {

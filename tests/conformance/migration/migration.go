@@ -87,8 +87,8 @@ func Cases(holdfast, directory string, releases []Release, java []string) []Case
 	}
 	current := releases[0]
 	jetcd := of("jetcd", current, func(s setup, t *rig.T) { s.jetcd(t, java) })
-	if java == nil || access.IsEncrypted() {
-		jetcd.Missing = "needs a JDK with Maven, and a run without TLS"
+	if java == nil {
+		jetcd.Missing = "needs a JDK with Maven"
 	}
 	return append(all, jetcd,
 		secured(of("live TLS", current, func(s setup, t *rig.T) { s.live(t, root) })),
