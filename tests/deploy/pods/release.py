@@ -75,8 +75,14 @@ class Release:
         eventually("the liveness probes", lambda: all(is_live(self.node(n)) for n in ordinals))
 
     def delete(self, *pods: Pod) -> None:
-        self.namespace.kubectl("delete", "pod", *(pod.name for pod in pods))
-        eventually("the deletion", lambda: all(pod.terminating.is_set() for pod in pods))
+        # kubectl can wait forever if a pod is replaced by one of the same name before it watches.
+        self.namespace.kubectl("delete", "pod", *(pod.name for pod in pods), "--wait=false")
+
+        def are_gone() -> bool:
+            uids = {pod["metadata"]["uid"] for pod in self.namespace.get("pods")["items"]}
+            return all(p.terminating.is_set() and p.metadata["uid"] not in uids for p in pods)
+
+        eventually("the deletion", are_gone)
 
     def evict(self, ordinal: int) -> bool:
         """Does what `kubectl drain` does, and fails if the disruption budget forbids it."""
