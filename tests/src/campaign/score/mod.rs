@@ -5,6 +5,7 @@
 //! Invariants:
 //! * A part that fails in any way has a missed row.
 //! * Each part is saved when it finishes, with its build and machine.
+//! * Concurrent runs keep each other's records.
 
 mod page;
 mod parts;
@@ -17,6 +18,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::external::{command, output};
@@ -25,8 +27,9 @@ use crate::figure::{Figure, Verdict};
 use crate::report::Report;
 use parts::{PARTS, Part};
 
-const RECORDS: &str = "tests/score/latest.jsonl";
-const PAGE: &str = "tests/score/latest.md";
+const SCORECARD: &str = "tests/score";
+const RECORDS: &str = "latest.jsonl";
+const PAGE: &str = "latest.md";
 
 #[derive(Args)]
 pub(super) struct Score {
@@ -62,7 +65,8 @@ impl Score {
         if program.parent().is_some_and(|profile| profile.ends_with("debug")) {
             build += " (dev)";
         }
-        let mut records = load()?;
+        let scorecard = Path::new(ROOT).join(SCORECARD);
+        let mut records = load(&scorecard)?;
         let mut report = Report::new("score");
         for part in PARTS {
             if !self.parts.is_empty() && !self.parts.iter().any(|name| name == part.name) {
@@ -73,13 +77,8 @@ impl Score {
             let named =
                 |row: Figure| Figure { name: format!("{}: {}", part.name, row.name), ..row };
             report.record(record.rows.iter().cloned().map(named));
-            // Other parts may have been run in the meantime.
-            records = load()?;
-            records.retain(|old| old.part != part.name);
-            records.push(Record { build: build.clone(), machine: machine(), ..record });
-            let lines: Result<Vec<_>, _> = records.iter().map(serde_json::to_string).collect();
-            replace(RECORDS, lines?.join("\n") + "\n")?;
-            replace(PAGE, page::render(&records))?;
+            let record = Record { build: build.clone(), machine: machine(), ..record };
+            records = save(&scorecard, record)?;
         }
         if !self.parts.is_empty() {
             let kept = records.iter().filter(|record| !self.parts.contains(&record.part));
@@ -87,21 +86,33 @@ impl Score {
             report.record([Figure::zero("missed figures of earlier runs", missed.count())]);
             report.notes.push(format!("only {}", self.parts.join(", ")));
         }
-        report.notes.push(format!("written to {PAGE}"));
+        report.notes.push(format!("written to {SCORECARD}/{PAGE}"));
         Ok(report)
     }
 }
 
-/// Replaces a file of the repository atomically: a part may have filled the disk.
-fn replace(name: &str, text: String) -> Result<()> {
-    let path = Path::new(ROOT).join(name);
-    let new = path.with_extension("new");
-    let replaced = fs::write(&new, text).and_then(|()| fs::rename(new, path));
-    replaced.with_context(|| format!("cannot write {name}"))
+/// Replaces the previous record of the part in the directory `scorecard`, and returns all records.
+fn save(scorecard: &Path, record: Record) -> Result<Vec<Record>> {
+    let lock = File::open(scorecard)?;
+    flock(&lock, FlockOperation::LockExclusive).context("cannot lock the scorecard")?;
+    let mut records = load(scorecard)?;
+    records.retain(|old| old.part != record.part);
+    records.push(record);
+    let lines: Result<Vec<_>, _> = records.iter().map(serde_json::to_string).collect();
+    replace(&scorecard.join(RECORDS), lines?.join("\n") + "\n")?;
+    replace(&scorecard.join(PAGE), page::render(&records))?;
+    Ok(records)
 }
 
-fn load() -> Result<Vec<Record>> {
-    let text = fs::read_to_string(Path::new(ROOT).join(RECORDS)).context(RECORDS)?;
+/// Replaces a file atomically: a part may have filled the disk.
+fn replace(path: &Path, text: String) -> Result<()> {
+    let new = path.with_extension("new");
+    let replaced = fs::write(&new, text).and_then(|()| fs::rename(new, path));
+    replaced.with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn load(scorecard: &Path) -> Result<Vec<Record>> {
+    let text = fs::read_to_string(scorecard.join(RECORDS)).context(RECORDS)?;
     text.lines().map(|line| serde_json::from_str(line).context(RECORDS)).collect()
 }
 
@@ -161,9 +172,26 @@ mod tests {
     }
 
     #[test]
+    fn concurrent_runs_keep_each_others_records() {
+        let scorecard = &output_directory(&format!("tmp/records-{}", std::process::id())).unwrap();
+        fs::write(scorecard.join(RECORDS), "").unwrap();
+        std::thread::scope(|scope| {
+            for part in PARTS {
+                let record = Record { part: part.name.into(), ..Record::default() };
+                scope.spawn(move || save(scorecard, record).unwrap());
+            }
+        });
+        let records = load(scorecard).unwrap();
+        assert_eq!(records.len(), PARTS.len());
+        assert_eq!(fs::read_to_string(scorecard.join(PAGE)).unwrap(), page::render(&records));
+        fs::remove_dir_all(scorecard).unwrap();
+    }
+
+    #[test]
     fn the_page_follows_from_the_records_alone() {
-        let page = page::render(&load().unwrap());
-        let path = Path::new(ROOT).join(PAGE);
+        let scorecard = Path::new(ROOT).join(SCORECARD);
+        let page = page::render(&load(&scorecard).unwrap());
+        let path = scorecard.join(PAGE);
         if std::env::var_os("BLESS").is_some() {
             fs::write(&path, &page).unwrap();
         }
