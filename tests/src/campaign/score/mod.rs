@@ -5,7 +5,7 @@
 //! Invariants:
 //! * A part that fails in any way has a missed row.
 //! * Each part is saved when it finishes, with its build and machine.
-//! * Concurrent runs keep each other's records.
+//! * Concurrent runs of different parts keep each other's records.
 
 mod page;
 mod parts;
