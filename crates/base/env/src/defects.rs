@@ -149,6 +149,8 @@ table! {
             "A count uses the engine's sums although expired keys are hidden.";
     }
     Replica {
+        CAMPAIGN_ABANDONED = "campaign-abandoned":
+            "A candidate starts its next campaign while the votes of the last are being synced.";
         VOTER_FORGETS_LEASE = "voter-forgets-lease":
             "A restarted voter votes at once, whatever lease it granted before.";
         LEASE_WITHOUT_DRIFT_MARGIN = "lease-without-drift-margin":
@@ -225,8 +227,14 @@ table! {
             "The name of a dropped keyspace is reused while its ranges can still serve requests.";
         UNREACHABLE_LEADER_STAYS = "unreachable-leader-stays":
             "A node that the other nodes cannot connect to keeps its leaderships.";
+        SLOW_NODE_LEADS = "slow-node-leads":
+            "A node whose commits would be much slower than another's is given leaderships.";
+        HUNG_DISK_COUNTS = "hung-disk-counts":
+            "A voter whose disk hangs counts towards the margin of its range.";
     }
     Moves {
+        ZONE_HOLDS_MAJORITY = "zone-holds-majority":
+            "Placement and health count the zones of a range, not the voters in its fullest zone.";
         DEPOSED_LEADER_CONDEMNS = "deposed-leader-condemns":
             "A leader that was deposed writes evidence against replicas that came after it.";
         EVIDENCE_WITHOUT_FENCE = "evidence-without-fence":

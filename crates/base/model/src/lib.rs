@@ -13,6 +13,7 @@ mod floor;
 mod ids;
 pub mod limits;
 mod map;
+mod margin;
 pub mod migration;
 mod position;
 mod prefix;
@@ -32,6 +33,7 @@ pub use map::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, MapError,
     NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits, two_replicas_warning,
 };
+pub use margin::Margin;
 pub use position::{hashed_part, position};
 pub use prefix::prefix_end;
 pub use request_limits::RequestLimits;

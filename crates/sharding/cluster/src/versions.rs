@@ -34,7 +34,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest version that this program speaks.
 pub const OLDEST: u32 = 1;
 /// The newest version that this program speaks.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 /// The first version in which keyspaces have quotas.
 pub(crate) const QUOTAS: u32 = 2;
 /// The first version in which nodes join and leave, and replicas move.
