@@ -8,7 +8,7 @@
 name: holdfast
 
 x-node: &node
-  image: ${HOLDFAST_IMAGE:-holdfast:0.3.0}
+  image: ${HOLDFAST_IMAGE:-holdfast:0.4.0}
   restart: unless-stopped
   stop_grace_period: 20s
   # A node sizes its caches from this limit.

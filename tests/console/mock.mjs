@@ -113,7 +113,7 @@ const overview = () => {
       status: isDown
         ? null
         : {
-            version: "0.3.0",
+            version: "0.4.0",
             state: "serving",
             uptime_ms: 5 * 86_400_000 + Date.now() - began,
             leads: ranges.filter((range) => range.leader === id).length,

@@ -73,7 +73,7 @@ from .errors import (
     WrongCluster,
 )
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "AlreadyExists",
