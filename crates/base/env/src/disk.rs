@@ -31,6 +31,26 @@ pub struct DiskSpace {
     pub total_bytes: u64,
     /// Space that this process may still use, bytes.
     pub available_bytes: u64,
+    /// Its inodes; `None` if it reports no limit, as btrfs and many network file systems do.
+    pub inodes: Option<Inodes>,
+}
+
+/// The number of files and directories that a file system can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inodes {
+    /// All inodes.
+    pub total: u64,
+    /// The inodes that this process may still use.
+    pub available: u64,
+}
+
+impl Inodes {
+    /// Interprets the counts that `statvfs` returns. A file system without a limit reports a total
+    /// of 0 or -1, or placeholders by which none of its inodes would be in use.
+    pub fn reported(total: u64, available: u64) -> Option<Self> {
+        let is_limited = available < total && total != u64::MAX;
+        is_limited.then_some(Self { total, available })
+    }
 }
 
 /// An exclusive lock on a file, held until dropped.

@@ -48,8 +48,8 @@ pub use clock::Clock;
 pub use descriptors::{open_patiently, with_patience};
 #[cfg(all(feature = "server", target_os = "linux"))]
 pub use disk::{
-    Disk, DiskSpace, File, FileLock, OpenMode, create_durably, lacks_descriptor, lacks_room,
-    refuses_links,
+    Disk, DiskSpace, File, FileLock, Inodes, OpenMode, create_durably, lacks_descriptor,
+    lacks_room, refuses_links,
 };
 pub use entropy::Entropy;
 pub use volume::is_volume_entry;

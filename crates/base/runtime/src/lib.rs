@@ -3,7 +3,8 @@
 //! Owns: spawning ([`spawn`], [`Tasks`], [`Reactors`]), waiting ([`sleep`], [`timeout`],
 //! [`interval`], [`Deadline`], [`few_at_once`], [`apart()`], [`step_aside`], [`Turns`]), OS
 //! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
-//! ([`net`]), their encryption ([`tls`]), and the containment of panics ([`request`]).
+//! ([`net`]), their encryption ([`tls`]), the containment of panics ([`request`]), and the time
+//! that requests spend waiting ([`stages`]).
 //! Must never know: files but those of certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -24,6 +25,7 @@ mod pool;
 mod priority;
 mod reactors;
 pub mod request;
+pub mod stages;
 mod tasks;
 mod thread;
 mod time;

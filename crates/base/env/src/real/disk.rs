@@ -12,7 +12,7 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::ReadWriteFlags;
 
 use crate::write_out::write_out;
-use crate::{Disk, DiskSpace, File, FileLock, OpenMode};
+use crate::{Disk, DiskSpace, File, FileLock, Inodes, OpenMode};
 use crate::{open_patiently, with_patience};
 
 /// Bytes that one write of [`File::fill`] has. The page cache keeps them in one folio, and ext4
@@ -193,6 +193,7 @@ impl Disk for RealDisk {
         Ok(DiskSpace {
             total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
             available_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+            inodes: Inodes::reported(stat.f_files, stat.f_favail),
         })
     }
 

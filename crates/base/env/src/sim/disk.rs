@@ -17,7 +17,7 @@ use super::fault::{Effect, Fault, FaultId, Faults, Operation, eio, enospc};
 use super::file::{SimFile, SimLock};
 use super::random::Random;
 use super::tree::{Inode, Tree};
-use crate::{Disk, DiskSpace, File, FileLock, OpenMode};
+use crate::{Disk, DiskSpace, File, FileLock, Inodes, OpenMode};
 
 /// The size that `space` reports for a disk without a limit.
 const UNLIMITED_BYTES: u64 = 1 << 50;
@@ -107,6 +107,8 @@ pub(super) struct State {
     cut_at: Option<u64>,
     is_cut: bool,
     capacity_bytes: Option<u64>,
+    /// See [`SimDisk::set_inodes`].
+    inodes_max: Option<u64>,
     /// See [`SimDisk::copying`].
     is_copying: bool,
     pub(super) locked: BTreeSet<Inode>,
@@ -168,6 +170,20 @@ impl State {
         Err(enospc())
     }
 
+    fn inodes(&self) -> Option<Inodes> {
+        let total = self.inodes_max?;
+        Some(Inodes { total, available: total.saturating_sub(self.tree.used_inodes()) })
+    }
+
+    /// Fails if nothing can be created at `path` for lack of an inode.
+    fn check_inode(&mut self, path: &Path) -> io::Result<()> {
+        if self.inodes().is_none_or(|inodes| inodes.available > 0) || self.tree.exists(path) {
+            return Ok(());
+        }
+        self.counters.refused_full += 1;
+        Err(enospc())
+    }
+
     fn used_bytes(&self) -> u64 {
         self.tree.used_bytes(if self.is_copying { Content::filled_pages } else { Content::pages })
     }
@@ -211,6 +227,12 @@ impl SimDisk {
     /// fails with ENOSPC.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity_bytes = bytes;
+    }
+
+    /// Limits the number of files and directories; creating another one fails with ENOSPC. Without
+    /// a limit, the disk reports no inodes.
+    pub fn set_inodes(&self, count: Option<u64>) {
+        self.state.lock().inodes_max = count;
     }
 
     /// Returns the number of calls so far.
@@ -296,7 +318,8 @@ impl SimDisk {
     fn holding(state: &State, tree: Tree) -> Self {
         let capacity_bytes = state.capacity_bytes;
         let is_copying = state.is_copying;
-        let successor = State { tree, capacity_bytes, is_copying, ..State::default() };
+        let inodes_max = state.inodes_max;
+        let successor = State { tree, capacity_bytes, inodes_max, is_copying, ..State::default() };
         let state = Arc::new(Mutex::new(successor));
         Self { state, watch: Watch::default(), audit: Watch::default() }
     }
@@ -422,6 +445,7 @@ impl SimDisk {
 
     fn open_new(&self, path: &Path) -> io::Result<Inode> {
         self.change(Operation::Create, path, |state| {
+            state.check_inode(path)?;
             let inode = state.tree.create_file(path)?;
             state.tree.opened(inode);
             Ok(inode)
@@ -444,7 +468,10 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.change(Operation::Create, path, |state| state.tree.create_dir_all(path))
+        self.change(Operation::Create, path, |state| {
+            state.check_inode(path)?;
+            state.tree.create_dir_all(path)
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -486,7 +513,7 @@ impl Disk for SimDisk {
         self.change(Operation::Look, path, |state| {
             let total_bytes = state.capacity_bytes.unwrap_or(UNLIMITED_BYTES);
             let available_bytes = total_bytes.saturating_sub(state.used_bytes());
-            Ok(DiskSpace { total_bytes, available_bytes })
+            Ok(DiskSpace { total_bytes, available_bytes, inodes: state.inodes() })
         })
     }
 

@@ -245,14 +245,24 @@ impl Tree {
         Ok(())
     }
 
-    /// Bytes of all files that have a name or are open, in whole pages, which `pages` counts.
-    pub(super) fn used_bytes(&self, pages: fn(&Content) -> u64) -> u64 {
+    /// The files and directories that have a name or are open.
+    fn in_use(&self) -> BTreeSet<Inode> {
         let mut counted: BTreeSet<Inode> = self.handles.keys().copied().collect();
         for node in self.nodes.values() {
             if let Node::Directory(directory) = node {
                 counted.extend(directory.live.values());
             }
         }
+        counted
+    }
+
+    pub(super) fn used_inodes(&self) -> u64 {
+        self.in_use().len() as u64
+    }
+
+    /// Bytes of all files that have a name or are open, in whole pages, which `pages` counts.
+    pub(super) fn used_bytes(&self, pages: fn(&Content) -> u64) -> u64 {
+        let counted = self.in_use();
         let pages = counted.iter().filter_map(|inode| match self.nodes.get(inode) {
             Some(Node::File(content)) => Some(pages(content)),
             _ => None,

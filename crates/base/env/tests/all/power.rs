@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk, is_power_cut};
-use holdfast_env::{Disk, OpenMode};
+use holdfast_env::{Disk, Inodes, OpenMode};
 
 const KEEPS: [u8; 5] = [0, 5, 50, 95, 100];
 
@@ -382,4 +382,27 @@ fn linked_file_takes_space_once_and_is_shared_after_a_power_cut() {
 
     disk.remove_file(path("/d/a")).unwrap();
     assert_eq!(disk.space(path("/")).unwrap(), free, "the other name keeps the content");
+}
+
+#[test]
+fn disk_without_inodes_refuses_new_files_and_keeps_old_ones_writable() {
+    let disk = disk();
+    assert_eq!(disk.space(path("/")).unwrap().inodes, None);
+    disk.set_inodes(Some(2));
+    let file = disk.open(path("/d/a"), OpenMode::CreateNew).unwrap();
+    assert_eq!(disk.space(path("/")).unwrap().inodes, Some(Inodes { total: 2, available: 0 }));
+    let refused = disk.open(path("/d/b"), OpenMode::CreateNew).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::StorageFull);
+    file.write_all_at(&[1; 5_000], 0).unwrap();
+    drop(file);
+    disk.remove_file(path("/d/a")).unwrap();
+    disk.create_dir_all(path("/d/b")).unwrap();
+}
+
+#[test]
+fn file_system_that_reports_no_inode_count_has_no_limit() {
+    for (total, available) in [(0, 0), (u64::MAX, 0), (1_000, u64::MAX), (1_000, 1_000)] {
+        assert_eq!(Inodes::reported(total, available), None);
+    }
+    assert_eq!(Inodes::reported(1_000, 0), Some(Inodes { total: 1_000, available: 0 }));
 }

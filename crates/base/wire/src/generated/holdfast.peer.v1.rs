@@ -987,6 +987,9 @@ pub struct Frame {
     /// Whether the sender cannot flush a memtable, or could not until recently.
     #[prost(bool, tag = "9")]
     pub flushes_fail: bool,
+    /// Whether `room` is limited by the inodes of the sender's file system.
+    #[prost(bool, tag = "15")]
+    pub lacks_inodes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reach {
@@ -1466,6 +1469,11 @@ pub struct ForwardRequest {
     /// question for its decision. Requires cluster version 6.
     #[prost(bool, tag = "8")]
     pub coordinate: bool,
+    /// The two halves of the client's trace ID, for the log of slow requests; both 0 = none.
+    #[prost(fixed64, tag = "13")]
+    pub trace_id_high: u64,
+    #[prost(fixed64, tag = "14")]
+    pub trace_id_low: u64,
     #[prost(oneof = "forward_request::Work", tags = "10, 11, 12")]
     pub work: ::core::option::Option<forward_request::Work>,
 }
@@ -1724,6 +1732,27 @@ pub struct ForwardResponse {
     /// Set if it failed; an outcome then says that a place may be left in a lock's queue.
     #[prost(message, optional, tag = "9")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,
+    /// Absent if the request took less than a millisecond, and from nodes of version 0.3.0 and older.
+    #[prost(message, optional, tag = "31")]
+    pub stages: ::core::option::Option<ForwardStages>,
+}
+/// The time that a forwarded request spent in each stage at the node that served it, microseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardStages {
+    #[prost(uint32, tag = "1")]
+    pub admission: u32,
+    #[prost(uint32, tag = "2")]
+    pub forwarding: u32,
+    #[prost(uint32, tag = "3")]
+    pub replication: u32,
+    #[prost(uint32, tag = "4")]
+    pub sync: u32,
+    #[prost(uint32, tag = "5")]
+    pub apply: u32,
+    #[prost(uint32, tag = "6")]
+    pub claim: u32,
+    #[prost(uint32, tag = "7")]
+    pub read: u32,
 }
 /// The outcome of one item of a command.
 #[derive(Clone, PartialEq, ::prost::Message)]
