@@ -166,6 +166,8 @@ impl Writer {
         if let Err(error) = self.write(&mut work, mark) {
             return Err(self.fail(Some(work), error));
         }
+        // Time that a simulation lets pass before the next half step belongs to the sync.
+        self.begin_sync();
         self.written = Some(Written { work, mark, began: now });
         Ok(Step::Unsynced)
     }
@@ -332,8 +334,7 @@ impl Writer {
 
     /// Makes everything written durable.
     pub(crate) fn sync(&mut self) -> Result<()> {
-        let began = self.clock.monotonic();
-        self.journal.lock().counters.sync_began = Some(began);
+        let began = self.begin_sync();
         let mut synced = self.current.file.sync_data();
         if synced.is_err() && holdfast_env::defect!(FAILED_FSYNC_RETRIED) {
             synced = self.current.file.sync_data();
@@ -343,6 +344,11 @@ impl Writer {
         self.last_sync = self.clock.monotonic();
         self.journal.lock().counters.note_sync(self.last_sync.saturating_sub(began));
         Ok(())
+    }
+
+    /// Notes that a sync is in progress, and returns since when.
+    fn begin_sync(&self) -> Duration {
+        *self.journal.lock().counters.sync_began.get_or_insert_with(|| self.clock.monotonic())
     }
 
     /// Writes `range` of the records as one batch.

@@ -250,7 +250,9 @@ impl Simulator for Buggify {
 
     fn chooses(&self, variant: Variant) -> bool {
         match variant {
-            Variant::SlowSync => self.has_slow_syncs,
+            Variant::SlowSync => {
+                self.has_slow_syncs || self.machines.iter().any(|one| one.syncs.are_slow())
+            }
             Variant::TinyWatchBuffer => self.has_tiny_watch_buffers,
             Variant::SmallDefaultKeyspace => self.is_brief,
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
+use std::net::IpAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,10 +24,12 @@ use super::brakes::Brakes;
 use super::buggify::Buggify;
 use super::clock::HostClock;
 use super::disks::DATA;
+use super::links::Links;
 use super::machine::{Activity, Companion, Machine, MachineState};
 use super::net::SimNet;
 use super::options::Options;
 use super::process::Seeded;
+use super::slowness::Slowness;
 use super::splits::{Observer, is_empty_child};
 use super::trace::Trace;
 use super::transactions::TransactionObserver;
@@ -88,6 +91,8 @@ pub struct Cluster {
     links: BTreeMap<(usize, usize), LinkState>,
     /// Links whose latency is above the usual one, likewise.
     slow_links: BTreeSet<(usize, usize)>,
+    /// The handicaps of the links between machines.
+    wires: Arc<Links>,
     /// Machines whose node may end by itself because of an injected fault.
     excused: BTreeSet<usize>,
     /// Machines whose node is being removed from the cluster, and then ends by itself.
@@ -129,14 +134,17 @@ impl Cluster {
             .enable_random_order();
         let mut sim = builder.build();
         let time = SimTime::new();
+        let wires = Arc::new(Links::new(seed));
         let mut machines = Vec::new();
         let mut of_spares = Random::new(seed ^ SPARES);
         for i in 1..=options.nodes + options.spares {
             let name = format!("n{i}");
-            let address = sim.lookup(name.as_str()).to_string();
+            let address = sim.lookup(name.as_str());
+            wires.set(address, Slowness::NONE);
             let is_spare = i > options.nodes;
             let seed = if is_spare { of_spares.u64() } else { random.u64() };
-            let machine = Machine::new(name, address, seed, options, &time, &trace);
+            let machine =
+                Machine::new(name, address.to_string(), seed, options, &time, &trace, &wires);
             if is_spare {
                 machine.set_absent();
             }
@@ -166,6 +174,7 @@ impl Cluster {
             clients: Vec::new(),
             links: BTreeMap::new(),
             slow_links: BTreeSet::new(),
+            wires,
             excused: BTreeSet::new(),
             leaving: BTreeSet::new(),
             time,
@@ -245,6 +254,7 @@ impl Cluster {
             net: Arc::new(SimNet {
                 brakes: Arc::new(Brakes::new(self.time.clone())),
                 firewall: Arc::default(),
+                links: self.wires.clone(),
                 trace: self.trace.clone(),
                 writes: Arc::default(),
             }),
@@ -543,6 +553,27 @@ impl Cluster {
     pub fn hang(&mut self, machine: usize, duration: Duration) {
         self.say(format_args!("the disk of n{} hangs for {duration:?}", machine + 1));
         self.machines[machine].brakes.hang(duration);
+    }
+
+    /// Gives a machine steady handicaps, in the place of those that it has.
+    pub fn set_slowness(&mut self, machine: usize, slowness: Slowness) {
+        self.say(format_args!("n{} has {slowness}", machine + 1));
+        self.machines[machine].syncs.set_duration(slowness.sync);
+        self.wires.set(self.address(machine), slowness);
+    }
+
+    /// Returns the steady handicaps of a machine.
+    pub fn slowness(&self, machine: usize) -> Slowness {
+        self.wires.slowness(self.address(machine))
+    }
+
+    /// Returns the bytes that the end `from` has sent to the end `to`, on all their connections.
+    pub fn sent_bytes(&self, from: usize, to: usize) -> u64 {
+        self.wires.sent_bytes((self.address(from), self.address(to)))
+    }
+
+    fn address(&self, end: usize) -> IpAddr {
+        self.sim.lookup(self.end_name(end))
     }
 
     /// Returns the brakes of a machine.

@@ -67,7 +67,7 @@ impl Planted {
 }
 
 /// Whether a file is part of the journal.
-fn is_journal(path: &Path) -> bool {
+pub(super) fn is_journal(path: &Path) -> bool {
     path.starts_with(Path::new(DATA).join("journal"))
 }
 

@@ -24,9 +24,11 @@ use super::brakes::Brakes;
 use super::clock::HostClock;
 use super::disks::DATA;
 use super::firewall::Firewall;
+use super::links::Links;
 use super::meter::Meter;
 use super::net::SimNet;
 use super::options::Options;
+use super::syncs::Syncs;
 use super::trace::Trace;
 
 /// Port for clients on every machine.
@@ -114,6 +116,8 @@ pub(super) struct Machine {
     pub(super) brakes: Arc<Brakes>,
     pub(super) audit: Arc<Audit>,
     pub(super) firewall: Arc<Firewall>,
+    pub(super) syncs: Arc<Syncs>,
+    links: Arc<Links>,
     /// The meter of the last process.
     pub(super) meter: Arc<Mutex<Meter>>,
     writes: Arc<AtomicU64>,
@@ -133,6 +137,7 @@ impl Machine {
         options: &Options,
         time: &Arc<SimTime>,
         trace: &Trace,
+        links: &Arc<Links>,
     ) -> Arc<Self> {
         let state = State {
             disk: empty_disk(options),
@@ -160,6 +165,8 @@ impl Machine {
             brakes: Arc::new(Brakes::new(time.clone())),
             audit: Arc::new(Audit::new(seed, options)),
             firewall: Arc::default(),
+            syncs: Arc::new(Syncs::new(time.clone())),
+            links: links.clone(),
             meter: Arc::new(Mutex::new(meter)),
             writes: Arc::default(),
             stop: Notify::new(),
@@ -323,11 +330,7 @@ impl Machine {
             state.runtime = Some(Handle::current());
             (state.boots, state.newest_version, state.disk.clone(), state.clock.clone())
         };
-        if self.options.audits_disks {
-            let audit = self.audit.clone();
-            audit.note_start(self.now());
-            disk.audit(move |disk, call| audit.before(disk, call));
-        }
+        self.observe(&disk);
         let entropy =
             Arc::new(SimEntropy::new(self.seed.wrapping_mul(1_000_003).wrapping_add(boot)));
         let etcd = || holdfast_etcd::adapter(&holdfast_etcd::Options::default());
@@ -341,6 +344,7 @@ impl Machine {
             net: Arc::new(SimNet {
                 brakes: self.brakes.clone(),
                 firewall: self.firewall.clone(),
+                links: self.links.clone(),
                 trace: self.trace.clone(),
                 writes: self.writes.clone(),
             }),
@@ -357,6 +361,17 @@ impl Machine {
             Err(error) => self.end(&format!("does not start: {error}")),
         }
         Ok(())
+    }
+
+    /// Shows every call on the disk to the timing of syncs, and to the audit.
+    fn observe(&self, disk: &SimDisk) {
+        let syncs = self.syncs.clone();
+        let audit = self.options.audits_disks.then(|| self.audit.clone());
+        audit.iter().for_each(|audit| audit.note_start(self.now()));
+        disk.audit(move |disk, call| {
+            syncs.note(call);
+            audit.iter().for_each(|audit| audit.before(disk, call));
+        });
     }
 
     async fn run(&self, node: Arc<Node>) {
@@ -444,7 +459,9 @@ impl Machine {
         let max = self.options.disk_latency_max;
         let (brakes, meter) = (self.brakes.clone(), self.meter.clone());
         *meter.lock() = Meter::new(disk.clone(), self.options.disk_bytes_per_second);
-        Workers::Tasks(Arc::new(move || brakes.latency(&random, max) + meter.lock().take()))
+        let syncs = self.syncs.clone();
+        let pace = move || brakes.latency(&random, max) + meter.lock().take() + syncs.delay();
+        Workers::Tasks(Arc::new(pace))
     }
 
     fn config(&self) -> Config {

@@ -9,11 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use holdfast_runtime::net::{BoxFuture, Ends, Listener, Net, Stream};
+use holdfast_runtime::sleep;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use turmoil::net::tcp::OwnedReadHalf;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::brakes::Brakes;
 use super::firewall::Firewall;
+use super::links::Links;
+use super::outbox::Outbox;
 use super::trace::Trace;
 
 /// The network of the simulation that the caller runs in. Listeners accept connections on all
@@ -22,6 +26,7 @@ use super::trace::Trace;
 pub(super) struct SimNet {
     pub(super) brakes: Arc<Brakes>,
     pub(super) firewall: Arc<Firewall>,
+    pub(super) links: Arc<Links>,
     pub(super) trace: Trace,
     /// The number of writes to its connections.
     pub(super) writes: Arc<AtomicU64>,
@@ -41,7 +46,8 @@ impl std::fmt::Debug for SimListener {
 
 /// A connection of a process that may be paused; segments that arrive during a pause wait.
 struct Braked {
-    stream: TcpStream,
+    inbox: OwnedReadHalf,
+    outbox: Outbox,
     net: SimNet,
     /// The other machine, if this one has opened the connection.
     dialed: Option<IpAddr>,
@@ -69,7 +75,7 @@ impl AsyncRead for Braked {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_open(context));
         let before = buffer.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let polled = Pin::new(&mut self.inbox).poll_read(context, buffer);
         self.net.trace.hear(&buffer.filled()[before..]);
         polled
     }
@@ -77,30 +83,32 @@ impl AsyncRead for Braked {
 
 impl AsyncWrite for Braked {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(context));
-        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
+        let polled = self.outbox.poll_write(context, bytes);
         self.net.writes.fetch_add(u64::from(polled.is_ready()), Ordering::Relaxed);
         polled
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_open(context));
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.outbox.poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_open(context));
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.outbox.poll_shutdown(context)
     }
 }
 
 fn stream(stream: TcpStream, net: SimNet, dialed: Option<IpAddr>) -> io::Result<Stream> {
-    let ends = Ends::plain(stream.local_addr()?, stream.peer_addr()?);
-    Ok(Stream::other(Braked { stream, net, dialed }, ends))
+    let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
+    let (inbox, half) = stream.into_split();
+    let outbox = Outbox::new(half, net.links.clone(), (local.ip(), peer.ip()));
+    Ok(Stream::other(Braked { inbox, outbox, net, dialed }, Ends::plain(local, peer)))
 }
 
 impl Net for SimNet {
@@ -121,6 +129,10 @@ impl Net for SimNet {
             self.brakes.pass().await;
             poll_fn(|context| self.firewall.poll(address.ip(), context)).await;
             let connected = TcpStream::connect(address).await?;
+            let handshake = self.links.handshake((connected.local_addr()?.ip(), address.ip()));
+            if !handshake.is_zero() {
+                sleep(handshake).await;
+            }
             self.brakes.pass().await;
             stream(connected, self.clone(), Some(address.ip()))
         })

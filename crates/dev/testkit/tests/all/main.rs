@@ -10,5 +10,6 @@ mod reference;
 mod searches;
 mod service;
 mod sim;
+mod slowness;
 mod watches;
 mod workloads;
