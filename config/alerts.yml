@@ -104,13 +104,21 @@ groups:
         annotations:
           summary: "A membership change of a range led by {{ $labels.instance }} has been in progress for {{ $value }} s; `holdfast cluster status` shows the range."
 
+      - alert: HoldfastRangesAtRisk
+        # A voter that is down, cut off, hung or far behind does not count. Allows time for a restart.
+        expr: sum by (job, loss) (holdfast_ranges_at_risk) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} ranges would not survive the loss of a {{ $labels.loss }}; stop no node, and see `holdfast cluster status`."
+
       - alert: HoldfastUnderreplicated
         # Allows 5 minutes for an unreachable node to be declared lost, plus time to copy its data.
         expr: sum(holdfast_underreplicated_ranges) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} ranges are under-replicated; `holdfast cluster status` shows what they are waiting for."
+          summary: "{{ $value }} ranges have less margin than they could have; `holdfast cluster status` shows what they are waiting for."
 
       - alert: HoldfastMovesWait
         expr: sum(holdfast_moves{state="waiting"}) > 0
@@ -180,21 +188,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} replicas that the cluster no longer uses; their disk space is not being freed."
-
-      - alert: HoldfastReplicaLags
-        expr: max by (range, replica) (holdfast_replication_lag_entries) > 10000
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} is {{ $value }} entries behind."
-
-      - alert: HoldfastReplicaLagsInBytes
-        # With large values, a replica can be far behind in bytes but only a few entries behind.
-        expr: max by (range, replica) (holdfast_replication_lag_bytes) > 64 * 2 ^ 20
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} is {{ $value | humanize1024 }}B behind."
 
       - alert: HoldfastDiskFull
         # Other nodes lead its ranges in the meantime. Its replicas stall when no space is left.

@@ -223,18 +223,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="HoldfastSplitsWait"}', value: 1 }
 
-  - name: replicas lag
+  - name: a restart raises no alert, but a zone that holds a majority does
     interval: 1m
     input_series:
-      - { series: 'holdfast_replication_lag_entries{instance="a",range="1",replica="4"}', values: 10000x9 10001x9 }
-      - { series: 'holdfast_replication_lag_bytes{instance="a",range="2",replica="5"}', values: 67108864x9 67108865x9 }
+      - { series: 'holdfast_ranges_at_risk{instance="a",loss="node"}', values: 9x3 0x15 }
+      - { series: 'holdfast_ranges_at_risk{instance="a",loss="zone"}', values: 9x3 0x5 4x9 }
+      - { series: 'holdfast_ranges_at_risk{instance="b",loss="zone"}', values: 0x9 5x9 }
     promql_expr_test:
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
       - { expr: *firing, eval_time: 9m, exp_samples: [] }
-      - expr: *firing
+    alert_rule_test:
+      - alertname: HoldfastRangesAtRisk
         eval_time: 18m
-        exp_samples:
-          - { labels: '{alertname="HoldfastReplicaLags"}', value: 1 }
-          - { labels: '{alertname="HoldfastReplicaLagsInBytes"}', value: 1 }
+        exp_alerts:
+          - exp_labels: { severity: warning, loss: zone }
+            exp_annotations:
+              summary: "9 ranges would not survive the loss of a zone; stop no node, and see `holdfast cluster status`."
 
   - name: certificates expire or cannot be reloaded
     interval: 1m

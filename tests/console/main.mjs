@@ -182,7 +182,7 @@ const scenarios = {
 
   async "a node that dies is missed within three seconds"() {
     const page = await open("overview");
-    const fine = page.getByRole("heading", { name: "Healthy: 3 nodes, all ranges available." });
+    const fine = page.getByRole("heading", { name: "healthy: survives the loss of any one node" });
     await fine.waitFor();
     await nodes.kill(3);
     const missed = page.getByRole("heading", { name: /node 3 is unreachable/ });

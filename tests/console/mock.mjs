@@ -85,12 +85,12 @@ const overview = () => {
     cluster: "9f2c41d07be84a3fa1c66b0a5d3e7718",
     write: !isReadOnly,
     health: !down.length
-      ? { level: "good", text: "Healthy: 3 nodes, all ranges available.", problems }
+      ? { level: "good", text: "healthy: survives the loss of any one node", problems }
       : isServed
-        ? { level: "warn", text: `Degraded: ${who}. All ranges are available.`, problems }
+        ? { level: "warn", text: `degraded: ${who}; may not survive another failure`, problems }
         : {
             level: "bad",
-            text: `Critical: ${ranges.length} of ${ranges.length} ranges unavailable; ${who}.`,
+            text: `critical: ${ranges.length} of ${ranges.length} ranges unavailable; ${who}`,
             problems,
           },
     traffic: {

@@ -220,7 +220,7 @@ export const views = ({ nodes, open, close, put }) => ({
 
   async "who looks at a node that dies is told, and sent to another one"() {
     const page = await open("overview");
-    const fine = page.getByRole("heading", { name: "Healthy: 3 nodes, all ranges available." });
+    const fine = page.getByRole("heading", { name: "healthy: survives the loss of any one node" });
     await fine.waitFor({ timeout: 60_000 });
     const overview = await (await fetch(`${nodes.url}/console/api/overview`)).json();
     await nodes.kill(1);

@@ -287,7 +287,7 @@ func (x RecordDifference_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Kind.Descriptor instead.
 func (RecordDifference_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58, 0}
 }
 
 type RecordDifference_Change int32
@@ -339,7 +339,7 @@ func (x RecordDifference_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Change.Descriptor instead.
 func (RecordDifference_Change) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57, 1}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58, 1}
 }
 
 type InitRequest struct {
@@ -1281,33 +1281,35 @@ func (x *StatusRequest) GetNodeId() uint64 {
 }
 
 type ReplicaStatus struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	RangeId         uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
-	ReplicaId       uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	Role            string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
-	Term            uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
-	LeaderNodeId    uint64                 `protobuf:"varint,5,opt,name=leader_node_id,json=leaderNodeId,proto3" json:"leader_node_id,omitempty"`
-	LastLogIndex    uint64                 `protobuf:"varint,6,opt,name=last_log_index,json=lastLogIndex,proto3" json:"last_log_index,omitempty"`
-	CommittedIndex  uint64                 `protobuf:"varint,7,opt,name=committed_index,json=committedIndex,proto3" json:"committed_index,omitempty"`
-	AppliedIndex    uint64                 `protobuf:"varint,8,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	DurableIndex    uint64                 `protobuf:"varint,9,opt,name=durable_index,json=durableIndex,proto3" json:"durable_index,omitempty"`
-	Revision        uint64                 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
-	ClockMs         uint64                 `protobuf:"varint,11,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
-	DataBytes       uint64                 `protobuf:"varint,12,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
-	FullyReplicated bool                   `protobuf:"varint,13,opt,name=fully_replicated,json=fullyReplicated,proto3" json:"fully_replicated,omitempty"`
-	Keyspace        string                 `protobuf:"bytes,14,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
-	Failure         string                 `protobuf:"bytes,15,opt,name=failure,proto3" json:"failure,omitempty"`
-	BehindNodeIds   []uint64               `protobuf:"varint,16,rep,packed,name=behind_node_ids,json=behindNodeIds,proto3" json:"behind_node_ids,omitempty"`
-	IsCounted       bool                   `protobuf:"varint,17,opt,name=is_counted,json=isCounted,proto3" json:"is_counted,omitempty"`
-	LiveBytes       uint64                 `protobuf:"varint,18,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
-	LiveKeys        uint64                 `protobuf:"varint,19,opt,name=live_keys,json=liveKeys,proto3" json:"live_keys,omitempty"`
-	Availability    Availability           `protobuf:"varint,20,opt,name=availability,proto3,enum=holdfast.v1.Availability" json:"availability,omitempty"`
-	MissingVoters   uint32                 `protobuf:"varint,21,opt,name=missing_voters,json=missingVoters,proto3" json:"missing_voters,omitempty"`
-	Suspended       bool                   `protobuf:"varint,22,opt,name=suspended,proto3" json:"suspended,omitempty"`
-	ForeignBytes    uint64                 `protobuf:"varint,23,opt,name=foreign_bytes,json=foreignBytes,proto3" json:"foreign_bytes,omitempty"`
-	Suspension      string                 `protobuf:"bytes,24,opt,name=suspension,proto3" json:"suspension,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	RangeId            uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	ReplicaId          uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	Role               string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
+	Term               uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
+	LeaderNodeId       uint64                 `protobuf:"varint,5,opt,name=leader_node_id,json=leaderNodeId,proto3" json:"leader_node_id,omitempty"`
+	LastLogIndex       uint64                 `protobuf:"varint,6,opt,name=last_log_index,json=lastLogIndex,proto3" json:"last_log_index,omitempty"`
+	CommittedIndex     uint64                 `protobuf:"varint,7,opt,name=committed_index,json=committedIndex,proto3" json:"committed_index,omitempty"`
+	AppliedIndex       uint64                 `protobuf:"varint,8,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	DurableIndex       uint64                 `protobuf:"varint,9,opt,name=durable_index,json=durableIndex,proto3" json:"durable_index,omitempty"`
+	Revision           uint64                 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
+	ClockMs            uint64                 `protobuf:"varint,11,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	DataBytes          uint64                 `protobuf:"varint,12,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	FullyReplicated    bool                   `protobuf:"varint,13,opt,name=fully_replicated,json=fullyReplicated,proto3" json:"fully_replicated,omitempty"`
+	Keyspace           string                 `protobuf:"bytes,14,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Failure            string                 `protobuf:"bytes,15,opt,name=failure,proto3" json:"failure,omitempty"`
+	BehindNodeIds      []uint64               `protobuf:"varint,16,rep,packed,name=behind_node_ids,json=behindNodeIds,proto3" json:"behind_node_ids,omitempty"`
+	IsCounted          bool                   `protobuf:"varint,17,opt,name=is_counted,json=isCounted,proto3" json:"is_counted,omitempty"`
+	LiveBytes          uint64                 `protobuf:"varint,18,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
+	LiveKeys           uint64                 `protobuf:"varint,19,opt,name=live_keys,json=liveKeys,proto3" json:"live_keys,omitempty"`
+	Availability       Availability           `protobuf:"varint,20,opt,name=availability,proto3,enum=holdfast.v1.Availability" json:"availability,omitempty"`
+	MissingVoters      uint32                 `protobuf:"varint,21,opt,name=missing_voters,json=missingVoters,proto3" json:"missing_voters,omitempty"`
+	Suspended          bool                   `protobuf:"varint,22,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	ForeignBytes       uint64                 `protobuf:"varint,23,opt,name=foreign_bytes,json=foreignBytes,proto3" json:"foreign_bytes,omitempty"`
+	Suspension         string                 `protobuf:"bytes,24,opt,name=suspension,proto3" json:"suspension,omitempty"`
+	VoterSets          []*VoterSet            `protobuf:"bytes,25,rep,name=voter_sets,json=voterSets,proto3" json:"voter_sets,omitempty"`
+	WantsZoneTolerance bool                   `protobuf:"varint,26,opt,name=wants_zone_tolerance,json=wantsZoneTolerance,proto3" json:"wants_zone_tolerance,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ReplicaStatus) Reset() {
@@ -1508,6 +1510,64 @@ func (x *ReplicaStatus) GetSuspension() string {
 	return ""
 }
 
+func (x *ReplicaStatus) GetVoterSets() []*VoterSet {
+	if x != nil {
+		return x.VoterSets
+	}
+	return nil
+}
+
+func (x *ReplicaStatus) GetWantsZoneTolerance() bool {
+	if x != nil {
+		return x.WantsZoneTolerance
+	}
+	return false
+}
+
+type VoterSet struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeIds       []uint64               `protobuf:"varint,1,rep,packed,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VoterSet) Reset() {
+	*x = VoterSet{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VoterSet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VoterSet) ProtoMessage() {}
+
+func (x *VoterSet) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VoterSet.ProtoReflect.Descriptor instead.
+func (*VoterSet) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *VoterSet) GetNodeIds() []uint64 {
+	if x != nil {
+		return x.NodeIds
+	}
+	return nil
+}
+
 type StatusResponse struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId        []byte                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -1536,7 +1596,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1608,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1621,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StatusResponse) GetClusterId() []byte {
@@ -1714,7 +1774,7 @@ type EtcdPort struct {
 
 func (x *EtcdPort) Reset() {
 	*x = EtcdPort{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1786,7 @@ func (x *EtcdPort) String() string {
 func (*EtcdPort) ProtoMessage() {}
 
 func (x *EtcdPort) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1799,7 @@ func (x *EtcdPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EtcdPort.ProtoReflect.Descriptor instead.
 func (*EtcdPort) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EtcdPort) GetAddress() string {
@@ -1770,7 +1830,7 @@ type NodeFigures struct {
 
 func (x *NodeFigures) Reset() {
 	*x = NodeFigures{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +1842,7 @@ func (x *NodeFigures) String() string {
 func (*NodeFigures) ProtoMessage() {}
 
 func (x *NodeFigures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +1855,7 @@ func (x *NodeFigures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFigures.ProtoReflect.Descriptor instead.
 func (*NodeFigures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeFigures) GetReads() []uint64 {
@@ -1850,7 +1910,7 @@ type RangeWait struct {
 
 func (x *RangeWait) Reset() {
 	*x = RangeWait{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +1922,7 @@ func (x *RangeWait) String() string {
 func (*RangeWait) ProtoMessage() {}
 
 func (x *RangeWait) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +1935,7 @@ func (x *RangeWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeWait.ProtoReflect.Descriptor instead.
 func (*RangeWait) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RangeWait) GetRangeId() uint64 {
@@ -1901,7 +1961,7 @@ type StateHashRequest struct {
 
 func (x *StateHashRequest) Reset() {
 	*x = StateHashRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1973,7 @@ func (x *StateHashRequest) String() string {
 func (*StateHashRequest) ProtoMessage() {}
 
 func (x *StateHashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +1986,7 @@ func (x *StateHashRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateHashRequest.ProtoReflect.Descriptor instead.
 func (*StateHashRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StateHashRequest) GetRangeId() uint64 {
@@ -1947,7 +2007,7 @@ type StateHashResponse struct {
 
 func (x *StateHashResponse) Reset() {
 	*x = StateHashResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2019,7 @@ func (x *StateHashResponse) String() string {
 func (*StateHashResponse) ProtoMessage() {}
 
 func (x *StateHashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2032,7 @@ func (x *StateHashResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateHashResponse.ProtoReflect.Descriptor instead.
 func (*StateHashResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StateHashResponse) GetReplicaId() uint64 {
@@ -2006,7 +2066,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2078,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2091,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TransferLeaderRequest) GetRangeId() uint64 {
@@ -2057,7 +2117,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2129,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2142,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNodeId() uint64 {
@@ -2112,7 +2172,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2184,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2197,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -2233,7 +2293,7 @@ type CreateKeyspaceResponse struct {
 
 func (x *CreateKeyspaceResponse) Reset() {
 	*x = CreateKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2305,7 @@ func (x *CreateKeyspaceResponse) String() string {
 func (*CreateKeyspaceResponse) ProtoMessage() {}
 
 func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2318,7 @@ func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CreateKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -2284,7 +2344,7 @@ type AlterKeyspaceRequest struct {
 
 func (x *AlterKeyspaceRequest) Reset() {
 	*x = AlterKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2356,7 @@ func (x *AlterKeyspaceRequest) String() string {
 func (*AlterKeyspaceRequest) ProtoMessage() {}
 
 func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2369,7 @@ func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AlterKeyspaceRequest) GetName() string {
@@ -2377,7 +2437,7 @@ type AlterKeyspaceResponse struct {
 
 func (x *AlterKeyspaceResponse) Reset() {
 	*x = AlterKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2389,7 +2449,7 @@ func (x *AlterKeyspaceResponse) String() string {
 func (*AlterKeyspaceResponse) ProtoMessage() {}
 
 func (x *AlterKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2402,7 +2462,7 @@ func (x *AlterKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AlterKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -2423,7 +2483,7 @@ type DropKeyspaceRequest struct {
 
 func (x *DropKeyspaceRequest) Reset() {
 	*x = DropKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2495,7 @@ func (x *DropKeyspaceRequest) String() string {
 func (*DropKeyspaceRequest) ProtoMessage() {}
 
 func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2508,7 @@ func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DropKeyspaceRequest) GetName() string {
@@ -2480,7 +2540,7 @@ type DropKeyspaceResponse struct {
 
 func (x *DropKeyspaceResponse) Reset() {
 	*x = DropKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2552,7 @@ func (x *DropKeyspaceResponse) String() string {
 func (*DropKeyspaceResponse) ProtoMessage() {}
 
 func (x *DropKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2565,7 @@ func (x *DropKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 type CountKeysRequest struct {
@@ -2517,7 +2577,7 @@ type CountKeysRequest struct {
 
 func (x *CountKeysRequest) Reset() {
 	*x = CountKeysRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2589,7 @@ func (x *CountKeysRequest) String() string {
 func (*CountKeysRequest) ProtoMessage() {}
 
 func (x *CountKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2602,7 @@ func (x *CountKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountKeysRequest.ProtoReflect.Descriptor instead.
 func (*CountKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CountKeysRequest) GetKeyspace() string {
@@ -2564,7 +2624,7 @@ type CountKeysResponse struct {
 
 func (x *CountKeysResponse) Reset() {
 	*x = CountKeysResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2636,7 @@ func (x *CountKeysResponse) String() string {
 func (*CountKeysResponse) ProtoMessage() {}
 
 func (x *CountKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2649,7 @@ func (x *CountKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountKeysResponse.ProtoReflect.Descriptor instead.
 func (*CountKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CountKeysResponse) GetLiveKeys() uint64 {
@@ -2629,7 +2689,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2701,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2714,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FinalizeUpgradeRequest) GetWithoutNodeIds() []uint64 {
@@ -2673,7 +2733,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2685,7 +2745,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2698,7 +2758,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FinalizeUpgradeResponse) GetClusterVersion() uint32 {
@@ -2716,7 +2776,7 @@ type MovesRequest struct {
 
 func (x *MovesRequest) Reset() {
 	*x = MovesRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2788,7 @@ func (x *MovesRequest) String() string {
 func (*MovesRequest) ProtoMessage() {}
 
 func (x *MovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2801,7 @@ func (x *MovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovesRequest.ProtoReflect.Descriptor instead.
 func (*MovesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 type MovesResponse struct {
@@ -2756,7 +2816,7 @@ type MovesResponse struct {
 
 func (x *MovesResponse) Reset() {
 	*x = MovesResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +2828,7 @@ func (x *MovesResponse) String() string {
 func (*MovesResponse) ProtoMessage() {}
 
 func (x *MovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +2841,7 @@ func (x *MovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovesResponse.ProtoReflect.Descriptor instead.
 func (*MovesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MovesResponse) GetMoves() []*Move {
@@ -2826,7 +2886,7 @@ type Split struct {
 
 func (x *Split) Reset() {
 	*x = Split{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +2898,7 @@ func (x *Split) String() string {
 func (*Split) ProtoMessage() {}
 
 func (x *Split) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +2911,7 @@ func (x *Split) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Split.ProtoReflect.Descriptor instead.
 func (*Split) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Split) GetRangeId() uint64 {
@@ -2906,7 +2966,7 @@ type SplitRangeRequest struct {
 
 func (x *SplitRangeRequest) Reset() {
 	*x = SplitRangeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2918,7 +2978,7 @@ func (x *SplitRangeRequest) String() string {
 func (*SplitRangeRequest) ProtoMessage() {}
 
 func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2931,7 +2991,7 @@ func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeRequest.ProtoReflect.Descriptor instead.
 func (*SplitRangeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SplitRangeRequest) GetRangeId() uint64 {
@@ -2957,7 +3017,7 @@ type SplitRangeResponse struct {
 
 func (x *SplitRangeResponse) Reset() {
 	*x = SplitRangeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3029,7 @@ func (x *SplitRangeResponse) String() string {
 func (*SplitRangeResponse) ProtoMessage() {}
 
 func (x *SplitRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3042,7 @@ func (x *SplitRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeResponse.ProtoReflect.Descriptor instead.
 func (*SplitRangeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SplitRangeResponse) GetSplit() *Split {
@@ -3002,7 +3062,7 @@ type CancelledMove struct {
 
 func (x *CancelledMove) Reset() {
 	*x = CancelledMove{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3014,7 +3074,7 @@ func (x *CancelledMove) String() string {
 func (*CancelledMove) ProtoMessage() {}
 
 func (x *CancelledMove) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3027,7 +3087,7 @@ func (x *CancelledMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelledMove.ProtoReflect.Descriptor instead.
 func (*CancelledMove) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CancelledMove) GetPlanned() *Move {
@@ -3059,7 +3119,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3131,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3144,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Move) GetRangeId() uint64 {
@@ -3147,7 +3207,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3219,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3232,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SnapshotProgress) GetSentBytes() uint64 {
@@ -3208,7 +3268,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3280,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3293,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeStanding) GetNodeId() uint64 {
@@ -3275,7 +3335,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3347,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3360,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MoveReplicaRequest) GetRangeId() uint64 {
@@ -3333,7 +3393,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3405,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3418,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MoveReplicaResponse) GetWished() *Move {
@@ -3378,7 +3438,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3450,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3463,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DrainNodeRequest) GetNodeId() uint64 {
@@ -3428,7 +3488,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3500,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3513,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 type RemoveNodeRequest struct {
@@ -3465,7 +3525,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3537,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3550,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() uint64 {
@@ -3508,7 +3568,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3520,7 +3580,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3533,7 +3593,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 type MaintainNodeRequest struct {
@@ -3546,7 +3606,7 @@ type MaintainNodeRequest struct {
 
 func (x *MaintainNodeRequest) Reset() {
 	*x = MaintainNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3558,7 +3618,7 @@ func (x *MaintainNodeRequest) String() string {
 func (*MaintainNodeRequest) ProtoMessage() {}
 
 func (x *MaintainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3571,7 +3631,7 @@ func (x *MaintainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNodeRequest.ProtoReflect.Descriptor instead.
 func (*MaintainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MaintainNodeRequest) GetNodeId() uint64 {
@@ -3596,7 +3656,7 @@ type MaintainNodeResponse struct {
 
 func (x *MaintainNodeResponse) Reset() {
 	*x = MaintainNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3668,7 @@ func (x *MaintainNodeResponse) String() string {
 func (*MaintainNodeResponse) ProtoMessage() {}
 
 func (x *MaintainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3681,7 @@ func (x *MaintainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNodeResponse.ProtoReflect.Descriptor instead.
 func (*MaintainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 type HotKeysRequest struct {
@@ -3633,7 +3693,7 @@ type HotKeysRequest struct {
 
 func (x *HotKeysRequest) Reset() {
 	*x = HotKeysRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3645,7 +3705,7 @@ func (x *HotKeysRequest) String() string {
 func (*HotKeysRequest) ProtoMessage() {}
 
 func (x *HotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3658,7 +3718,7 @@ func (x *HotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKeysRequest.ProtoReflect.Descriptor instead.
 func (*HotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HotKeysRequest) GetHistory() bool {
@@ -3682,7 +3742,7 @@ type HotKeysResponse struct {
 
 func (x *HotKeysResponse) Reset() {
 	*x = HotKeysResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3754,7 @@ func (x *HotKeysResponse) String() string {
 func (*HotKeysResponse) ProtoMessage() {}
 
 func (x *HotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3767,7 @@ func (x *HotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKeysResponse.ProtoReflect.Descriptor instead.
 func (*HotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *HotKeysResponse) GetNodeId() uint64 {
@@ -3764,7 +3824,7 @@ type KeyspaceActivity struct {
 
 func (x *KeyspaceActivity) Reset() {
 	*x = KeyspaceActivity{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3836,7 @@ func (x *KeyspaceActivity) String() string {
 func (*KeyspaceActivity) ProtoMessage() {}
 
 func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3849,7 @@ func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceActivity.ProtoReflect.Descriptor instead.
 func (*KeyspaceActivity) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KeyspaceActivity) GetKeyspace() string {
@@ -3837,7 +3897,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +3909,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +3922,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HotKey) GetKeyspace() string {
@@ -3939,7 +3999,7 @@ type RangeCalls struct {
 
 func (x *RangeCalls) Reset() {
 	*x = RangeCalls{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4011,7 @@ func (x *RangeCalls) String() string {
 func (*RangeCalls) ProtoMessage() {}
 
 func (x *RangeCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3964,7 +4024,7 @@ func (x *RangeCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCalls.ProtoReflect.Descriptor instead.
 func (*RangeCalls) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RangeCalls) GetRangeId() uint64 {
@@ -3998,7 +4058,7 @@ type CallMinute struct {
 
 func (x *CallMinute) Reset() {
 	*x = CallMinute{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4070,7 @@ func (x *CallMinute) String() string {
 func (*CallMinute) ProtoMessage() {}
 
 func (x *CallMinute) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4083,7 @@ func (x *CallMinute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMinute.ProtoReflect.Descriptor instead.
 func (*CallMinute) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CallMinute) GetMinutesAgo() uint32 {
@@ -4049,7 +4109,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4121,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4134,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckRequest) GetRangeId() uint64 {
@@ -4095,7 +4155,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4167,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4180,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckResponse) GetReadBytes() uint64 {
@@ -4156,7 +4216,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4168,7 +4228,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4181,7 +4241,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CheckResult) GetReplicas() uint32 {
@@ -4227,7 +4287,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4239,7 +4299,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4252,7 +4312,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Difference) GetReplicaId() uint64 {
@@ -4316,7 +4376,7 @@ type RecordDifference struct {
 
 func (x *RecordDifference) Reset() {
 	*x = RecordDifference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4388,7 @@ func (x *RecordDifference) String() string {
 func (*RecordDifference) ProtoMessage() {}
 
 func (x *RecordDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4401,7 @@ func (x *RecordDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDifference.ProtoReflect.Descriptor instead.
 func (*RecordDifference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RecordDifference) GetKind() RecordDifference_Kind {
@@ -4384,7 +4444,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4456,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4469,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CutRequest) GetKeyspaces() []string {
@@ -4456,7 +4516,7 @@ type CutResponse struct {
 
 func (x *CutResponse) Reset() {
 	*x = CutResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4528,7 @@ func (x *CutResponse) String() string {
 func (*CutResponse) ProtoMessage() {}
 
 func (x *CutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4541,7 @@ func (x *CutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutResponse.ProtoReflect.Descriptor instead.
 func (*CutResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CutResponse) GetClusterId() []byte {
@@ -4553,7 +4613,7 @@ type CutSpan struct {
 
 func (x *CutSpan) Reset() {
 	*x = CutSpan{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4565,7 +4625,7 @@ func (x *CutSpan) String() string {
 func (*CutSpan) ProtoMessage() {}
 
 func (x *CutSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4578,7 +4638,7 @@ func (x *CutSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSpan.ProtoReflect.Descriptor instead.
 func (*CutSpan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CutSpan) GetKeyspaceId() uint64 {
@@ -4627,7 +4687,7 @@ type ReleaseMarksRequest struct {
 
 func (x *ReleaseMarksRequest) Reset() {
 	*x = ReleaseMarksRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4699,7 @@ func (x *ReleaseMarksRequest) String() string {
 func (*ReleaseMarksRequest) ProtoMessage() {}
 
 func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4712,7 @@ func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReleaseMarksRequest) GetKeyspaces() []string {
@@ -4684,7 +4744,7 @@ type ReleaseMarksResponse struct {
 
 func (x *ReleaseMarksResponse) Reset() {
 	*x = ReleaseMarksResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4696,7 +4756,7 @@ func (x *ReleaseMarksResponse) String() string {
 func (*ReleaseMarksResponse) ProtoMessage() {}
 
 func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4709,7 +4769,7 @@ func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 type ReplaceKeyspaceRequest struct {
@@ -4726,7 +4786,7 @@ type ReplaceKeyspaceRequest struct {
 
 func (x *ReplaceKeyspaceRequest) Reset() {
 	*x = ReplaceKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4798,7 @@ func (x *ReplaceKeyspaceRequest) String() string {
 func (*ReplaceKeyspaceRequest) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4811,7 @@ func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReplaceKeyspaceRequest) GetName() string {
@@ -4806,7 +4866,7 @@ type ReplaceKeyspaceResponse struct {
 
 func (x *ReplaceKeyspaceResponse) Reset() {
 	*x = ReplaceKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +4878,7 @@ func (x *ReplaceKeyspaceResponse) String() string {
 func (*ReplaceKeyspaceResponse) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +4891,7 @@ func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReplaceKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -4949,7 +5009,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	" \x01(\bR\n" +
 	"difference\"(\n" +
 	"\rStatusRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\"\xb3\x06\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\"\x9b\a\n" +
 	"\rReplicaStatus\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1d\n" +
 	"\n" +
@@ -4981,7 +5041,12 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\rforeign_bytes\x18\x17 \x01(\x04R\fforeignBytes\x12\x1e\n" +
 	"\n" +
 	"suspension\x18\x18 \x01(\tR\n" +
-	"suspension\"\xf2\x05\n" +
+	"suspension\x124\n" +
+	"\n" +
+	"voter_sets\x18\x19 \x03(\v2\x15.holdfast.v1.VoterSetR\tvoterSets\x120\n" +
+	"\x14wants_zone_tolerance\x18\x1a \x01(\bR\x12wantsZoneTolerance\"%\n" +
+	"\bVoterSet\x12\x19\n" +
+	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xf2\x05\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12\x17\n" +
@@ -5334,7 +5399,7 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Splits)(0),                     // 0: holdfast.v1.Splits
 	(Compaction)(0),                 // 1: holdfast.v1.Compaction
@@ -5354,61 +5419,62 @@ var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(*MapResponse)(nil),             // 15: holdfast.v1.MapResponse
 	(*StatusRequest)(nil),           // 16: holdfast.v1.StatusRequest
 	(*ReplicaStatus)(nil),           // 17: holdfast.v1.ReplicaStatus
-	(*StatusResponse)(nil),          // 18: holdfast.v1.StatusResponse
-	(*EtcdPort)(nil),                // 19: holdfast.v1.EtcdPort
-	(*NodeFigures)(nil),             // 20: holdfast.v1.NodeFigures
-	(*RangeWait)(nil),               // 21: holdfast.v1.RangeWait
-	(*StateHashRequest)(nil),        // 22: holdfast.v1.StateHashRequest
-	(*StateHashResponse)(nil),       // 23: holdfast.v1.StateHashResponse
-	(*TransferLeaderRequest)(nil),   // 24: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 25: holdfast.v1.TransferLeaderResponse
-	(*CreateKeyspaceRequest)(nil),   // 26: holdfast.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceResponse)(nil),  // 27: holdfast.v1.CreateKeyspaceResponse
-	(*AlterKeyspaceRequest)(nil),    // 28: holdfast.v1.AlterKeyspaceRequest
-	(*AlterKeyspaceResponse)(nil),   // 29: holdfast.v1.AlterKeyspaceResponse
-	(*DropKeyspaceRequest)(nil),     // 30: holdfast.v1.DropKeyspaceRequest
-	(*DropKeyspaceResponse)(nil),    // 31: holdfast.v1.DropKeyspaceResponse
-	(*CountKeysRequest)(nil),        // 32: holdfast.v1.CountKeysRequest
-	(*CountKeysResponse)(nil),       // 33: holdfast.v1.CountKeysResponse
-	(*FinalizeUpgradeRequest)(nil),  // 34: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 35: holdfast.v1.FinalizeUpgradeResponse
-	(*MovesRequest)(nil),            // 36: holdfast.v1.MovesRequest
-	(*MovesResponse)(nil),           // 37: holdfast.v1.MovesResponse
-	(*Split)(nil),                   // 38: holdfast.v1.Split
-	(*SplitRangeRequest)(nil),       // 39: holdfast.v1.SplitRangeRequest
-	(*SplitRangeResponse)(nil),      // 40: holdfast.v1.SplitRangeResponse
-	(*CancelledMove)(nil),           // 41: holdfast.v1.CancelledMove
-	(*Move)(nil),                    // 42: holdfast.v1.Move
-	(*SnapshotProgress)(nil),        // 43: holdfast.v1.SnapshotProgress
-	(*NodeStanding)(nil),            // 44: holdfast.v1.NodeStanding
-	(*MoveReplicaRequest)(nil),      // 45: holdfast.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 46: holdfast.v1.MoveReplicaResponse
-	(*DrainNodeRequest)(nil),        // 47: holdfast.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 48: holdfast.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),       // 49: holdfast.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 50: holdfast.v1.RemoveNodeResponse
-	(*MaintainNodeRequest)(nil),     // 51: holdfast.v1.MaintainNodeRequest
-	(*MaintainNodeResponse)(nil),    // 52: holdfast.v1.MaintainNodeResponse
-	(*HotKeysRequest)(nil),          // 53: holdfast.v1.HotKeysRequest
-	(*HotKeysResponse)(nil),         // 54: holdfast.v1.HotKeysResponse
-	(*KeyspaceActivity)(nil),        // 55: holdfast.v1.KeyspaceActivity
-	(*HotKey)(nil),                  // 56: holdfast.v1.HotKey
-	(*RangeCalls)(nil),              // 57: holdfast.v1.RangeCalls
-	(*CallMinute)(nil),              // 58: holdfast.v1.CallMinute
-	(*CheckRequest)(nil),            // 59: holdfast.v1.CheckRequest
-	(*CheckResponse)(nil),           // 60: holdfast.v1.CheckResponse
-	(*CheckResult)(nil),             // 61: holdfast.v1.CheckResult
-	(*Difference)(nil),              // 62: holdfast.v1.Difference
-	(*RecordDifference)(nil),        // 63: holdfast.v1.RecordDifference
-	(*CutRequest)(nil),              // 64: holdfast.v1.CutRequest
-	(*CutResponse)(nil),             // 65: holdfast.v1.CutResponse
-	(*CutSpan)(nil),                 // 66: holdfast.v1.CutSpan
-	(*ReleaseMarksRequest)(nil),     // 67: holdfast.v1.ReleaseMarksRequest
-	(*ReleaseMarksResponse)(nil),    // 68: holdfast.v1.ReleaseMarksResponse
-	(*ReplaceKeyspaceRequest)(nil),  // 69: holdfast.v1.ReplaceKeyspaceRequest
-	(*ReplaceKeyspaceResponse)(nil), // 70: holdfast.v1.ReplaceKeyspaceResponse
-	(*BackupSchedule)(nil),          // 71: holdfast.v1.BackupSchedule
-	(*ReadPoint)(nil),               // 72: holdfast.v1.ReadPoint
+	(*VoterSet)(nil),                // 18: holdfast.v1.VoterSet
+	(*StatusResponse)(nil),          // 19: holdfast.v1.StatusResponse
+	(*EtcdPort)(nil),                // 20: holdfast.v1.EtcdPort
+	(*NodeFigures)(nil),             // 21: holdfast.v1.NodeFigures
+	(*RangeWait)(nil),               // 22: holdfast.v1.RangeWait
+	(*StateHashRequest)(nil),        // 23: holdfast.v1.StateHashRequest
+	(*StateHashResponse)(nil),       // 24: holdfast.v1.StateHashResponse
+	(*TransferLeaderRequest)(nil),   // 25: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 26: holdfast.v1.TransferLeaderResponse
+	(*CreateKeyspaceRequest)(nil),   // 27: holdfast.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceResponse)(nil),  // 28: holdfast.v1.CreateKeyspaceResponse
+	(*AlterKeyspaceRequest)(nil),    // 29: holdfast.v1.AlterKeyspaceRequest
+	(*AlterKeyspaceResponse)(nil),   // 30: holdfast.v1.AlterKeyspaceResponse
+	(*DropKeyspaceRequest)(nil),     // 31: holdfast.v1.DropKeyspaceRequest
+	(*DropKeyspaceResponse)(nil),    // 32: holdfast.v1.DropKeyspaceResponse
+	(*CountKeysRequest)(nil),        // 33: holdfast.v1.CountKeysRequest
+	(*CountKeysResponse)(nil),       // 34: holdfast.v1.CountKeysResponse
+	(*FinalizeUpgradeRequest)(nil),  // 35: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 36: holdfast.v1.FinalizeUpgradeResponse
+	(*MovesRequest)(nil),            // 37: holdfast.v1.MovesRequest
+	(*MovesResponse)(nil),           // 38: holdfast.v1.MovesResponse
+	(*Split)(nil),                   // 39: holdfast.v1.Split
+	(*SplitRangeRequest)(nil),       // 40: holdfast.v1.SplitRangeRequest
+	(*SplitRangeResponse)(nil),      // 41: holdfast.v1.SplitRangeResponse
+	(*CancelledMove)(nil),           // 42: holdfast.v1.CancelledMove
+	(*Move)(nil),                    // 43: holdfast.v1.Move
+	(*SnapshotProgress)(nil),        // 44: holdfast.v1.SnapshotProgress
+	(*NodeStanding)(nil),            // 45: holdfast.v1.NodeStanding
+	(*MoveReplicaRequest)(nil),      // 46: holdfast.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 47: holdfast.v1.MoveReplicaResponse
+	(*DrainNodeRequest)(nil),        // 48: holdfast.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 49: holdfast.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),       // 50: holdfast.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 51: holdfast.v1.RemoveNodeResponse
+	(*MaintainNodeRequest)(nil),     // 52: holdfast.v1.MaintainNodeRequest
+	(*MaintainNodeResponse)(nil),    // 53: holdfast.v1.MaintainNodeResponse
+	(*HotKeysRequest)(nil),          // 54: holdfast.v1.HotKeysRequest
+	(*HotKeysResponse)(nil),         // 55: holdfast.v1.HotKeysResponse
+	(*KeyspaceActivity)(nil),        // 56: holdfast.v1.KeyspaceActivity
+	(*HotKey)(nil),                  // 57: holdfast.v1.HotKey
+	(*RangeCalls)(nil),              // 58: holdfast.v1.RangeCalls
+	(*CallMinute)(nil),              // 59: holdfast.v1.CallMinute
+	(*CheckRequest)(nil),            // 60: holdfast.v1.CheckRequest
+	(*CheckResponse)(nil),           // 61: holdfast.v1.CheckResponse
+	(*CheckResult)(nil),             // 62: holdfast.v1.CheckResult
+	(*Difference)(nil),              // 63: holdfast.v1.Difference
+	(*RecordDifference)(nil),        // 64: holdfast.v1.RecordDifference
+	(*CutRequest)(nil),              // 65: holdfast.v1.CutRequest
+	(*CutResponse)(nil),             // 66: holdfast.v1.CutResponse
+	(*CutSpan)(nil),                 // 67: holdfast.v1.CutSpan
+	(*ReleaseMarksRequest)(nil),     // 68: holdfast.v1.ReleaseMarksRequest
+	(*ReleaseMarksResponse)(nil),    // 69: holdfast.v1.ReleaseMarksResponse
+	(*ReplaceKeyspaceRequest)(nil),  // 70: holdfast.v1.ReplaceKeyspaceRequest
+	(*ReplaceKeyspaceResponse)(nil), // 71: holdfast.v1.ReplaceKeyspaceResponse
+	(*BackupSchedule)(nil),          // 72: holdfast.v1.BackupSchedule
+	(*ReadPoint)(nil),               // 73: holdfast.v1.ReadPoint
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: holdfast.v1.InitRequest.splits:type_name -> holdfast.v1.Splits
@@ -5424,96 +5490,97 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	12, // 10: holdfast.v1.MapResponse.keyspaces:type_name -> holdfast.v1.Keyspace
 	10, // 11: holdfast.v1.MapResponse.ranges:type_name -> holdfast.v1.Range
 	3,  // 12: holdfast.v1.ReplicaStatus.availability:type_name -> holdfast.v1.Availability
-	17, // 13: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
-	21, // 14: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
-	20, // 15: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
-	71, // 16: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
-	19, // 17: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
-	11, // 18: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
-	1,  // 19: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
-	2,  // 20: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
-	13, // 21: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 22: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 23: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	11, // 24: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
-	13, // 25: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 26: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 27: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	42, // 28: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
-	44, // 29: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
-	41, // 30: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
-	38, // 31: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
-	38, // 32: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
-	42, // 33: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
-	9,  // 34: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
-	9,  // 35: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
-	43, // 36: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
-	42, // 37: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
-	56, // 38: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	57, // 39: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
-	58, // 40: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
-	55, // 41: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
-	57, // 42: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
-	61, // 43: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
-	62, // 44: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
-	63, // 45: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
-	4,  // 46: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
-	5,  // 47: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
-	12, // 48: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	66, // 49: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	72, // 50: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	12, // 51: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	6,  // 52: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	14, // 53: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	14, // 54: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	14, // 55: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	16, // 56: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	22, // 57: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	24, // 58: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	26, // 59: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	28, // 60: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	30, // 61: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	32, // 62: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	34, // 63: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	36, // 64: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	45, // 65: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	39, // 66: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	47, // 67: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	49, // 68: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	51, // 69: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	53, // 70: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	59, // 71: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	64, // 72: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	67, // 73: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	69, // 74: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	7,  // 75: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	15, // 76: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	15, // 77: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	15, // 78: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	18, // 79: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	23, // 80: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	25, // 81: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	27, // 82: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	29, // 83: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	31, // 84: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	33, // 85: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	35, // 86: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	37, // 87: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	46, // 88: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	40, // 89: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	48, // 90: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	50, // 91: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	52, // 92: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	54, // 93: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	60, // 94: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	65, // 95: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	68, // 96: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	70, // 97: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	75, // [75:98] is the sub-list for method output_type
-	52, // [52:75] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	18, // 13: holdfast.v1.ReplicaStatus.voter_sets:type_name -> holdfast.v1.VoterSet
+	17, // 14: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
+	22, // 15: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
+	21, // 16: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
+	72, // 17: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
+	20, // 18: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
+	11, // 19: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
+	1,  // 20: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
+	2,  // 21: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
+	13, // 22: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 23: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	12, // 24: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	11, // 25: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
+	13, // 26: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 27: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	12, // 28: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	43, // 29: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
+	45, // 30: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
+	42, // 31: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
+	39, // 32: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
+	39, // 33: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
+	43, // 34: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
+	9,  // 35: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
+	9,  // 36: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
+	44, // 37: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
+	43, // 38: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
+	57, // 39: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	58, // 40: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
+	59, // 41: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
+	56, // 42: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
+	58, // 43: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
+	62, // 44: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
+	63, // 45: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
+	64, // 46: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
+	4,  // 47: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
+	5,  // 48: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
+	12, // 49: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	67, // 50: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
+	73, // 51: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	12, // 52: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	6,  // 53: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	14, // 54: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	14, // 55: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	14, // 56: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	16, // 57: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	23, // 58: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	25, // 59: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	27, // 60: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	29, // 61: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	31, // 62: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	33, // 63: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	35, // 64: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	37, // 65: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	46, // 66: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	40, // 67: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	48, // 68: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	50, // 69: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	52, // 70: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	54, // 71: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	60, // 72: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	65, // 73: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	68, // 74: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	70, // 75: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	7,  // 76: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	15, // 77: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	15, // 78: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	15, // 79: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	19, // 80: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	24, // 81: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	26, // 82: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	28, // 83: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	30, // 84: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	32, // 85: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	34, // 86: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	36, // 87: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	38, // 88: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	47, // 89: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	41, // 90: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	49, // 91: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	51, // 92: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	53, // 93: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	55, // 94: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	61, // 95: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	66, // 96: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	69, // 97: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	71, // 98: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	76, // [76:99] is the sub-list for method output_type
+	53, // [53:76] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -5530,14 +5597,14 @@ func file_holdfast_v1_cluster_proto_init() {
 		(*History_Manual)(nil),
 	}
 	file_holdfast_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[22].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   65,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

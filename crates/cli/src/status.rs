@@ -80,13 +80,15 @@ impl<'a> Row<'a> {
         cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).collect()
     }
 
-    fn json(&self, health: &Health) -> serde_json::Value {
+    fn json(&self, health: &Health, margin: &serde_json::Value) -> serde_json::Value {
         let told = self.status.as_ref().ok();
         let problems = match &self.status {
             Ok(status) => status.problems.clone(),
             Err(error) => vec![error.clone()],
         };
         json!({
+            "verdict": health.assessment.verdict(), "margin": margin,
+            "may_fail": health.assessment.survives(&[self.node.id].into()),
             "node": self.node.id.0,
             "state": told.map_or("no answer", |status| status.state.as_str()),
             "ready": told.map(|status| holdfast_health::is_ready(status)),
@@ -103,6 +105,12 @@ impl<'a> Row<'a> {
             "backups": health.assessment.backups.iter().map(schedule_json).collect::<Vec<_>>(),
         })
     }
+}
+
+fn margin_json(health: &Health) -> serde_json::Value {
+    json!(health.assessment.margin().map(|margin| {
+        json!({"spare_nodes": margin.spare_voters, "critical_zones": margin.critical_zones})
+    }))
 }
 
 fn schedule_json(schedule: &BackupSchedule) -> serde_json::Value {
@@ -133,7 +141,7 @@ fn foreign_bytes(status: &StatusResponse) -> u64 {
     status.replicas.iter().map(|replica| replica.foreign_bytes).sum()
 }
 
-/// Shows every node, and then everything that is wrong.
+/// Shows the verdict, every node, and then everything that is wrong.
 ///
 /// # Errors
 /// No endpoint responds.
@@ -150,7 +158,11 @@ pub async fn show(cli: &Cli) -> Result<Exit> {
         health.map.nodes.values().filter_map(|node| Row::of(&health, node)).collect();
     let mut table = Table::new(HEADS);
     rows.iter().for_each(|row| table.row(row.cells()));
-    print(cli, &table, || rows.iter().map(|row| row.json(&health)).collect())?;
+    if cli.output != Output::Json {
+        output::line(&health.assessment.verdict())?;
+    }
+    let margin = margin_json(&health);
+    print(cli, &table, || rows.iter().map(|row| row.json(&health, &margin)).collect())?;
     let notes = moves::notes(cli, &health, limit).await;
     let unfinished = upgrade::unfinished(&health.answers);
     // The late ones are among the warnings.
@@ -196,8 +208,11 @@ pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
         if problems.is_empty() {
             warn(&health.findings(is_ignored));
             let (nodes, ranges) = (health.map.nodes.len(), health.map.ranges.len());
-            let document = json!({"nodes": nodes, "ranges": ranges});
-            return say(cli, &format!("healthy: {nodes} nodes, {ranges} ranges"), &document);
+            let document =
+                json!({"nodes": nodes, "ranges": ranges, "margin": margin_json(&health)});
+            let survival = &health.assessment.survival;
+            let text = format!("healthy: {nodes} nodes, {ranges} ranges; {survival}");
+            return say(cli, &text, &document);
         }
         let is_only = |kind| health.findings(|found| found == kind) == problems;
         if cli.patience.is_none() && limit < GROWTH_LIMIT && is_only(Kind::Growth) {

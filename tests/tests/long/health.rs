@@ -306,6 +306,40 @@ fn a_cluster_that_grows_from_one_node_is_not_healthy_while_it_depends_on_it() {
 }
 
 #[test]
+fn status_opens_with_the_failures_that_the_cluster_survives() {
+    scenario(Options::nodes(3), async |cluster| {
+        let cli = cluster.cli();
+        let opens_with = async |start: &str| {
+            until(async || {
+                let status = cli.run("cluster status")?;
+                ensure!(status.text().starts_with(start), "{status:?}");
+                ensure!((status.code == 0) == start.starts_with("healthy"), "{status:?}");
+                Ok(())
+            })
+            .await
+        };
+        opens_with("healthy: survives the loss of any one node\n").await?;
+        for (node, zone) in [(1, "a"), (2, "a"), (3, "b")] {
+            restart(cluster, node, &[&format!("node.zone={zone}")]).await?;
+        }
+        opens_with("healthy: survives the loss of any one node, but not of zone \"a\"").await?;
+        restart(cluster, 2, &["node.zone=c"]).await?;
+        opens_with("healthy: survives the loss of any one node or zone\n").await?;
+
+        cluster.node_mut(3).kill()?;
+        opens_with("degraded: node 3 is unreachable; does not survive the loss of any one").await?;
+        let nodes = Status::of(&cli)?.nodes;
+        let may_fail: Vec<&Value> = nodes.iter().map(|node| &node["may_fail"]).collect();
+        ensure!(may_fail == [false, false, true], "{nodes:?}");
+        let margin = serde_json::json!({"spare_nodes": 0, "critical_zones": ["a", "c"]});
+        ensure!(nodes[0]["margin"] == margin, "{nodes:?}");
+        let overview = || http_get(&cluster.node(1).http, "/console/api/overview");
+        ensure_eventually!(overview()?.body.contains(nodes[0]["verdict"].as_str().unwrap_or("?")));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_certificate_is_reported_before_and_after_it_expires() {
     scenario(Options::nodes(3).left_empty(), async |cluster| {
         let certificates = Certificates::of(cluster)?;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_model::{ClusterMap, NodeId, RangeId};
+use holdfast_model::{ClusterMap, Margin, NodeId, RangeId};
 use holdfast_wire::v1::{Availability, BackupSchedule, StatusResponse};
 
 use crate::backups;
 use crate::findings::{self, Finding, Kind};
+use crate::margins;
 use crate::ranges::{self, RangeHealth, can_commit};
 use crate::words::count;
 
@@ -72,6 +73,8 @@ pub struct Assessment {
     pub ranges: BTreeMap<RangeId, RangeHealth>,
     /// The backup schedules, by name.
     pub backups: Vec<BackupSchedule>,
+    /// The failures that the cluster survives, such as `survives the loss of any one node`.
+    pub survival: String,
     /// Everything that is wrong, the most severe first.
     pub findings: Vec<Finding>,
 }
@@ -82,7 +85,8 @@ impl Assessment {
         let nodes = nodes(observations);
         let ranges = ranges::judge(map, observations, &nodes);
         let backups = backups::newest(observations);
-        let mut assessment = Self { nodes, ranges, backups, findings: Vec::new() };
+        let survival = margins::describe(map, &ranges);
+        let mut assessment = Self { nodes, ranges, backups, survival, findings: Vec::new() };
         assessment.findings = findings::of(map, observations, &assessment);
         assessment
     }
@@ -102,6 +106,18 @@ impl Assessment {
     /// Returns the number of ranges that `node` leads with a quorum.
     pub fn led_by(&self, node: NodeId) -> usize {
         self.ranges.values().filter(|range| range.leader == Some(node)).count()
+    }
+
+    /// Returns the failures that every range survives; `None` if some range has no known margin.
+    pub fn margin(&self) -> Option<Margin<String>> {
+        margins::joint(self.ranges.values())
+    }
+
+    /// Whether every range is known to keep a majority if all of `lost` fail.
+    pub fn survives(&self, lost: &BTreeSet<NodeId>) -> bool {
+        let survives =
+            |range: &RangeHealth| range.margin.as_ref().is_some_and(|one| one.survives(lost));
+        !self.ranges.is_empty() && self.ranges.values().all(survives)
     }
 
     /// Returns the severity of the worst finding.
@@ -135,27 +151,29 @@ impl Assessment {
         (!shares.is_empty()).then(|| shares.join(", "))
     }
 
-    /// Returns the state of the cluster in one sentence.
-    pub fn summary(&self) -> String {
-        let is_down = |(_, node): &(&NodeId, &NodeHealth)| node.presence == Presence::Down;
-        let down: Vec<u64> = self.nodes.iter().filter(is_down).map(|(id, _)| id.0).collect();
-        let down = match down.as_slice() {
+    /// Returns the state of the cluster in one line that begins with `healthy`, `degraded` or
+    /// `critical`. The cluster is healthy if all findings are warnings.
+    pub fn verdict(&self) -> String {
+        let down = self.nodes.iter().filter(|(_, node)| node.presence == Presence::Down);
+        let down = match down.map(|(id, _)| id.0).collect::<Vec<_>>().as_slice() {
             [] => None,
             [one] => Some(format!("node {one} is unreachable")),
             all => Some(format!("{} of {} nodes are unreachable", all.len(), self.nodes.len())),
         };
-        let link = self.findings.iter().find(|finding| finding.kind == Kind::Link);
-        let cause = down.or_else(|| link.map(|link| link.text.clone()));
-        let first = self.findings.first().map(|first| first.text.trim_end_matches('.'));
-        match (self.outage(), cause, first) {
-            (Some(outage), Some(cause), _) => format!("Critical: {outage}; {cause}."),
-            (Some(outage), None, _) => format!("Critical: {outage}."),
-            (None, _, Some(first)) if self.ranges.is_empty() => format!("Critical: {first}."),
-            (None, Some(cause), _) => format!("Degraded: {cause}. All ranges are available."),
-            (None, None, Some(first)) => format!("Warning: {first}. All ranges are available."),
-            (None, None, None) => {
-                format!("Healthy: {}, all ranges available.", count(self.nodes.len(), "node"))
+        let first = |is_wanted: fn(Kind) -> bool| {
+            self.findings.iter().find(|one| is_wanted(one.kind)).map(|one| one.text.clone())
+        };
+        let cause = down.or_else(|| first(|kind| kind == Kind::Link));
+        match (self.outage(), cause.clone().or_else(|| first(|kind| kind != Kind::Warning))) {
+            (Some(outage), _) => {
+                format!(
+                    "critical: {outage}{}",
+                    cause.map(|text| format!("; {text}")).unwrap_or_default()
+                )
             }
+            (None, Some(problem)) if self.ranges.is_empty() => format!("critical: {problem}"),
+            (None, Some(problem)) => format!("degraded: {problem}; {}", self.survival),
+            (None, None) => format!("healthy: {}", self.survival),
         }
     }
 }

@@ -2,16 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{ClusterMap, NodeId, RangeId};
+use holdfast_model::{ClusterMap, NodeId};
 use holdfast_wire::v1::{Availability, StatusResponse};
 
 use crate::assessment::{Assessment, Observation, Observations, Presence};
 use crate::backups;
 use crate::links;
+use crate::margins::RangeMargin;
 use crate::ranges::voters;
 use crate::readiness::is_growth_warning;
 use crate::suspensions::{suspended_ranges, unfinished_keyspaces};
 use crate::words::{self, count, of_ranges};
+
+const UNAVAILABLE: [&str; 2] = ["is unavailable", "are unavailable"];
+/// The remedy for a range that has lost its majority. A recovery can lose writes, so it is never
+/// suggested for voters that are only slow or cut off.
+const RECOVERY: &str = "; bring the voters back, or if they are permanently lost, see `holdfast \
+                        cluster recover` and `holdfast backup create --salvage`";
 
 /// The kinds of findings, the most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +33,9 @@ pub enum Kind {
     Node,
     /// Running nodes cannot reach each other.
     Link,
-    /// Replicas are behind their leader.
+    /// Voters on running nodes do not sync.
     Behind,
-    /// Ranges have fewer voters than they should, and than the nodes allow.
+    /// Ranges need more voters, or voters in other zones, for the margin that they could have.
     Growth,
     /// Something needs attention, but the cluster is healthy.
     Warning,
@@ -65,11 +72,10 @@ pub(crate) fn of(
         }
     }
     add(Kind::Link, links::describe(&assessment.nodes));
-    add(Kind::Behind, behind(assessment));
+    add(Kind::Behind, behind(observations, assessment));
     add(Kind::Growth, growth(assessment));
     add(Kind::Warning, assessment.backups.iter().flat_map(backups::warnings).collect());
     add(Kind::Warning, unfinished_keyspaces(map));
-    add(Kind::Warning, without_third_node(map, assessment).into_iter().collect());
     add(Kind::Warning, relayed(observations).into_iter().collect());
     findings.sort_by_key(|finding| finding.kind);
     findings
@@ -86,19 +92,18 @@ fn outages(observations: &Observations<'_>, assessment: &Assessment) -> Vec<Stri
         true => "a disk or a journal is full".to_owned(),
         false => format!("free disk space on {}", words::nodes(&full)),
     };
-    let remedy = match assessment.nodes.values().any(|node| node.presence == Presence::Down) {
-        true => {
-            "; bring the nodes back, or if they are permanently lost, see `holdfast cluster \
-             recover` and `holdfast backup create --salvage`"
-        }
-        false => "",
+    let leaderless = |is_lost, reason: &str| {
+        let ids = assessment.ranges_where(|range| {
+            range.availability == Availability::NoQuorum && range.is_majority_lost == is_lost
+        });
+        of_ranges(&ids, UNAVAILABLE).map(|text| format!("{text}: no leader has a quorum{reason}"))
     };
-    let unavailable = ["is unavailable", "are unavailable"];
     let unknown = ["is in an unknown state", "are in an unknown state"];
     let sentences = [
         assessment.ranges.is_empty().then(|| "the cluster has no ranges yet".to_owned()),
-        sentence(Availability::NoQuorum, unavailable, &format!("no leader has a quorum{remedy}")),
-        sentence(Availability::Stalled, unavailable, "replication is stalled"),
+        leaderless(true, RECOVERY),
+        leaderless(false, ", although most voters are running; check their disks and the network"),
+        sentence(Availability::Stalled, UNAVAILABLE, "replication is stalled"),
         sentence(Availability::DiskFull, ["rejects writes", "reject writes"], &space),
         sentence(Availability::Unspecified, unknown, "most replicas did not respond"),
     ];
@@ -133,7 +138,7 @@ fn of_node(
         return reported(status).into_iter().map(|text| format!("node {id}: {text}")).collect();
     }
     let error = observation.error.as_deref().unwrap_or("no response");
-    if presence(assessment, node) == Presence::Unobserved {
+    if assessment.nodes.get(&node).is_some_and(|node| node.presence == Presence::Unobserved) {
         return vec![format!(
             "node {id} is running, but its status is not available from here ({error})"
         )];
@@ -157,10 +162,6 @@ fn of_node(
     [down].into_iter().chain(unneeded.filter(|_| !map.is_partial)).collect()
 }
 
-fn presence(assessment: &Assessment, node: NodeId) -> Presence {
-    assessment.nodes.get(&node).map_or(Presence::Down, |node| node.presence)
-}
-
 /// Returns the problems that a node reports about itself.
 fn reported(status: &StatusResponse) -> Vec<String> {
     let mut problems = Vec::new();
@@ -179,47 +180,41 @@ fn reported(status: &StatusResponse) -> Vec<String> {
     problems
 }
 
-fn behind(assessment: &Assessment) -> Vec<String> {
-    let mut nodes: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for node in assessment.ranges.values().flat_map(|range| &range.behind) {
-        *nodes.entry(*node).or_default() += 1;
-    }
-    nodes.retain(|node, _| presence(assessment, *node) != Presence::Down);
-    let sentence = |(node, ranges): (NodeId, usize)| {
-        format!("node {} is behind in {}", node.0, count(ranges, "range"))
-    };
-    let somewhere = assessment.ranges_where(|range| range.is_behind_somewhere).len();
-    let somewhere =
-        (somewhere > 0).then(|| format!("replicas are behind in {}", count(somewhere, "range")));
-    nodes.into_iter().map(sentence).chain(somewhere).collect()
+/// Describes the voters that do not sync, unless the state of their node explains that.
+fn behind(observations: &Observations<'_>, assessment: &Assessment) -> Vec<String> {
+    let ready = observations
+        .iter()
+        .filter(|(_, one)| one.status.is_some_and(|status| status.unready.is_empty()));
+    let sentences = ready.filter_map(|(node, _)| {
+        let ranges = where_margin(assessment, |margin| margin.absent.contains(node)).len();
+        (ranges > 0)
+            .then(|| format!("node {} is behind or cut off in {}", node.0, count(ranges, "range")))
+    });
+    sentences.collect()
 }
 
 fn growth(assessment: &Assessment) -> Vec<String> {
-    let single = assessment.ranges_where(|range| range.missing_voters > 0 && range.voters <= 1);
-    let others = assessment.ranges_where(|range| range.missing_voters > 0 && range.voters > 1);
+    let lacking = |is_single| {
+        where_margin(assessment, |one| {
+            one.missing_voters > 0 && (one.syncing.len() == 1) == is_single
+        })
+    };
+    let crowded = where_margin(assessment, |one| {
+        one.depends_on_a_zone() && one.missing_voters == 0 && one.absent.is_empty()
+    });
     let sentences = [
-        of_ranges(&single, ["still depends on one node", "still depend on one node"]),
-        of_ranges(&others, ["is not fully replicated yet", "are not fully replicated yet"]),
+        of_ranges(&lacking(true), ["still depends on one node", "still depend on one node"]),
+        of_ranges(&lacking(false), ["is not fully replicated yet", "are not fully replicated yet"]),
+        of_ranges(
+            &crowded,
+            ["has too many voters in one zone", "have too many voters in one zone"],
+        ),
     ];
     sentences.into_iter().flatten().collect()
 }
 
-/// Describes ranges that should have several voters, and keep one for lack of a third node.
-fn without_third_node(map: &ClusterMap, assessment: &Assessment) -> Option<String> {
-    let wants_more = |id: &RangeId| {
-        map.keyspace_of_range(*id).is_some_and(|keyspace| keyspace.replication_factor > 1)
-    };
-    // The map shows a promotion later than the leader does. If a range has replicas on three
-    // running nodes and its leader misses no voter, its learners have been promoted.
-    let lacks_node = |id: &RangeId| {
-        let replicas = map.ranges.get(id).into_iter().flat_map(|range| range.replicas.iter());
-        replicas.filter(|replica| presence(assessment, replica.node) != Presence::Down).count() < 3
-    };
-    let single = assessment.ranges.iter().filter(|(id, range)| {
-        range.leader.is_some() && range.voters == 1 && range.missing_voters == 0 && wants_more(id)
-    });
-    let ids: Vec<u64> = single.filter(|(id, _)| lacks_node(id)).map(|(id, _)| id.0).collect();
-    of_ranges(&ids, ["depends on one node", "depend on one node"])
+fn where_margin(assessment: &Assessment, is_so: impl Fn(&RangeMargin) -> bool) -> Vec<u64> {
+    assessment.ranges_where(|range| range.margin.as_ref().is_some_and(&is_so))
 }
 
 /// Describes the nodes whose status came through another node.

@@ -4,17 +4,20 @@
 //! the result in its status, its readiness and its metrics. An [`Assessment`] then combines the
 //! statuses of all nodes into the health of the cluster.
 //!
-//! Owns: when a range is available, when a node is cut off or down, and the text of the findings.
+//! Owns: when a range is available, which voters its margin counts, when a node is cut off or down,
+//! and the text of the verdict and the findings.
 //! Must never know: sockets, clocks, how a status was obtained.
 //! Invariants:
 //! * A range is available only if it has a leader that can commit. A role alone proves nothing.
 //! * A node is down only if neither the observer nor any node that responded can reach it.
+//! * A voter counts towards a margin only on evidence that it syncs, however slowly.
 //! * A range whose state could not be observed is unknown, and the cluster is then not healthy.
 
 mod assessment;
 mod backups;
 mod findings;
 mod links;
+mod margins;
 mod ranges;
 mod readiness;
 mod suspensions;
@@ -30,8 +33,9 @@ pub use assessment::{
 pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
+pub use margins::RangeMargin;
 pub use ranges::{EXPORTED, RangeHealth, can_commit, voters};
-pub use readiness::{growth_warning, is_ready};
+pub use readiness::{DISK_HANGS, LOGS_STAND_STILL, growth_warning, is_ready};
 pub use suspensions::{awaits_restore, unfinished_keyspaces};
 pub use view::View;
 pub use waits::{SPLIT_WAIT, waits};

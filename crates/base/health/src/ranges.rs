@@ -6,6 +6,9 @@ use holdfast_model::{ClusterMap, KeyspaceKind, NodeId, RangeDescriptor, RangeId,
 use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse};
 
 use crate::assessment::{NodeHealth, Observations, Presence};
+use crate::margins::RangeMargin;
+use crate::readiness::{DISK_HANGS, LOGS_STAND_STILL};
+use crate::view::View;
 
 /// The health of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,14 +17,10 @@ pub struct RangeHealth {
     pub availability: Availability,
     /// The node of its leader, if that has a quorum.
     pub leader: Option<NodeId>,
-    /// The nodes whose voters are disconnected from the leader, or far behind it.
-    pub behind: Vec<NodeId>,
-    /// Whether a replica is behind on a node that the leader, of an older version, does not report.
-    pub is_behind_somewhere: bool,
-    /// The number of voters that it has.
-    pub voters: usize,
-    /// The number of voters that it has yet to gain.
-    pub missing_voters: usize,
+    /// Its margin, if a leader that has a quorum has responded.
+    pub margin: Option<RangeMargin>,
+    /// Whether half of its voters or more are down or have failed.
+    pub is_majority_lost: bool,
     /// The reason why it is suspended although its keyspace is in service, with the remedy.
     pub suspension: Option<String>,
     /// Whether an export has suspended it. That is intended, and can last.
@@ -61,6 +60,10 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
+    fn has_failed(&self) -> bool {
+        self.replica.role == "stopped"
+    }
+
     fn reaches(&self, node: NodeId) -> bool {
         node == self.node || self.status.connected_node_ids.contains(&node.0)
     }
@@ -97,19 +100,32 @@ pub(crate) fn judge(
             reports.entry(replica.range_id).or_default().push(report);
         }
     }
-    let is_unobserved =
-        |node| nodes.get(&node).is_some_and(|node| node.presence == Presence::Unobserved);
+    let has_stall = |status: &StatusResponse| {
+        status.problems.iter().any(|text| [DISK_HANGS, LOGS_STAND_STILL].contains(&text.as_str()))
+    };
+    let stalled = observations.iter().filter(|(_, one)| one.status.is_some_and(has_stall));
+    let view = View {
+        unreachable: nodes.iter().map(|(id, node)| (*id, node.unreachable.clone())).collect(),
+        stalled: stalled.map(|(id, _)| *id).collect(),
+        ..View::default()
+    };
+    let is =
+        |presence, node| nodes.get(&node).map_or(Presence::Down, |one| one.presence) == presence;
     let judged = map.ranges.values().map(|range| {
         let reports = reports.get(&range.id.0).map_or(&[][..], Vec::as_slice);
-        let found = by_leader(range, reports);
-        let found = found.unwrap_or_else(|| by_followers(range, reports, &is_unobserved));
+        let found = by_leader(map, &view, range, reports).unwrap_or_else(|| {
+            by_followers(range, reports, &|node| is(Presence::Unobserved, node))
+        });
+        let has_failed = |node| reports.iter().any(|one| one.node == node && one.has_failed());
+        let lost = voters(range).filter(|node| is(Presence::Down, *node) || has_failed(*node));
+        let is_majority_lost = 2 * lost.count() >= voters(range).count();
         let keyspace = map.keyspace_with_id(range.keyspace).filter(|one| !one.suspended);
         let suspension = suspension(reports).filter(|_| keyspace.is_some());
         let is_exported = keyspace.is_some_and(|one| one.kind == KeyspaceKind::Etcd)
             && suspension
                 .as_ref()
                 .is_some_and(|why| why.starts_with(EXPORTED) || why == UNEXPLAINED);
-        (range.id, RangeHealth { voters: voters(range).count(), suspension, is_exported, ..found })
+        (range.id, RangeHealth { is_majority_lost, suspension, is_exported, ..found })
     });
     judged.collect()
 }
@@ -125,7 +141,12 @@ fn suspension(reports: &[Report<'_>]) -> Option<String> {
 }
 
 /// Judges a range by the leader that has a quorum, if one has responded.
-fn by_leader(range: &RangeDescriptor, reports: &[Report<'_>]) -> Option<RangeHealth> {
+fn by_leader(
+    map: &ClusterMap,
+    view: &View,
+    range: &RangeDescriptor,
+    reports: &[Report<'_>],
+) -> Option<RangeHealth> {
     let leaders = reports.iter().filter(|report| report.replica.role == "leader");
     let leaders = leaders.filter(|report| report.availability(range) != Availability::NoQuorum);
     let leader = leaders.max_by_key(|report| report.replica.term)?;
@@ -138,14 +159,13 @@ fn by_leader(range: &RangeDescriptor, reports: &[Report<'_>]) -> Option<RangeHea
         let seen = followers.map(ReplicaStatus::availability).filter(|seen| can_commit(*seen));
         availability = seen.fold(availability, Ord::max);
     }
-    Some(RangeHealth {
-        availability,
-        leader: Some(leader.node),
-        behind: voters(range).filter(|node| replica.behind_node_ids.contains(&node.0)).collect(),
-        is_behind_somewhere: !replica.fully_replicated && replica.behind_node_ids.is_empty(),
-        missing_voters: replica.missing_voters as usize,
-        ..RangeHealth::default()
-    })
+    let runs = |node| {
+        reports
+            .iter()
+            .any(|one| one.node == node && one.status.state == "serving" && !one.has_failed())
+    };
+    let margin = Some(RangeMargin::of(map, view, (leader.node, replica), runs));
+    Some(RangeHealth { availability, leader: Some(leader.node), margin, ..<_>::default() })
 }
 
 /// Judges a range whose leader has not responded: it may be on a node that is running, but that

@@ -2,6 +2,10 @@
 
 use holdfast_wire::v1::StatusResponse;
 
+/// The problem of a node whose disk hangs. It has the same text in version 0.3.0.
+pub const DISK_HANGS: &str = "the disk is not responding: writes to the journal are stalled";
+/// The problem of a node whose logs cannot advance. It has the same text in version 0.3.0.
+pub const LOGS_STAND_STILL: &str = "replication is stalled: the journal is full";
 /// The beginning of the warning of a node that is unready only because ranges are gaining voters.
 const GROWTH: &str = "not ready: ";
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeDescriptor, RangeId, Revision};
+use holdfast_model::{
+    ClusterId, ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, RangeId, Revision,
+};
 use holdfast_wire::v1::{
-    BackupSchedule, BackupSuccess, Range, Replica, ReplicaStatus, StatusResponse,
+    BackupSchedule, BackupSuccess, Range, Replica, ReplicaStatus, StatusResponse, VoterSet,
 };
 
 use super::*;
@@ -44,6 +46,22 @@ impl Cluster {
         Self { map, statuses, nodes }
     }
 
+    /// Gives each node the zone that its letter in `zones` names.
+    fn with_zones(mut self, zones: &str) -> Self {
+        for (id, zone) in (1..).map(NodeId).zip(zones.chars()) {
+            let node = NodeDescriptor {
+                id,
+                client_address: String::new(),
+                peer_address: String::new(),
+                http_address: String::new(),
+                zone: zone.into(),
+                weight_milli: 1_000,
+            };
+            self.map.nodes.insert(id, node);
+        }
+        self
+    }
+
     fn node(&mut self, node: u64) -> &mut StatusResponse {
         self.statuses.get_mut(&node).unwrap()
     }
@@ -80,6 +98,12 @@ fn texts(assessment: &Assessment) -> Vec<&str> {
     assessment.findings.iter().map(|finding| finding.text.as_str()).collect()
 }
 
+/// Returns the nodes of which any one may fail.
+fn may_fail(assessment: &Assessment) -> Vec<u64> {
+    let nodes = assessment.nodes.keys().filter(|node| assessment.survives(&[**node].into()));
+    nodes.map(|node| node.0).collect()
+}
+
 fn availability(assessment: &Assessment) -> Vec<Availability> {
     assessment.ranges.values().map(|range| range.availability).collect()
 }
@@ -88,8 +112,8 @@ fn availability(assessment: &Assessment) -> Vec<Availability> {
 fn a_cluster_without_findings_is_healthy() {
     let found = Cluster::new(3, &[&[1, 2, 3], &[2, 3, 1]]).assess();
     assert_eq!((found.level(), texts(&found)), (Level::Good, vec![]));
-    assert_eq!(found.summary(), "Healthy: 3 nodes, all ranges available.");
-    assert_eq!(Cluster::new(1, &[]).assess().summary(), "Critical: the cluster has no ranges yet.");
+    assert_eq!(found.verdict(), "healthy: survives the loss of any one node");
+    assert_eq!(Cluster::new(1, &[]).assess().verdict(), "critical: the cluster has no ranges yet");
 }
 
 #[test]
@@ -101,7 +125,9 @@ fn a_node_that_is_down_is_one_finding_that_says_what_is_available() {
     let down =
         "node 2 is down or cut off: 2 ranges under-replicated, all ranges available (refused)";
     assert_eq!((found.level(), texts(&found)), (Level::Warn, vec![down]));
-    assert_eq!(found.summary(), "Degraded: node 2 is unreachable. All ranges are available.");
+    let verdict = "degraded: node 2 is unreachable; does not survive the loss of any one of nodes \
+                   1, 3: no voter can be spared in 2 of 2 ranges";
+    assert_eq!((found.verdict().as_str(), may_fail(&found)), (verdict, vec![2, 4]));
     cluster.kill(4);
     let hints = |cluster: &Cluster| texts(&cluster.assess()).join("\n").matches("remove").count();
     assert!(texts(&cluster.assess())[2].contains("`holdfast cluster remove 4`"));
@@ -123,8 +149,8 @@ fn a_leader_without_a_quorum_does_not_count_whatever_its_version() {
         let outage = &texts(&found)[0];
         assert!(outage.starts_with("2 ranges (1, 2) are unavailable: no leader has a quorum; "));
         assert!(outage.contains("`holdfast cluster recover`"), "{outage}");
-        let summary = "Critical: 2 of 3 ranges unavailable; 2 of 5 nodes are unreachable.";
-        assert_eq!(found.summary(), summary);
+        let summary = "critical: 2 of 3 ranges unavailable; 2 of 5 nodes are unreachable";
+        assert_eq!(found.verdict(), summary);
     }
 }
 
@@ -161,7 +187,7 @@ fn a_node_that_only_the_observer_cannot_reach_is_not_down() {
     let found = cluster.assess();
     assert_eq!(availability(&found), [Writable, Writable, Unspecified]);
     assert_eq!(found.nodes[&NodeId(3)].presence, Presence::Unobserved);
-    assert_eq!(found.summary(), "Critical: 1 of 3 ranges in an unknown state.");
+    assert_eq!(found.verdict(), "critical: 1 of 3 ranges in an unknown state");
     assert!(!texts(&found).join("\n").contains("down"), "{found:?}");
 }
 
@@ -170,14 +196,14 @@ fn a_partition_names_both_sides_and_counts_each_leader_once() {
     let mut cluster = Cluster::new(5, &[&[1, 3, 4]]);
     cluster.block(&[1, 2], &[3, 4, 5]);
     let one_way = "nodes 1, 2 cannot reach nodes 3, 4, 5";
-    assert_eq!(texts(&cluster.assess()), [one_way]);
+    assert_eq!(texts(&cluster.assess())[0], one_way);
     cluster.block(&[3, 4, 5], &[1, 2]);
     cluster.replica(1, 1).set_availability(NoQuorum);
     let new = cluster.replica(3, 1);
     (new.role, new.term, new.fully_replicated) = ("leader".into(), 2, true);
     let found = cluster.assess();
     let partition = "nodes 1, 2 and nodes 3, 4, 5 cannot reach each other";
-    assert_eq!(found.summary(), format!("Degraded: {partition}. All ranges are available."));
+    assert!(found.verdict().starts_with(&format!("degraded: {partition}; does not survive")));
     assert_eq!([1, 3].map(|node| found.led_by(NodeId(node))), [0, 1]);
     // Of two leaders that both believe in their quorum, the one of the later term has it.
     cluster.replica(1, 1).set_availability(Writable);
@@ -192,7 +218,7 @@ fn ranges_that_lack_voters_or_have_lagging_ones_are_findings() {
     // Node 4 has a learner, on which the range does not depend.
     cluster.replica(1, 3).behind_node_ids = vec![3, 4];
     let expected = [
-        "node 3 is behind in 1 range",
+        "node 3 is behind or cut off in 1 range",
         "range 1 still depends on one node",
         "range 2 is not fully replicated yet",
     ];
@@ -200,25 +226,84 @@ fn ranges_that_lack_voters_or_have_lagging_ones_are_findings() {
 }
 
 #[test]
-fn one_voter_in_the_map_is_a_warning_only_without_a_third_replica() {
-    let findings = |nodes: &[u64]| {
-        let mut cluster = Cluster::new(3, &[nodes]);
-        let replicas = nodes.iter().map(|&id| Replica { id, node_id: id, voter: id == 1 });
-        let replicas = replicas.collect();
-        let range = Range { id: 1, keyspace_id: 1, epoch: 2, replicas, ..Range::default() };
-        cluster.map.put_range(range.try_into().unwrap());
-        let keyspace = holdfast_wire::v1::Keyspace {
-            id: 1,
-            name: "default".into(),
-            replication_factor: 3,
-            history: Some(holdfast_model::History::Latest.into()),
-            ..<_>::default()
-        };
-        cluster.map.keyspaces.insert("default".into(), keyspace.try_into().unwrap());
-        texts(&cluster.assess()).join("; ")
+fn cluster_that_has_what_it_asked_for_is_healthy_and_says_what_it_survives() {
+    let verdict = |zones: &str, ranges: &[&[u64]]| {
+        let found = Cluster::new(zones.len() as u64, ranges).with_zones(zones).assess();
+        found.verdict().strip_prefix("healthy: ").expect("it is healthy").to_owned()
     };
-    assert_eq!(findings(&[1, 2]), "range 1 depends on one node");
-    assert_eq!(findings(&[1, 2, 3]), "", "the map does not show the promotions yet");
+    assert_eq!(verdict("abc", &[&[1, 2, 3]]), "survives the loss of any one node or zone");
+    let five = verdict("aabbc", &[&[1, 2, 3, 4, 5]]);
+    assert_eq!(five, "survives the loss of any 2 nodes or any one zone");
+    let two_zones = "survives the loss of any one node, but not of zone \"a\", without which there \
+                     is no majority in 1 of 1 range";
+    assert_eq!(verdict("aab", &[&[1, 2, 3]]), two_zones);
+    let single = "does not survive the loss of node 1: no voter can be spared in 1 of 1 range";
+    assert_eq!(verdict("a", &[&[1]]), single);
+    let cache = "does not survive the loss of node 2: no voter can be spared in 1 of 2 ranges; the \
+                 others survive the loss of any one node or zone";
+    assert_eq!(verdict("abc", &[&[1, 2, 3], &[2]]), cache);
+}
+
+#[test]
+fn zone_that_holds_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better() {
+    let mut cluster = Cluster::new(6, &[&[1, 2, 3, 4, 6], &[1, 2, 4, 5, 6]]).with_zones("aaabbc");
+    let survival = "survives the loss of any 2 nodes, but not of zone \"a\", without which there \
+                    is no majority in 1 of 2 ranges";
+    // A leader of version 0.3.0 asks for nothing, and its planner would not move a replica.
+    assert_eq!(cluster.assess().verdict(), format!("healthy: {survival}"));
+    (1..=2).for_each(|range| cluster.replica(1, range).wants_zone_tolerance = true);
+    let found = cluster.assess();
+    let problem = "range 1 has too many voters in one zone";
+    assert_eq!(found.verdict(), format!("degraded: {problem}; {survival}"));
+    let survives = |lost: &[u64]| found.survives(&lost.iter().copied().map(NodeId).collect());
+    assert!(survives(&[4, 5]) && survives(&[1, 6]));
+    assert!(!survives(&[1, 2, 3]) && !survives(&[4, 5, 6]));
+}
+
+#[test]
+fn voter_that_does_not_sync_leaves_the_margin_whatever_the_reason() {
+    let faults: [fn(&mut Cluster); 8] = [
+        |cluster| cluster.kill(3),
+        |cluster| cluster.block(&[3], &[1]),
+        |cluster| cluster.block(&[2], &[3]),
+        |cluster| cluster.node(3).problems = vec![DISK_HANGS.into()],
+        |cluster| cluster.node(3).problems = vec![LOGS_STAND_STILL.into()],
+        |cluster| cluster.node(3).state = "draining".into(),
+        |cluster| cluster.replica(3, 1).role = "stopped".into(),
+        |cluster| cluster.replica(1, 1).behind_node_ids = vec![3],
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+        assert_eq!(may_fail(&cluster.assess()), [1, 2, 3]);
+        fault(&mut cluster);
+        let found = cluster.assess();
+        assert_eq!(may_fail(&found), [3], "fault {number}: {}", found.verdict());
+        assert!(found.verdict().starts_with("degraded"), "fault {number}: {}", found.verdict());
+    }
+}
+
+#[test]
+fn range_whose_members_change_survives_only_what_each_set_of_voters_survives() {
+    let mut cluster = Cluster::new(4, &[&[1, 2, 3, 4]]);
+    let sets = [[1, 2, 3], [1, 2, 4]].map(|nodes| VoterSet { node_ids: nodes.into() });
+    cluster.replica(1, 1).voter_sets = sets.into();
+    assert_eq!(may_fail(&cluster.assess()), [1, 2, 3, 4]);
+    cluster.kill(4);
+    let found = cluster.assess();
+    assert!(!found.survives(&[NodeId(1)].into()) && found.survives(&[NodeId(4)].into()));
+    cluster.replica(1, 1).voter_sets.pop();
+    assert_eq!(may_fail(&cluster.assess()), [1, 2, 3, 4]);
+}
+
+#[test]
+fn recovery_is_not_suggested_while_most_voters_are_running() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+    cluster.kill(1);
+    let found = cluster.assess();
+    assert_eq!(availability(&found), [NoQuorum]);
+    assert!(texts(&found)[0].contains("check their disks"), "{found:?}");
+    assert!(!texts(&found).concat().contains("recover"), "{found:?}");
+    assert_eq!((found.margin(), may_fail(&found)), (None, vec![]));
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl View {
         self.links(self.own, node)
     }
 
-    fn links(&self, from: NodeId, to: NodeId) -> bool {
+    pub(crate) fn links(&self, from: NodeId, to: NodeId) -> bool {
         self.unreachable.get(&from).is_none_or(|unreachable| !unreachable.contains(&to))
     }
 

@@ -35,6 +35,16 @@ pub(crate) fn nodes(ids: &[u64]) -> String {
     format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, named(ids))
 }
 
+/// Returns `zone "a"` or `zone "a" or zone "b"`.
+pub(crate) fn zones(names: &[String]) -> String {
+    let zone = |name: &String| match name.as_str() {
+        "" => "the nodes without a zone".to_owned(),
+        name => format!("zone {name:?}"),
+    };
+    let more = (names.len() > NAMED_MAX).then(|| "…".to_owned());
+    names.iter().take(NAMED_MAX).map(zone).chain(more).collect::<Vec<_>>().join(" or ")
+}
+
 /// Returns a sentence about ranges, whose predicate is given in the singular and the plural.
 pub(crate) fn of_ranges(ids: &[u64], [one, several]: [&str; 2]) -> Option<String> {
     match ids {

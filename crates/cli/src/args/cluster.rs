@@ -28,15 +28,16 @@ pub enum Cluster {
         #[arg(long)]
         splits: Option<Splits>,
     },
-    /// Show the status of every node.
+    /// Show which failures the cluster survives, and the status of every node.
     ///
     /// Problems are listed on standard error. Exits with code 0 only if the cluster is healthy.
     Status,
     /// Wait until the cluster is healthy.
     ///
-    /// The cluster is healthy when every range accepts writes and is fully replicated, and no node
-    /// reports a problem such as clock skew. Without --timeout, the command waits for 1 minute, or
-    /// for 3 minutes while ranges are gaining replicas.
+    /// The cluster is healthy when every range accepts writes and survives as many failures as its
+    /// replication factor and the nodes allow, and no node reports a problem such as clock skew.
+    /// Without --timeout, the command waits for 1 minute, or for 3 minutes while ranges are gaining
+    /// replicas or moving to other zones.
     Wait {
         /// Has no effect: the command always waits for a healthy cluster.
         #[arg(long)]

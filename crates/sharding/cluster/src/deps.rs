@@ -211,8 +211,8 @@ pub struct Space {
     pub is_journal_full: bool,
     /// Whether logs do not advance because the journal has no room.
     pub do_logs_stand_still: bool,
-    /// The time for which they have not advanced; zero if they do.
-    pub logs_stand_still_for: Duration,
+    /// The time for which they have not advanced, for that reason or because the disk hangs.
+    pub stalled_for: Duration,
     /// Whether the disk does not answer.
     pub does_disk_hang: bool,
     /// Whether it has not answered for a moment. Then it keeps what is led here, and gets no more.
@@ -370,8 +370,8 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// The room on the disk of `node`, as last reported; enough if it has reported none.
     fn room(&self, node: NodeId) -> Room;
 
-    /// Whether the disk of `node` does not answer, as last reported. Nodes of an earlier release do
-    /// not report it.
+    /// Whether the disk of `node` hangs or its logs stand still, as last reported. Nodes of an
+    /// earlier release do not report it.
     fn does_disk_hang(&self, node: NodeId) -> bool;
 
     /// Whether `node` cannot flush, as last reported. Nodes of an earlier release do not report it.

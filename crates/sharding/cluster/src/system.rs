@@ -61,7 +61,7 @@ pub struct System {
     /// The results of consistency checks.
     pub verdicts: Arc<Verdicts>,
     /// The status and the readiness of this node.
-    pub health: Health,
+    pub health: Arc<Health>,
     pub(crate) admission: NodeAdmission,
     pub(crate) keyspaces: Keyspaces,
     pub(crate) cuts: Cuts,
@@ -99,7 +99,15 @@ impl System {
             backups: BackupSchedules::new(deps, shared),
             cuts: Cuts::new(deps, shared),
             transfers: Arc::new(Transfers::new(deps, shared)),
-            health: Health::new(deps, shared, &moves, &splits, &verdicts, &quotas, &replacements),
+            health: Arc::new(Health::new(
+                deps,
+                shared,
+                &moves,
+                &splits,
+                &verdicts,
+                &quotas,
+                &replacements,
+            )),
             admission: NodeAdmission::new(deps, shared),
             keyspaces: Keyspaces::new(deps, shared),
             recovery: Coordinator::new(deps, shared, &participant),
@@ -154,7 +162,7 @@ impl System {
         tasks.spawn(SplitPlanner::new(deps, shared, &self.splits).run(stop()));
         tasks.spawn(SplitExecutor::new(deps, shared, &self.creator, &self.splits).run(stop()));
         tasks.spawn(KeySampler::new(deps, shared).run(stop()));
-        tasks.spawn_until_stop(self.health.settling.clone().run());
+        tasks.spawn_until_stop(self.health.clone().settle());
         if !deps.founders.is_empty() {
             tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
         }

@@ -66,6 +66,9 @@ pub(crate) const LINEAGE: u32 = 6;
 /// The first version in which placement spreads each keyspace and follows requests. All nodes must
 /// want the same leaders, or they would transfer them back and forth.
 pub(crate) const SPREADING: u32 = 6;
+/// The first version in which every planner gives ranges the zone tolerance that the nodes allow.
+/// Before it, waiting for that tolerance could block a rolling upgrade.
+pub(crate) const ZONE_TOLERANCE: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use holdfast_model::{NodeId, ReplicaId};
 
 /// The end of the sentence for [`Reason::Stalled`].
-const STALLED_REMEDY: &str = "its replica cannot be moved; free up disk space on it, or add a node \
-                              if most other voters are healthy";
+const STALLED_REMEDY: &str = "its replica cannot be moved; repair its disk or free up disk space \
+                              on it, or add a node if most other voters are healthy";
 
 /// The sentence for [`Reason::NoMajority`].
 const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their nodes back, or if \

@@ -355,6 +355,18 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[replica("sleep", "no_key_expires_early_because_its_range_has_slept")],
     ),
     (d::READY_WITHOUT_DATA, &[Scenario::Swarm { first: 1_039, last: 1_079 }]),
+    (
+        d::HUNG_DISK_COUNTS,
+        &[testkit("margins", "node_whose_disk_hangs_leaves_the_margin_until_the_disk_responds")],
+    ),
+    (
+        d::ZONE_HOLDS_MAJORITY,
+        &[Scenario::Test {
+            suite: "holdfast_health",
+            module: "tests",
+            name: "zone_that_holds_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better",
+        }],
+    ),
     (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
         d::NAME_FREED_BEFORE_CLOSE,

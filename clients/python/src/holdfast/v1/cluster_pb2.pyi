@@ -223,7 +223,7 @@ class StatusRequest(_message.Message):
     def __init__(self, node_id: _Optional[int] = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
-    __slots__ = ("range_id", "replica_id", "role", "term", "leader_node_id", "last_log_index", "committed_index", "applied_index", "durable_index", "revision", "clock_ms", "data_bytes", "fully_replicated", "keyspace", "failure", "behind_node_ids", "is_counted", "live_bytes", "live_keys", "availability", "missing_voters", "suspended", "foreign_bytes", "suspension")
+    __slots__ = ("range_id", "replica_id", "role", "term", "leader_node_id", "last_log_index", "committed_index", "applied_index", "durable_index", "revision", "clock_ms", "data_bytes", "fully_replicated", "keyspace", "failure", "behind_node_ids", "is_counted", "live_bytes", "live_keys", "availability", "missing_voters", "suspended", "foreign_bytes", "suspension", "voter_sets", "wants_zone_tolerance")
     RANGE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -248,6 +248,8 @@ class ReplicaStatus(_message.Message):
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     FOREIGN_BYTES_FIELD_NUMBER: _ClassVar[int]
     SUSPENSION_FIELD_NUMBER: _ClassVar[int]
+    VOTER_SETS_FIELD_NUMBER: _ClassVar[int]
+    WANTS_ZONE_TOLERANCE_FIELD_NUMBER: _ClassVar[int]
     range_id: int
     replica_id: int
     role: str
@@ -272,7 +274,15 @@ class ReplicaStatus(_message.Message):
     suspended: bool
     foreign_bytes: int
     suspension: str
-    def __init__(self, range_id: _Optional[int] = ..., replica_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_node_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., data_bytes: _Optional[int] = ..., fully_replicated: bool = ..., keyspace: _Optional[str] = ..., failure: _Optional[str] = ..., behind_node_ids: _Optional[_Iterable[int]] = ..., is_counted: bool = ..., live_bytes: _Optional[int] = ..., live_keys: _Optional[int] = ..., availability: _Optional[_Union[Availability, str]] = ..., missing_voters: _Optional[int] = ..., suspended: bool = ..., foreign_bytes: _Optional[int] = ..., suspension: _Optional[str] = ...) -> None: ...
+    voter_sets: _containers.RepeatedCompositeFieldContainer[VoterSet]
+    wants_zone_tolerance: bool
+    def __init__(self, range_id: _Optional[int] = ..., replica_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_node_id: _Optional[int] = ..., last_log_index: _Optional[int] = ..., committed_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., revision: _Optional[int] = ..., clock_ms: _Optional[int] = ..., data_bytes: _Optional[int] = ..., fully_replicated: bool = ..., keyspace: _Optional[str] = ..., failure: _Optional[str] = ..., behind_node_ids: _Optional[_Iterable[int]] = ..., is_counted: bool = ..., live_bytes: _Optional[int] = ..., live_keys: _Optional[int] = ..., availability: _Optional[_Union[Availability, str]] = ..., missing_voters: _Optional[int] = ..., suspended: bool = ..., foreign_bytes: _Optional[int] = ..., suspension: _Optional[str] = ..., voter_sets: _Optional[_Iterable[_Union[VoterSet, _Mapping]]] = ..., wants_zone_tolerance: bool = ...) -> None: ...
+
+class VoterSet(_message.Message):
+    __slots__ = ("node_ids",)
+    NODE_IDS_FIELD_NUMBER: _ClassVar[int]
+    node_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, node_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("cluster_id", "node_id", "version", "state", "replicas", "uptime_ms", "connected_node_ids", "disk_full", "format_version", "room_bytes", "problems", "cluster_version", "newest_version", "waits", "figures", "unready", "warnings", "map_revision", "backups", "etcd_ports")

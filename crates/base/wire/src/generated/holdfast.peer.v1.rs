@@ -977,7 +977,8 @@ pub struct Frame {
     /// The latest `sent_bytes` that has arrived; 0 = nothing to answer.
     #[prost(uint64, tag = "6")]
     pub arrived_bytes: u64,
-    /// Whether the disk of the sender does not answer. `room` is then scarce at least.
+    /// Whether the disk of the sender does not answer, in which case `room` is scarce at least. From
+    /// version 0.4.0 on, also whether its logs stand still because its journal is full.
     #[prost(bool, tag = "7")]
     pub disk_hangs: bool,
     /// The connectivity of the sender; sent by the answering side of the first control stream.

@@ -2871,7 +2871,7 @@ pub struct StatusRequest {
     pub node_id: u64,
 }
 /// The status of one replica on a node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicaStatus {
     #[prost(uint64, tag = "1")]
     pub range_id: u64,
@@ -2950,6 +2950,20 @@ pub struct ReplicaStatus {
     /// The reason why the range is suspended although its keyspace is in service, with the remedy.
     #[prost(string, tag = "24")]
     pub suspension: ::prost::alloc::string::String,
+    /// Set by the leader only, from version 0.4.0 on. The sets of voters of which the range may need a
+    /// majority. There are several while its members change.
+    #[prost(message, repeated, tag = "25")]
+    pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
+    /// Set by the leader only, from cluster version 7 on. Whether the range should survive the loss of
+    /// any one zone, because its replication factor and the zones of the nodes allow that.
+    #[prost(bool, tag = "26")]
+    pub wants_zone_tolerance: bool,
+}
+/// The voters of a range in one configuration.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoterSet {
+    #[prost(uint64, repeated, tag = "1")]
+    pub node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {

@@ -82,7 +82,7 @@ pub(super) fn compare(
     }
     cluster.run_for(LASTED)?;
     let report = Report::of(cluster, &faults);
-    cluster.say(report.assessment.summary());
+    cluster.say(report.assessment.verdict());
     let probes = probe_all(cluster, &report.map)?;
     report.check(&probes, &faults).map_err(|text| Violation(format!("health: {text}")))?;
     faults.repair(cluster);

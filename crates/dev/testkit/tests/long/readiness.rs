@@ -31,6 +31,17 @@ fn play(options: Options, script: fn(&mut Stage<'_>) -> Result<(), Violation>) {
     assert_good(&run_scripted(1, options, script));
 }
 
+/// Writes so much to one range that a voter which misses it needs a snapshot.
+fn write_large_values(stage: &mut Stage<'_>) -> Result<(), Violation> {
+    stage.ask(async |client| {
+        let mut random = holdfast_env::sim::Random::new(1);
+        for number in 0..200 {
+            let value: Vec<u8> = (0..2_048).flat_map(|_| random.u64().to_le_bytes()).collect();
+            client.put(format!("{{large}}/{number}"), value).await.expect("a majority is up");
+        }
+    })
+}
+
 test_seeds! {
     an_operator_that_sees_only_readiness_never_takes_away_a_quorum, operate:
     seed_1 seed_2
@@ -69,13 +80,7 @@ fn a_node_waits_for_its_snapshot_without_a_time_limit_also_after_a_partition() {
     let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
     play(slow, |stage| {
         stage.cluster.kill(2);
-        stage.ask(async |client| {
-            let mut random = holdfast_env::sim::Random::new(1);
-            for number in 0..200 {
-                let value: Vec<u8> = (0..2_048).flat_map(|_| random.u64().to_le_bytes()).collect();
-                client.put(format!("{{large}}/{number}"), value).await.expect("a majority is up");
-            }
-        })?;
+        write_large_values(stage)?;
         stage.cluster.set_links(&[2], &[0, 1], LinkState::Cut);
         stage.cluster.start(2);
         stage.wait(LONG)?;
@@ -85,6 +90,22 @@ fn a_node_waits_for_its_snapshot_without_a_time_limit_also_after_a_partition() {
             is_ready(c, 2) || c.elapsed() > healed + LONG
         })?;
         assert!(!is_ready(stage.cluster, 2), "ready after {:?}", stage.cluster.elapsed() - healed);
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
+
+#[test]
+fn node_whose_disk_responds_again_is_not_ready_before_it_has_caught_up() {
+    let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
+    play(slow, |stage| {
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))?;
+        let back = stage.cluster.elapsed() + LONG;
+        stage.cluster.hang(2, LONG);
+        stage.wait(Duration::from_secs(10))?;
+        write_large_values(stage)?;
+        stage.until("the disk is back", |c| c.elapsed() > back + Duration::from_secs(5))?;
+        assert!(!stage.cluster.node(2).unwrap().registry().does_disk_hang());
+        assert!(!is_ready(stage.cluster, 2));
         stage.until("it is ready", |cluster| is_ready(cluster, 2))
     });
 }

@@ -11,7 +11,7 @@ use super::nodes::Answers;
 pub(crate) struct Health<'a> {
     /// `good`, `warn` or `bad`.
     level: &'static str,
-    /// One sentence.
+    /// The verdict, as `cluster status` prints it.
     text: String,
     /// Everything that is wrong, a sentence each; the first ones matter most.
     problems: Vec<&'a str>,
@@ -26,7 +26,7 @@ impl<'a> Health<'a> {
                 Level::Warn => "warn",
                 Level::Bad => "bad",
             },
-            text: assessment.summary(),
+            text: assessment.verdict(),
             problems: assessment.findings.iter().map(|finding| finding.text.as_str()).collect(),
         }
     }

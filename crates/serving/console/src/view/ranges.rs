@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_health::RangeHealth;
 use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaRole, SYSTEM_KEYSPACE};
 use holdfast_wire::v1::{Move, ReplicaStatus, Split};
 use serde::Serialize;
@@ -56,7 +57,7 @@ struct Range<'a> {
 struct Replica {
     node: u64,
     voter: bool,
-    /// Whether it lacks entries, or is not connected.
+    /// Whether it lacks entries, or does not sync.
     behind: bool,
 }
 
@@ -84,7 +85,7 @@ struct Splitting<'a> {
 
 /// The reports of the nodes about ranges, by range.
 struct Reports<'a> {
-    leaders: BTreeMap<RangeId, NodeId>,
+    health: &'a BTreeMap<RangeId, RangeHealth>,
     /// The report of each leader.
     led: BTreeMap<RangeId, &'a ReplicaStatus>,
     /// Reads and writes per second.
@@ -123,15 +124,13 @@ impl<'a> Ranges<'a> {
 
 impl<'a> Reports<'a> {
     fn of(snapshot: &'a Snapshot) -> Self {
-        let ranges = snapshot.assessment.ranges.iter();
-        let leaders: BTreeMap<_, _> =
-            ranges.filter_map(|(id, range)| Some((*id, range.leader?))).collect();
+        let health = &snapshot.assessment.ranges;
         let mut led = BTreeMap::new();
         let mut calls: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (id, answer) in &snapshot.answers {
             for replica in answer.status.iter().flat_map(|status| &status.replicas) {
                 let range = RangeId(replica.range_id);
-                if leaders.get(&range) == Some(id) {
+                if health.get(&range).is_some_and(|one| one.leader == Some(*id)) {
                     led.insert(range, replica);
                 }
             }
@@ -142,13 +141,15 @@ impl<'a> Reports<'a> {
             }
         }
         let waits = holdfast_health::waits(snapshot.answers.values().flat_map(|one| &one.status));
-        Self { leaders, led, calls, waits }
+        Self { health, led, calls, waits }
     }
 
     fn range(&self, range: &RangeDescriptor, keyspace: &'a str) -> Range<'a> {
         let leader = self.led.get(&range.id);
         let behind = leader.iter().flat_map(|leader| &leader.behind_node_ids);
-        let behind: BTreeSet<u64> = behind.copied().collect();
+        let margin = self.health.get(&range.id).and_then(|health| health.margin.as_ref());
+        let absent = margin.into_iter().flat_map(|margin| &margin.absent).map(|node| node.0);
+        let behind: BTreeSet<u64> = behind.copied().chain(absent).collect();
         let replicas = range.replicas.iter().map(|replica| Replica {
             node: replica.node.0,
             voter: replica.role == ReplicaRole::Voter,
@@ -160,7 +161,7 @@ impl<'a> Reports<'a> {
             keyspace,
             start: format!("{:016x}", range.span.start),
             end: format!("{:016x}", range.span.end),
-            leader: self.leaders.get(&range.id).map(|node| node.0),
+            leader: self.health.get(&range.id).and_then(|one| one.leader).map(|node| node.0),
             replicas: replicas.collect(),
             bytes: leader.map_or(0, |leader| leader.data_bytes),
             reads_per_s,

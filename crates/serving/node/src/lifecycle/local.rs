@@ -6,6 +6,7 @@ use std::time::Duration;
 use holdfast_cluster::{Phase, System};
 use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
 use holdfast_gateway::monitoring::DiskFigures;
+use holdfast_health::DISK_HANGS;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::{BoxFuture, Deadline, Reactors};
@@ -49,6 +50,9 @@ impl LocalNode for ThisNode {
 
     fn admit(&self) -> Result<(), ApiError> {
         match self.system.own.phase() {
+            Phase::Serving if self.registry.is_disk_lost() => {
+                Err(ApiError::NotReady(format!("{DISK_HANGS} on this node; use another node")))
+            }
             Phase::Serving => Ok(()),
             Phase::Empty => {
                 let reason = self.system.own.awaited().map(|reason| format!(": {reason}"));

@@ -1,7 +1,7 @@
 //! The metrics of the health model, on which the alert rules rest.
 
 use holdfast_cluster::{Health, RangeView};
-use holdfast_health::can_commit;
+use holdfast_health::{RangeMargin, can_commit};
 use holdfast_model::NodeId;
 
 use super::collect::{Encoded, Page};
@@ -34,6 +34,19 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encod
     let operations = health.unfinished_operations().into_iter();
     let operations = operations.map(|(name, is_open)| ([("operation", name)], is_open.into()));
     page.gauges("unfinished", "1 while a recovery or a restore is not finished", operations)?;
-    let help = "Ranges led by this node with fewer reachable voters than they should have";
-    page.gauge("underreplicated_ranges", help, health.underreplicated() as u64)
+    let margins = health.margins();
+    let count = |is_so: fn(&RangeMargin) -> bool| {
+        margins.values().flatten().filter(|one| is_so(one)).count() as u64
+    };
+    let help = "Ranges led by this node with less margin than they could have";
+    page.gauge("underreplicated_ranges", help, count(RangeMargin::is_short))?;
+    let help = "Ranges led by this node that should survive the loss of a node or zone, and do not";
+    let node = ([("loss", "node")], count(RangeMargin::depends_on_a_node));
+    let zone = ([("loss", "zone")], count(RangeMargin::depends_on_a_zone));
+    page.gauges("ranges_at_risk", help, [node, zone])?;
+    let spare = margins.iter().map(|(keyspace, ranges)| {
+        let spare = ranges.iter().map(|one| one.actual.spare_voters).min().flatten();
+        ([("keyspace", keyspace.as_str())], spare.unwrap_or(0) as u64)
+    });
+    page.gauges("spare_voters", "Voters that can still fail in any range led by this node", spare)
 }

@@ -65,7 +65,7 @@ pub trait InboundHandler: Send + Sync + 'static {
         Room::Unspecified
     }
 
-    /// Whether that disk does not answer, for the other nodes.
+    /// Whether that disk hangs or the logs stand still, for the other nodes.
     fn does_disk_hang(&self) -> bool {
         false
     }

@@ -66,7 +66,7 @@ impl LocalReplicas for Registry {
             recover_above_bytes: self.inner.options.space.recover_above_bytes,
             is_journal_full: self.is_journal_full(),
             do_logs_stand_still: self.do_logs_stand_still(),
-            logs_stand_still_for: self.logs_stand_still_for(),
+            stalled_for: self.stalled_for(),
             does_disk_hang: self.does_disk_hang(),
             is_disk_silent: self.is_disk_silent(),
             do_flushes_fail: self.do_flushes_fail(),

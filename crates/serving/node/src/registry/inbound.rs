@@ -130,7 +130,8 @@ impl InboundHandler for Inbound {
     }
 
     fn does_disk_hang(&self) -> bool {
-        self.registry().is_some_and(|registry| registry.does_disk_hang())
+        self.registry()
+            .is_some_and(|registry| registry.does_disk_hang() || registry.do_logs_stand_still())
     }
 
     fn do_flushes_fail(&self) -> bool {

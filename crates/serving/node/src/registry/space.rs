@@ -18,6 +18,11 @@ const MOMENT: Duration = Duration::from_secs(5);
 /// Time after which a disk that writes nothing gets no more leaderships. It is shorter than a
 /// [`MOMENT`], so that of nodes whose disks hang together none takes over from another.
 const SILENCE: Duration = Duration::from_secs(2);
+/// Syncs that the journal may need in a row, for example to begin a segment, before it shows any
+/// progress. A slow disk hangs only once it has taken that many times as long as its syncs do.
+const SYNCS_UNSEEN_MAX: u64 = 4;
+/// Time after which a node whose disk hangs stops serving clients, until the disk responds again.
+const HANG_MAX: Duration = Duration::from_secs(30);
 /// Shortest time between two probes of an idle disk, whose hang no write would reveal.
 const PROBE_GAP_MIN: Duration = Duration::from_millis(1_500);
 /// Time for which flushes may fail before the node transfers its leaderships. Without flushes the
@@ -46,8 +51,16 @@ pub(super) struct Space {
     flushes_fail: Lasting,
     /// The monotonic time in milliseconds until which the node reports failing flushes.
     flushes_fail_until_ms: AtomicU64,
+    /// Whether the disk has hung for [`HANG_MAX`].
+    is_disk_lost: AtomicBool,
     /// The durable end of the journal at the last check.
     durable: AtomicU64,
+    /// The number of the journal's syncs at the last check, and their total time in milliseconds.
+    syncs: (AtomicU64, AtomicU64),
+    /// The mean time of the last syncs in milliseconds; 0 if they hung.
+    sync_ms: AtomicU64,
+    /// Whether a probe was in progress after the last check.
+    was_probing: AtomicBool,
     /// The monotonic time in milliseconds from which an idle disk is probed.
     probe_at_ms: AtomicU64,
     /// The disk has enough room.
@@ -121,14 +134,26 @@ impl Registry {
         self.inner.space.logs_stand_still.has_lasted(MOMENT, self.now())
     }
 
-    /// Returns the time for which logs have not advanced because the journal is full.
-    pub fn logs_stand_still_for(&self) -> Duration {
-        self.inner.space.logs_stand_still.lasted(self.now())
+    /// Returns the time for which logs have not advanced, because the journal is full or the disk
+    /// hangs.
+    pub fn stalled_for(&self) -> Duration {
+        let space = &self.inner.space;
+        let cause = if self.does_disk_hang() { &space.disk_hangs } else { &space.logs_stand_still };
+        cause.lasted(self.now())
     }
 
-    /// Whether the disk has written nothing to the journal for some seconds while data waited.
+    /// Whether the disk has written nothing to the journal for some seconds while data waited, and
+    /// for longer than its slowness explains.
     pub fn does_disk_hang(&self) -> bool {
-        self.inner.space.disk_hangs.has_lasted(MOMENT, self.now())
+        let space = &self.inner.space;
+        let slow = Duration::from_millis(SYNCS_UNSEEN_MAX * space.sync_ms.load(Ordering::Relaxed));
+        space.disk_hangs.has_lasted(MOMENT.max(slow), self.now())
+    }
+
+    /// Whether the disk has hung for so long that clients have to use other nodes. The process
+    /// cannot exit instead: a thread in an uninterruptible sync would keep its sockets open.
+    pub fn is_disk_lost(&self) -> bool {
+        self.inner.space.is_disk_lost.load(Ordering::Relaxed)
     }
 
     /// Whether the disk has written nothing to the journal for a moment while data waited.
@@ -183,17 +208,42 @@ impl Registry {
         if space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, now) {
             space.flushes_fail_until_ms.store(millis(now + GOOD_FOR), Ordering::Relaxed);
         }
+        self.look_for_hang(now);
+    }
+
+    fn look_for_hang(&self, now: Duration) {
+        let (space, journal) = (&self.inner.space, self.journal());
         // The end is read first: if all of it is durable by the second read, nothing was waiting.
         let end = journal.logical_end();
-        let durable = journal.durable();
+        let (durable, stats, is_probing) =
+            (journal.durable(), journal.stats(), journal.is_probing());
+        let syncs = stats.syncs - space.syncs.0.swap(stats.syncs, Ordering::Relaxed);
+        let total_ms = millis(stats.sync_times.total);
+        let took_ms = total_ms - space.syncs.1.swap(total_ms, Ordering::Relaxed);
+        if let Some(mean_ms) = took_ms.checked_div(syncs) {
+            let has_hung = took_ms > millis(MOMENT);
+            space.sync_ms.store(if has_hung { 0 } else { mean_ms }, Ordering::Relaxed);
+        }
         let stands = space.durable.swap(durable, Ordering::Relaxed) == durable;
-        space.disk_hangs.note(stands && (durable < end || journal.is_probing()), now);
+        let has_responded = syncs > 0 || space.was_probing.load(Ordering::Relaxed) && !is_probing;
+        space.disk_hangs.note(stands && !has_responded && (durable < end || is_probing), now);
+        let is_lost = space.disk_hangs.has_lasted(HANG_MAX, now);
+        match (space.is_disk_lost.swap(is_lost, Ordering::Relaxed), is_lost) {
+            (false, true) => tracing::error!(
+                "the disk has not responded for {HANG_MAX:?}: rejecting requests until it does; \
+                 check or replace the disk"
+            ),
+            (true, false) => tracing::warn!("the disk responds again: serving requests"),
+            _ => {}
+        }
         // On a copy-on-write file system, even a probe needs disk space.
         let is_due = millis(now) >= space.probe_at_ms.load(Ordering::Relaxed);
-        if stands && is_due && !self.is_disk_full() {
+        let probes = stands && is_due && !self.is_disk_full();
+        if probes {
             space.probe_at_ms.store(millis(now + PROBE_GAP_MIN), Ordering::Relaxed);
             journal.probe();
         }
+        space.was_probing.store(probes || is_probing, Ordering::Relaxed);
     }
 
     /// Creates or deletes the headroom file if that is due after the change `before`.

@@ -2,38 +2,44 @@
 
 mod certificates;
 mod halves;
+mod margins;
 mod ranges;
 mod settling;
 mod transactions;
 mod unfinished;
-mod vacancies;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::roles::Roles;
 use holdfast_gateway::{BlockedParts, MapCache};
+use holdfast_health::{DISK_HANGS, LOGS_STAND_STILL};
 use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, sleep, timeout};
+use holdfast_runtime::{Deadline, Pool, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
-use self::settling::{Settling, verdict};
+use self::margins::Goals;
+use self::settling::{Progress, verdict};
 use crate::backups::describe_all;
 use crate::consistency::Verdicts;
-use crate::deps::{CertificateExpiry, LocalReplicas, OtherNodes, SystemDeps};
+use crate::deps::{CertificateExpiry, LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
 use crate::keyspaces::ReplacementProblems;
 use crate::moves::MoveStatus;
 use crate::quotas::Quotas;
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::Rounds;
 use crate::shared::voters::votes;
 use crate::splits::SplitStatus;
+use crate::system_range::follow::Follower;
 use crate::system_range::{OTHERS_MAX, POLL, SystemRange};
 use crate::versions::{VERSION, Versions};
 
@@ -62,9 +68,15 @@ pub struct Health {
     quotas: Arc<Quotas>,
     blocked: OnceLock<BlockedParts>,
     certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
+    follower: Arc<Follower>,
+    reporter: Arc<Reporter>,
+    rounds: Arc<Rounds>,
+    files: Arc<dyn NodeFiles>,
+    pool: Pool,
     /// The time at which the node started.
     started: Duration,
-    pub(crate) settling: Arc<Settling>,
+    /// Written by [`Health::settle`] and read by probes; `None` while the node is settled.
+    progress: Mutex<Option<Progress>>,
 }
 
 impl Health {
@@ -94,8 +106,13 @@ impl Health {
             quotas: quotas.clone(),
             blocked: OnceLock::new(),
             certificates: deps.certificates.clone(),
+            follower: shared.follower.clone(),
+            reporter: shared.reporter.clone(),
+            rounds: shared.rounds.clone(),
+            files: deps.files.clone(),
+            pool: deps.pool.clone(),
             started: deps.clock.monotonic(),
-            settling: Arc::new(Settling::new(deps, shared)),
+            progress: Mutex::new(Some(Progress::default())),
         }
     }
 
@@ -139,7 +156,7 @@ impl Health {
     fn replicas(&self) -> Vec<v1::ReplicaStatus> {
         let connected = self.transport.connected().into_iter().collect();
         let view = self.fitness.view();
-        let missing = self.moves.missing_voters();
+        let goals = Goals::of(&self.system_range.load());
         let hosted = self.registry.hosted();
         let map = self.map.load();
         let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
@@ -147,9 +164,8 @@ impl Health {
             // A replica knows only the name that its keyspace had at first.
             keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
             availability: self.availability(&view, hosted).into(),
-            missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
             suspension: self.suspension(hosted).unwrap_or_default(),
-            ..hosted.status(&connected)
+            ..goals.report(hosted, &connected)
         });
         let stopped = self.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
@@ -205,8 +221,8 @@ impl Health {
     }
 
     /// Whether the node can be used: it belongs to a cluster, knows the map, and is not
-    /// [isolated](holdfast_health::View::isolation). After a start, it must also be safe to stop
-    /// the next node.
+    /// [isolated](holdfast_health::View::isolation). Its voters must sync, and after a start or a
+    /// stall it must also be safe to stop the next node.
     ///
     /// # Errors
     /// The problem of the first check that fails.
@@ -240,12 +256,12 @@ impl Health {
         };
         let [leaders, replicas, repairs, growth] = if state.is_ok() && map.is_ok() {
             let leaders = self.deafness().or_else(|| self.isolation()).map_or(Ok(()), Err);
-            let waits = self.settling.waits();
+            let waits = self.waits();
             [leaders, verdict(&waits.replicas), verdict(&waits.repairs), verdict(&waits.growth)]
         } else {
             std::array::from_fn(|_| Err("not checked yet".to_owned()))
         };
-        let logs = self.standstill().map_or(Ok(()), Err);
+        let logs = self.stall().map_or(Ok(()), Err);
         let mut checks = vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)];
         let presented = (self.certificates)();
         if !presented.is_empty() {
@@ -270,8 +286,7 @@ impl Health {
         let found = [
             self.own.unfinished_recovery(),
             self.want_of_room(),
-            self.standstill(),
-            self.hang(),
+            self.stall(),
             self.fitness.poor_connection(),
             self.silence(),
             self.unfinished_split(),
@@ -332,14 +347,11 @@ impl Health {
         })
     }
 
-    fn standstill(&self) -> Option<String> {
-        let text = || "replication is stalled: the journal is full".into();
-        self.registry.space().do_logs_stand_still.then(text)
-    }
-
-    fn hang(&self) -> Option<String> {
-        let text = || "the disk is not responding: writes to the journal are stalled".into();
-        self.registry.space().does_disk_hang.then(text)
+    /// Describes why no voter of this node syncs.
+    fn stall(&self) -> Option<String> {
+        let space = self.registry.space();
+        let hang = space.does_disk_hang.then_some(DISK_HANGS);
+        hang.or(space.do_logs_stand_still.then_some(LOGS_STAND_STILL)).map(str::to_owned)
     }
 
     fn silence(&self) -> Option<String> {

@@ -42,16 +42,6 @@ impl Health {
         }
     }
 
-    /// Returns the number of ranges led here that have fewer reachable voters than they should.
-    pub fn underreplicated(&self) -> usize {
-        let missing = self.moves.missing_voters();
-        let lacks_one = |hosted: &Hosted| {
-            missing.contains_key(&hosted.group.range)
-                || voter_nodes(hosted).iter().flatten().any(|node| self.transport.is_away(*node))
-        };
-        self.count(|hosted| hosted.leads() && lacks_one(hosted))
-    }
-
     /// Returns the other nodes that this one cannot reach.
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
         self.transport.reach().unreachable

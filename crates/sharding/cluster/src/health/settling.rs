@@ -1,14 +1,15 @@
-//! The wait after a start, until stopping the next node is safe.
+//! The wait after a start or a stall, until stopping the next node is safe.
 //!
 //! Automation stops one node after another, each as soon as all are ready. So a node that has
-//! started must not be ready while any range still lacks what its stop took away.
+//! started must not be ready while any range still lacks what its stop took away. A node
+//! whose logs have stalled has missed as much as one that was stopped, and waits in the same way.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
 //!   everything that was committed before the start.
 //! * No wait for data has a time limit. A range that stays without a leader is left out, but only
 //!   while it has none: its outage must not take the node's other ranges out of service.
-//! * A node settles once. Afterwards no failure of another node can make it wait again.
+//! * Once a node has settled, no failure of another node can make it wait again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,49 +17,29 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{join_all, join3};
-use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, defect};
-use holdfast_gateway::MapCache;
+use holdfast_env::defect;
 use holdfast_health::{Availability, count, voters};
-use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, ReplicaId, ReplicaRole};
+use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaId, ReplicaRole};
 use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
-use holdfast_runtime::{Deadline, Pool, sleep, timeout};
+use holdfast_runtime::{Deadline, sleep, timeout};
 
-use super::vacancies::Vacancies;
-use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::fitness::Fitness;
-use crate::shared::own_node::OwnNode;
-use crate::shared::reports::Reporter;
+use super::Health;
+use super::margins::Goals;
 use crate::shared::voters::votes;
-use crate::system_range::follow::Follower;
-use crate::system_range::{POLL, SystemRange};
+use crate::system_range::POLL;
 
 /// Time without a leader after which a range no longer keeps the node from being ready.
 const LEADERLESS_MAX: Duration = Duration::from_secs(60);
-/// Deadline of a read, and so the greatest lag of a replica that counts as caught up.
-const READ_MAX: Duration = Duration::from_secs(2);
+/// Deadline of a read at first. It grows with the wait, because slow syncs delay every read.
+const READ_MIN: Duration = Duration::from_secs(2);
+/// Longest deadline of a read, and so the greatest lag of a replica that counts as caught up.
+const READ_MAX: Duration = Duration::from_secs(15);
+/// The number of voters with which a range has one to spare.
+const VOTERS_SAFE: usize = 3;
 /// Maximum number of reads in flight.
 const READS_MAX: usize = 256;
 /// Longest pause between two rounds.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-
-/// The state of this node's wait.
-pub(crate) struct Settling {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
-    fitness: Arc<Fitness>,
-    reporter: Arc<Reporter>,
-    files: Arc<dyn NodeFiles>,
-    pool: Pool,
-    /// Written by the loop and read by probes; `None` once the node has settled.
-    progress: Mutex<Option<Progress>>,
-}
 
 /// The reasons why a node has not settled, one sentence for each range.
 #[derive(Debug, Default)]
@@ -73,8 +54,9 @@ pub(super) struct Waits {
     has_outage: bool,
 }
 
+/// The state of this node's wait.
 #[derive(Debug, Default)]
-struct Progress {
+pub(super) struct Progress {
     /// Whether the map was confirmed by range 0 since the start.
     is_map_current: bool,
     /// Whether the node has not been ready since it joined.
@@ -86,28 +68,16 @@ struct Progress {
     leaderless: BTreeMap<RangeId, Duration>,
 }
 
-impl Settling {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
-            fitness: shared.fitness.clone(),
-            reporter: shared.reporter.clone(),
-            files: deps.files.clone(),
-            pool: deps.pool.clone(),
-            progress: Mutex::new(Some(Progress::default())),
-        }
-    }
-
+impl Health {
     /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
     /// a look at every range.
     pub(super) fn waits(&self) -> Waits {
+        let is_stalled = self.stall().is_some();
         let mut guard = self.progress.lock();
+        if is_stalled {
+            let is_newcomer = guard.as_ref().is_some_and(|progress| progress.is_newcomer);
+            *guard = Some(Progress { is_newcomer, ..Progress::default() });
+        }
         let Some(progress) = guard.as_ref() else { return Waits::default() };
         let waits = self.waits_with(progress);
         let Waits { replicas, repairs, growth, has_outage } = &waits;
@@ -117,31 +87,39 @@ impl Settling {
         waits
     }
 
-    /// Collects the evidence until the node has settled.
-    pub(crate) async fn run(self: Arc<Self>) {
+    /// Collects the evidence whenever the node is not settled. Never returns.
+    pub(crate) async fn settle(self: Arc<Self>) {
         let mut maps = self.map.watch();
         // It fails only without a sender, which the cache holds.
         let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
         let files = self.files.clone();
         // In doubt, it waits for more.
-        let is_newcomer =
+        let mut is_newcomer =
             !matches!(self.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
         self.update(|progress| progress.is_newcomer = is_newcomer);
-        let began = self.clock.monotonic();
-        while self.progress.lock().is_some() {
-            self.note_leaders();
-            join3(self.confirm_map(), self.confirm_voters(), self.note_damage()).await;
+        let mut rounds = self.rounds.follow();
+        loop {
+            let began = self.clock.monotonic();
+            while self.progress.lock().is_some() && self.stall().is_none() {
+                let waited = self.clock.monotonic().saturating_sub(began);
+                let limit = (waited / 4).clamp(READ_MIN, READ_MAX);
+                self.note_leaders();
+                join3(self.confirm_map(limit), self.confirm_voters(limit), self.note_damage())
+                    .await;
+                self.waits();
+                sleep(POLL).await;
+                // A timeout only starts the next round.
+                let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
+            }
+            let files = self.files.clone();
+            if self.update(|_| ()).is_none()
+                && std::mem::take(&mut is_newcomer)
+                && let Ok(Err(error)) = self.pool.run(move || files.set_newcomer(false)).await
+            {
+                tracing::warn!(%error, "cannot record that the node has its data; check the disk");
+            }
+            rounds.due().await;
             self.waits();
-            sleep(POLL).await;
-            let waited = self.clock.monotonic().saturating_sub(began);
-            // A timeout only starts the next round.
-            let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
-        }
-        let files = self.files.clone();
-        if is_newcomer
-            && let Ok(Err(error)) = self.pool.run(move || files.set_newcomer(false)).await
-        {
-            tracing::warn!(%error, "cannot record that the node has its data; check the disk");
         }
     }
 
@@ -180,14 +158,35 @@ impl Settling {
         }
         waits.replicas.splice(..0, unopened);
         if !defect!(READY_WITHOUT_DATA) {
-            let records = self.system_range.load();
-            let connected = self.transport.connected();
-            let vacancies =
-                Vacancies::new(&map, &records, self.own.id(), &connected, progress.is_newcomer);
-            waits.repairs.extend(map.ranges.values().filter_map(|range| vacancies.lost(range)));
-            waits.growth.extend(map.ranges.values().filter_map(|range| vacancies.missing(range)));
+            self.note_vacancies(&map, progress.is_newcomer, &mut waits);
         }
         waits
+    }
+
+    /// Adds the ranges whose margin is short without any other node's probe failing for it.
+    ///
+    /// A node that is merely down is no reason to wait: its own probe fails. But no probe fails for
+    /// a node whose volume was replaced, so the node that takes its place has to. That is any node
+    /// at its peer address, or a newcomer, which may replace it at another address.
+    fn note_vacancies(&self, map: &ClusterMap, is_newcomer: bool, waits: &mut Waits) {
+        let (own, goals) = (self.own.id(), Goals::of(&self.system_range.load()));
+        let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
+        let may_replace =
+            is_newcomer && address(own).is_some_and(|own| goals.zones.contains_key(&own));
+        for range in map.ranges.values() {
+            let (id, votes_here) = (range.id.0, voters(range).any(|node| node == own));
+            let mut away =
+                voters(range).filter(|node| *node != own && !self.transport.is_connected(*node));
+            let lost =
+                away.find(|node| address(*node) == address(own) || may_replace && !votes_here);
+            waits.repairs.extend(lost.map(|NodeId(node)| {
+                format!("range {id} has not replaced its replica on node {node} yet")
+            }));
+            let present = voters(range).count();
+            if !votes_here && present < VOTERS_SAFE && goals.voters(range.keyspace) >= VOTERS_SAFE {
+                waits.growth.push(format!("range {id} has {present} of {VOTERS_SAFE} voters"));
+            }
+        }
     }
 
     /// Returns this node's voters, including those that it has yet to create or open, and those
@@ -246,29 +245,29 @@ impl Settling {
     }
 
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
-    async fn confirm_map(&self) {
+    async fn confirm_map(&self, limit: Duration) {
         if self.update(|progress| progress.is_map_current) == Some(false)
-            && self.follower.catch_up(Deadline::after(READ_MAX)).await.is_ok()
+            && self.follower.catch_up(Deadline::after(limit)).await.is_ok()
             && self.system_range.peek().cluster.is_some()
         {
             self.update(|progress| progress.is_map_current = true);
         }
     }
 
-    async fn confirm_voters(&self) {
+    async fn confirm_voters(&self, limit: Duration) {
         let hosted = self.registry.hosted();
         let due = self.update(|progress| {
             let open = hosted.values().filter(|h| !progress.caught_up.contains(&h.group.replica));
             open.filter(|h| votes(h) && h.replica.is_led()).cloned().collect::<Vec<_>>()
         });
         let due = futures_util::stream::iter(due.unwrap_or_default());
-        due.for_each_concurrent(READS_MAX, |hosted| self.confirm(hosted)).await;
+        due.for_each_concurrent(READS_MAX, |hosted| self.confirm(hosted, limit)).await;
     }
 
-    async fn confirm(&self, hosted: Arc<Hosted>) {
+    async fn confirm(&self, hosted: Arc<Hosted>, limit: Duration) {
         let level =
             if defect!(READY_WITHOUT_DATA) { ReadLevel::Follower } else { ReadLevel::Linearizable };
-        let request = ReadRequest::new(level, Deadline::after(READ_MAX));
+        let request = ReadRequest::new(level, Deadline::after(limit));
         let Ok(view) = hosted.replica.read(&request).await else { return };
         let map = self.map.load();
         // After a split that the map lacks, half of the data is in a range that nothing waits for.

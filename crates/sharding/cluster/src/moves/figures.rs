@@ -1,30 +1,26 @@
 //! Figures about replicas that come and go, for metrics and alarms.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
-use holdfast_placement::{NodeState, Reason};
-use holdfast_replica::{GroupId, Replica};
+use holdfast_placement::Reason;
+use holdfast_replica::GroupId;
 use holdfast_runtime::Stop;
-use holdfast_wire::system::v1::NodeRecord;
 
 use super::status::MoveStatus;
 use super::waits::Waits;
 use crate::deps::{LocalReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::rounds::Rounds;
-use crate::system_range::convert;
 use crate::system_range::layout::{Records, is_removed};
 
 /// Shortest pause between two looks at the memberships of the ranges that are led here.
 const ROUND: Duration = Duration::from_secs(1);
 /// A joint membership that is older needs the attention of an operator.
 const JOINT_MAX: Duration = Duration::from_secs(10);
-/// The voters that range 0 has at least, if there are as many nodes.
-const SYSTEM_VOTERS_MIN: usize = 3;
 
 /// Figures about replicas that come and go, as far as they concern one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,34 +136,6 @@ impl MoveStatus {
         figures.joint_for = oldest.map(|(_, age)| age).unwrap_or_default();
         figures
     }
-
-    /// Returns the ranges led here with fewer voters than they should have and the nodes allow,
-    /// each with the number that is missing.
-    pub(crate) fn missing_voters(&self) -> BTreeMap<RangeId, usize> {
-        let records = self.system_range.load();
-        if !records.allows_moves() {
-            return BTreeMap::new();
-        }
-        let wanted = wanted(&records);
-        let takers = takers(&records);
-        let hosted = self.registry.hosted();
-        let missing = hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, hosted)| {
-            let voters = dependable_voters(&hosted.replica);
-            let wanted = match range {
-                RangeId(0) => SYSTEM_VOTERS_MIN,
-                _ => wanted.get(&hosted.range.keyspace.0).copied().unwrap_or(0),
-            };
-            (*range, possible(voters, wanted, takers).saturating_sub(voters))
-        });
-        missing.filter(|(_, missing)| *missing > 0).collect()
-    }
-}
-
-/// Returns the size of the smallest set of voters that the range may still need a majority of. A
-/// range that grows depends on its old voters until the new ones alone are committed.
-fn dependable_voters(replica: &Replica) -> usize {
-    let memberships = [replica.membership(), replica.committed_membership()];
-    memberships.iter().flat_map(|known| &known.voters).map(BTreeSet::len).min().unwrap_or(0)
 }
 
 /// Counts the ranges that should get or lose replicas and whose move cannot begin, for these
@@ -188,36 +156,6 @@ fn stuck(records: &Records, reasons: &BTreeMap<RangeId, Reason>) -> u64 {
     stuck.count() as u64
 }
 
-/// Returns the number of replicas that the ranges of each keyspace should have. That of range 0
-/// follows from the number of nodes, so it has none.
-pub(crate) fn wanted(records: &Records) -> BTreeMap<u64, usize> {
-    let keyspaces = records.keyspaces.values().map(|record| &record.value);
-    let wanted = keyspaces.filter_map(|record| {
-        let id = record.keyspace.as_ref()?.id;
-        Some((id, records.replicas_wanted(record) as usize)).filter(|_| id != 0)
-    });
-    wanted.collect()
-}
-
-/// Counts the nodes that take replicas or are about to, whether or not they answer now.
-fn takers(records: &Records) -> usize {
-    let has_weight = |record: &NodeRecord| record.node.as_ref().is_some_and(|n| n.weight_milli > 0);
-    let takes = |record: &&NodeRecord| {
-        matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
-            && has_weight(record)
-    };
-    records.nodes.values().map(|record| &record.value).filter(takes).count()
-}
-
-/// Returns how many of the `wanted` voters a range that has `voters` can have on `takers` nodes.
-/// One voter gets no second without a third.
-pub(crate) fn possible(voters: usize, wanted: usize, takers: usize) -> usize {
-    match wanted.min(takers) {
-        2 if voters == 1 => 1,
-        most => most,
-    }
-}
-
 /// Counts the replicas without an active record; none before the records are known.
 fn unrecorded(records: &Records, replicas: &[GroupId]) -> u64 {
     if records.cluster.is_none() {
@@ -230,10 +168,7 @@ fn unrecorded(records: &Records, replicas: &[GroupId]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_wire::system::v1::{
-        Cluster, MoveRecord, ReplicaRecord, node_record, replica_record,
-    };
-    use holdfast_wire::v1;
+    use holdfast_wire::system::v1::{Cluster, MoveRecord, ReplicaRecord, replica_record};
 
     use super::*;
     use crate::system_range::layout::Versioned;
@@ -262,24 +197,6 @@ mod tests {
         let reasons = [Reason::NoRoomAnywhere, Reason::NoRoomAnywhere, Reason::Queued, few];
         let reasons = (1..).map(RangeId).zip(reasons).collect();
         assert_eq!(stuck(&records, &reasons), 1, "the move of range 1 is counted elsewhere");
-    }
-
-    #[test]
-    fn ranges_lack_only_replicas_that_the_nodes_could_hold() {
-        let mut records = Records::default();
-        let (active, draining) = (node_record::State::Active, node_record::State::Draining);
-        for (id, state, weight_milli) in
-            [(1, active, 1_000), (2, active, 500), (3, active, 0), (4, draining, 1_000)]
-        {
-            let node = Some(v1::Node { id, weight_milli, ..v1::Node::default() });
-            let value = NodeRecord { node, state: state.into(), ..NodeRecord::default() };
-            records.nodes.insert(id, Versioned { value, revision: 1 });
-        }
-        assert_eq!(takers(&records), 2);
-        assert_eq!(possible(1, 3, 1), 1, "a single node has all that it can");
-        assert_eq!(possible(1, 3, 2), 1, "the second replica has no vote");
-        assert_eq!(possible(2, 3, 2), 2);
-        assert_eq!((possible(1, 3, 3), possible(2, 3, 3)), (3, 3));
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl Reporter {
             hosted.values().map(Arc::as_ref).filter(|hosted| has_foreign_tables(hosted)).collect();
         NodeReport {
             room_bytes: reported_room(space.room_bytes),
-            stalled_ms: millis(space.logs_stand_still_for),
+            stalled_ms: millis(space.stalled_for),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,

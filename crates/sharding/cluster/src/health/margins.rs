@@ -1,0 +1,102 @@
+//! The margins that ranges could have, and those of the ranges that this node leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_health::RangeMargin;
+use holdfast_model::{KeyspaceId, Margin, NodeId};
+use holdfast_placement::NodeState;
+use holdfast_replica::Hosted;
+use holdfast_wire::v1::{ReplicaStatus, VoterSet};
+
+use super::Health;
+use crate::system_range::convert;
+use crate::system_range::layout::Records;
+use crate::versions;
+
+/// The voters that keyspaces ask for, and the machines that can hold them.
+pub(super) struct Goals {
+    /// The zones of the machines that take replicas or are about to, by peer address. It does not
+    /// matter whether they respond now.
+    pub(super) zones: BTreeMap<String, String>,
+    /// The replication factors, by keyspace.
+    factors: BTreeMap<u64, usize>,
+    /// Whether placement gives ranges the zone tolerance that the machines allow.
+    are_zones_kept: bool,
+}
+
+impl Goals {
+    pub(super) fn of(records: &Records) -> Self {
+        let nodes = records.nodes.values().map(|record| &record.value).filter(|record| {
+            matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
+        });
+        let takers = nodes.filter_map(|record| record.node.as_ref());
+        let takers = takers.filter(|node| node.weight_milli > 0 && records.allows_moves());
+        let zones = takers.map(|node| (node.peer_address.to_lowercase(), node.zone.clone()));
+        let factors = records.keyspaces.values().filter_map(|record| {
+            Some((
+                record.value.keyspace.as_ref()?.id,
+                records.replicas_wanted(&record.value) as usize,
+            ))
+        });
+        let are_zones_kept = records.cluster_version() >= versions::ZONE_TOLERANCE;
+        let mut goals = Self { zones: zones.collect(), factors: factors.collect(), are_zones_kept };
+        let has_five = goals.zones.len() >= 5 && goals.margin(5).covers(&goals.margin(3));
+        goals.factors.insert(0, if has_five { 5 } else { 3 });
+        goals
+    }
+
+    /// Returns the number of voters that the ranges of `keyspace` should have and can have.
+    pub(super) fn voters(&self, keyspace: KeyspaceId) -> usize {
+        self.factors.get(&keyspace.0).map_or(0, |factor| self.zones.len().min(*factor))
+    }
+
+    /// Returns the status of a replica. That of a leader has what [`RangeMargin::of`] needs.
+    pub(super) fn report(&self, hosted: &Hosted, connected: &BTreeSet<NodeId>) -> ReplicaStatus {
+        let mut status = hosted.status(connected);
+        if status.role != "leader" {
+            return status;
+        }
+        // A range depends on its previous voters until the new ones alone are committed.
+        for known in [hosted.replica.committed_membership(), hosted.replica.membership()] {
+            status.voter_sets.extend(known.voters.iter().map(|set| VoterSet {
+                node_ids: set.iter().filter_map(|id| Some(known.members.get(id)?.0)).collect(),
+            }));
+        }
+        status.voter_sets.dedup();
+        let present = status.voter_sets.iter().map(|set| set.node_ids.len()).min().unwrap_or(0);
+        let wanted = match self.voters(hosted.range.keyspace) {
+            // One voter gets no second without a third.
+            2 if present == 1 => 1,
+            wanted => wanted,
+        };
+        status.missing_voters = wanted.saturating_sub(present) as u32;
+        status.wants_zone_tolerance =
+            self.are_zones_kept && self.margin(wanted).survives_any_zone();
+        status
+    }
+
+    /// Returns the margin of `voters` voters. As in placement, zones count once all nodes have one.
+    fn margin(&self, voters: usize) -> Margin<&str> {
+        let has_zones = !self.zones.values().any(String::is_empty);
+        Margin::wanted(voters, self.zones.values().map(|zone| if has_zones { &**zone } else { "" }))
+    }
+}
+
+impl Health {
+    /// Returns the margins of the ranges that this node leads, by keyspace. Cost: a look at each.
+    pub fn margins(&self) -> BTreeMap<String, Vec<RangeMargin>> {
+        let (map, view, hosted) = (self.map.load(), self.fitness.view(), self.registry.hosted());
+        let connected = self.transport.connected().into_iter().collect();
+        let goals = Goals::of(&self.system_range.load());
+        let mut margins = BTreeMap::<_, Vec<_>>::new();
+        for (range, hosted) in
+            hosted.iter().filter(|(_, one)| one.leads() && !self.is_unpublished(one))
+        {
+            let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
+            let report = goals.report(hosted, &connected);
+            let margin = RangeMargin::of(&map, &view, (view.own, &report), |_| true);
+            margins.entry(keyspace.name.clone()).or_default().push(margin);
+        }
+        margins
+    }
+}
