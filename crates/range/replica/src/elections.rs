@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ const TRANSFER_LAG_MAX: u64 = 64;
 /// The same in bytes, as long as the transfer can wait: nothing is proposed until the successor has
 /// received them, and on a slow link that takes longer than an election.
 const TRANSFER_LAG_BYTES_MAX: u64 = 1 << 20;
-/// Longest wait for a voter that can take over, and then for it to do so.
+/// Longest wait for a voter that can take over, and then for it to do so. Slow syncs extend it.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
 /// Time after which a voter that does not answer, or does not take over, is asked again, or another
 /// one is.
@@ -190,9 +190,7 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
             continue;
         }
         attempts += 1;
-        // A core that waits may be saving a vote: it would then campaign against its own choice.
-        let is_free = inner.may_campaign() && !inner.waiting.is_now();
-        if is_free && inner.raft.trigger().elect(true).await.is_err() {
+        if inner.may_campaign() && inner.raft.trigger().elect(true).await.is_err() {
             return;
         }
         sleep(QUICK_RETRY).await;
@@ -204,20 +202,37 @@ pub(crate) async fn transfer(inner: &Inner, to: Option<NodeId>) -> Result<Replic
     tokio::select! {
         biased;
         ended = hand_over(inner, to) => ended,
-        never = look_for_successor(inner) => match never {},
+        next = look_for_successor(inner) => Ok(next),
     }
 }
 
-/// Asks the other voters whether one of them leads, and steps down if so.
+/// Asks the other voters whether one of them leads, and steps down if so. Returns that leader if
+/// this replica is slow to step down, because it must sync a vote first.
 ///
 /// A leader that hands over sends no heartbeats, so it learns of its successor only from that one's
 /// messages. If the successor cannot connect to this node, none arrives, and this replica would
 /// take itself for the leader for as long as that lasts.
-async fn look_for_successor(inner: &Inner) -> Infallible {
+async fn look_for_successor(inner: &Inner) -> ReplicaId {
+    let term = inner.leadership.info().term;
     loop {
         sleep(SUCCESSOR_POLL).await;
         let asked = other_voters(inner).into_iter();
-        join_all(asked.map(|(id, node)| follow_if_leader(inner, id, node))).await;
+        let votes = join_all(asked.map(|(id, node)| vote_if_leader(inner, id, node))).await;
+        let Some(vote) = votes.into_iter().flatten().find(|vote| vote.term > term.0) else {
+            continue;
+        };
+        // The heartbeat that this leader sends to a member of whose log it knows nothing: it
+        // carries the vote alone.
+        let heartbeat = peer::AppendRequest { vote: Some(vote), ..peer::AppendRequest::default() };
+        let steps_down = async {
+            if let Ok(heartbeat) = convert::append_from_wire(heartbeat) {
+                // An error means that the replica has stopped, which ends the transfer too.
+                let _ = inner.raft.append_entries(heartbeat).await;
+            }
+            pending::<()>().await;
+        };
+        let _ = timeout(TRANSFER_REPEAT, steps_down).await;
+        return ReplicaId(vote.node);
     }
 }
 
@@ -230,29 +245,22 @@ fn other_voters(inner: &Inner) -> Vec<(ReplicaId, NodeId)> {
     others.filter_map(|id| Some((id, membership.get_node(&id)?.0))).collect()
 }
 
-/// Follows the member `id` if a quorum confirms that it leads in a later term.
-async fn follow_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) {
+/// Returns the vote of the member `id` if a quorum confirms that it leads.
+async fn vote_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) -> Option<peer::Vote> {
     let asked = inner.network.peers.read_index(&inner.network.address(id, node), TRANSFER_REPEAT);
-    let Some(confirmed) = asked.await.ok().and_then(|answer| answer.log_id) else { return };
-    if confirmed.leader != id.0 || confirmed.term <= inner.leadership.info().term.0 {
-        return;
-    }
-    // The heartbeat that this leader sends to a member of whose log it knows nothing: it carries
-    // the vote alone.
-    let vote = Some(peer::Vote { term: confirmed.term, node: id.0, committed: true });
-    let heartbeat = peer::AppendRequest { vote, ..peer::AppendRequest::default() };
-    if let Ok(heartbeat) = convert::append_from_wire(heartbeat) {
-        // An error means that the replica has stopped, which ends the transfer too.
-        let _ = inner.raft.append_entries(heartbeat).await;
-    }
+    let confirmed = asked.await.ok()?.log_id.filter(|confirmed| confirmed.leader == id.0)?;
+    Some(peer::Vote { term: confirmed.term, node: id.0, committed: true })
 }
 
 async fn hand_over(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     let late = |_| Error::Timeout("no other voter is both reachable and caught up");
-    let chosen = timeout(TRANSFER_MAX, choose(inner, to)).await.map_err(late)??;
+    let syncs = inner.waiting.sync_allowance();
+    let chosen = timeout(TRANSFER_MAX + syncs, choose(inner, to)).await.map_err(late)??;
     inner.sleep.leave();
     let _hold = inner.sleep.timers.hold_for_transfer();
-    let taken = timeout(TRANSFER_MAX, ask(inner, to, chosen)).await;
+    inner.network.expect_successor(inner.leadership.info().term);
+    // The successor syncs its vote, and then the voters do.
+    let taken = timeout(TRANSFER_MAX + 2 * syncs, ask(inner, to, chosen)).await;
     let next = taken.unwrap_or(Err(Error::Unconfirmed(NOT_TAKEN)))?;
     holdfast_env::sometimes!(LEADERSHIP_TRANSFERRED);
     Ok(next)
@@ -358,12 +366,11 @@ async fn ask(inner: &Inner, to: Option<NodeId>, mut chosen: ReplicaId) -> Result
                 return next.ok_or(Error::Timeout(NOT_TAKEN));
             }
             Ok(Err(_)) => return Err(Error::Stopped("during a leadership transfer".into())),
-            // The core takes up nothing. Usually it has to save its vote for the successor, and
-            // learns of it only then.
-            Err(_) if inner.waiting.is_long() => {
-                return Err(Error::Unconfirmed(DISK_HANGS));
-            }
             Err(_) => {}
+        }
+        if inner.network.awaits_successor() {
+            // Another voter would only compete with it.
+            continue;
         }
         if let Ok(Some(next)) = successor(inner, to, None, Some(chosen)) {
             chosen = next;

@@ -73,8 +73,8 @@ impl Replica {
     /// Serves one heartbeat.
     ///
     /// # Errors
-    /// [`Error::Malformed`]. [`Error::Stopped`] also while the disk does not sync entries: openraft
-    /// would respond, and keep a leader in office that can commit nothing.
+    /// [`Error::Malformed`]. [`Error::Stopped`] also while entries wait for a disk that hangs:
+    /// openraft would respond, and keep a leader in office that can commit nothing.
     pub fn handle_heartbeat(
         &self,
         request: peer::AppendRequest,
@@ -91,9 +91,11 @@ impl Replica {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(error) => convert::append_fatal_to_wire(error.to_string()),
             };
-            let unsynced_for = inner.network.tail.unsynced_for(inner.clock.monotonic());
-            let is_stalled = unsynced_for >= inner.options.timings.election_min;
-            match is_stalled && response.kind() == peer::append_response::Kind::Matched {
+            let tail = &inner.network.tail;
+            let silence = tail.unsynced_for(|| inner.journal.durable(), inner.clock.monotonic());
+            match silence >= inner.waiting.disk_silence_max()
+                && response.kind() == peer::append_response::Kind::Matched
+            {
                 true => Err(Error::Stopped("it is waiting for the disk".into())),
                 false => Ok(response),
             }
@@ -141,7 +143,9 @@ impl Replica {
                 true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
                 false => runtime::scope(context, inner.raft.vote(vote)).await,
             };
-            let response = response.map_err(|e| Error::Stopped(e.to_string()))?;
+            let mut response = response.map_err(|e| Error::Stopped(e.to_string()))?;
+            // Checked last, since the request may have waited behind a vote.
+            response.vote_granted &= !(request.pre_vote && inner.network.is_voting());
             match (response.vote_granted, request.pre_vote) {
                 (true, true) => {}
                 (true, false) => promises::report(inner.group, promise),
@@ -164,6 +168,7 @@ impl Replica {
             let inner = &self.inner;
             inner.check_ready()?;
             let request = convert::transfer_from_wire(&request)?;
+            inner.network.expect_successor(Term(request.from_leader().leader_id.term));
             let handled = inner.raft.handle_transfer_leader(request);
             let handled = runtime::scope(inner.context.clone(), handled).await;
             match handled.map_err(|fatal: Fatal| Error::Stopped(fatal.to_string()))? {

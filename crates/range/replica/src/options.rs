@@ -31,6 +31,8 @@ pub const BYTES_WORTH: usize = 64 << 10;
 pub const PROPOSALS_WAITING_MAX: usize = 4_096;
 /// Reads that may wait for a round, per range.
 pub const READS_WAITING_MAX: usize = 16_384;
+/// Time without any sync of the journal after which a disk that was fast counts as hanging.
+pub(crate) const DISK_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Messages from openraft's own tasks that may wait for its core, which may wait for a disk for
 /// hours. Only queued messages use memory.
 const NOTIFICATIONS_MAX: u64 = 1 << 20;
@@ -51,9 +53,9 @@ pub struct Timings {
     pub election_max: Duration,
     /// Largest difference between wall clocks that still count as agreeing.
     pub clock_offset_max: Duration,
-    /// Time without an answer after which a replication session is given up. A session whose stream
-    /// breaks or falls silent ends with the stream: this limit is for a peer that is alive but has
-    /// lost the session. It must leave enough time for a slow link or a stalled disk.
+    /// Time without an answer after which a replication session or a request for a vote is given
+    /// up. Both end with their stream if it breaks or falls silent: this limit is for a peer that
+    /// is alive but has lost them. It must leave enough time for a slow link or a stalled disk.
     pub session_idle_max: Duration,
 }
 

@@ -11,7 +11,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
 use holdfast_kv::Reader;
 use holdfast_model::{NodeId, ReplicaId};
-use holdfast_runtime::timeout;
+use holdfast_runtime::{Deadline, timeout};
 use holdfast_wire::v1::ErrorCode;
 use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::error::ReadError;
 use crate::gather::gather;
 use crate::leadership::{Leadership, REQUEST_PATIENCE};
-use crate::options::{READS_WAITING_MAX, Timings};
+use crate::options::{DISK_SILENCE_MAX, READS_WAITING_MAX, Timings};
 use crate::proposer::leader_of;
 use crate::raft::Group;
 use crate::raft::machine::Progress;
@@ -32,6 +32,8 @@ use crate::unapplied::Unapplied;
 
 /// Longest duration of one round, after which it is given up and its reads decide how to go on.
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
+/// Longest wait of a round for the entry in flight and the next one.
+const COMMITS_AWAITED_MAX: Duration = DISK_SILENCE_MAX.saturating_mul(2);
 /// Rounds of one kind that are under way at once. A round usually waits for other nodes; with three
 /// of them 64 clients are answered 6 % more reads at 4 % less processor time than with one, and a
 /// lost answer does not hold up later reads. More gain nothing.
@@ -188,7 +190,7 @@ impl RoundTask {
             self.unapplied.none_ended_before(|| self.progress.shown_upto_ms()).await;
             self.progress.nothing_shown_late().await;
         };
-        if timeout(ROUND_MAX, caught_up).await.is_err() {
+        if !self.while_committing(caught_up).await {
             return Err(ReadError::NoQuorum(obstacle.into()));
         }
         if self.assurance == Assurance::Quorum && defect!(READ_INDEX_WITHOUT_QUORUM) {
@@ -226,6 +228,20 @@ impl RoundTask {
             }
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
         }
+    }
+
+    /// Awaits `applied`, which needs entries to be committed; returns false if it gives up. The
+    /// next round would wait for later entries, so with slow syncs none would ever finish.
+    async fn while_committing(&self, applied: impl Future<Output = ()>) -> bool {
+        let mut applied = std::pin::pin!(applied);
+        let deadline = Deadline::after(COMMITS_AWAITED_MAX);
+        while timeout(ROUND_MAX, &mut applied).await.is_err() {
+            let commits = !self.network.tail.is_settled() && self.network.answers.is_followed();
+            if !commits || deadline.has_passed() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Awaits a round. A sleeping leader has no periodic heartbeats that replace lost ones, so they

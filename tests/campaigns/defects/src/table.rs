@@ -266,6 +266,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::EXPIRED_KEY_STILL_COUNTED, &or_simulations(EXPIRED_COUNTS)),
     (d::HIDDEN_KEYS_COUNTED, &[EXPIRED_COUNTS]),
     (d::EXPIRY_INDEX_KEPT, &[kv("model", "keys_behave_like_a_map_with_a_clock"), SCRIPTS]),
+    (d::CAMPAIGN_ABANDONED, &[replica("slowness", "slow_disks_on_all_nodes_elect_a_leader")]),
     (
         d::VOTER_FORGETS_LEASE,
         &[

@@ -15,6 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::leadership::Leadership;
 use crate::raft::Group;
+use crate::raft::types::Vote;
 
 /// The answers that a leader gets.
 pub(crate) struct Answers {
@@ -25,11 +26,14 @@ pub(crate) struct Answers {
     raft: OnceLock<Group>,
     /// Term and sending time of the latest shared heartbeat that a quorum has accepted.
     shared_at: Mutex<Option<(Term, Duration)>>,
+    /// The longest recent round trip of a heartbeat; at most a lease.
+    round_trip: Mutex<Duration>,
 }
 
 impl Answers {
     pub(crate) fn new(clock: Arc<dyn Clock>, lease: Duration, leadership: Arc<Leadership>) -> Self {
-        Self { clock, lease, leadership, raft: OnceLock::new(), shared_at: Mutex::default() }
+        let (shared_at, round_trip) = (Mutex::default(), Mutex::default());
+        Self { clock, lease, leadership, raft: OnceLock::new(), shared_at, round_trip }
     }
 
     /// Follows the answers that openraft gets from now on.
@@ -72,9 +76,28 @@ impl Answers {
         }
     }
 
+    /// Completes when this replica has a later vote than `vote`, or openraft has stopped. A vote
+    /// whose candidate has won is later.
+    pub(crate) async fn superseded(&self, vote: Vote) {
+        let Some(raft) = self.raft.get() else { return std::future::pending().await };
+        let mut metrics = raft.server_metrics();
+        loop {
+            let is_superseded = metrics.borrow_and_update().vote > vote;
+            if is_superseded || metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Returns the length of a lease.
     pub(crate) fn lease(&self) -> Duration {
         self.lease
+    }
+
+    /// Notes the round trip of a heartbeat. A long one counts an eighth less with each later one.
+    pub(crate) fn note_round_trip(&self, took: Duration) {
+        let mut round_trip = self.round_trip.lock();
+        *round_trip = took.min(self.lease).max(*round_trip * 7 / 8);
     }
 
     /// Replaces the heartbeat that became due during the last one, which `took` that long.
@@ -133,7 +156,10 @@ impl Answers {
     pub(crate) fn may_speak(&self, known_at: Duration) -> bool {
         let known_for = self.now().saturating_sub(known_at);
         let unanswered = self.last_ago().map_or(known_for, |ago| ago.min(known_for));
-        speaks(unanswered, self.lease) || self.leadership.is_only_voter()
+        // That counts from when the last answered heartbeat was sent. Its round trip and that of
+        // the next one are no silence.
+        let silence = unanswered.saturating_sub(2 * *self.round_trip.lock());
+        speaks(silence, self.lease) || self.leadership.is_only_voter()
     }
 }
 

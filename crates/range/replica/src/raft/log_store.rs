@@ -53,6 +53,8 @@ pub(crate) struct LogStore {
     pub(crate) landing: Landing,
     /// Threads that read entries which are no longer in memory.
     pub(crate) reads: Pool,
+    /// The last vote whose sync was awaited. Only openraft's core saves votes.
+    pub(crate) durable_vote: Option<Vote>,
 }
 
 impl LogStore {
@@ -164,6 +166,7 @@ impl LogStore {
         let tail = Arc::downgrade(&self.tail);
         let group = self.group;
         let landing = self.landing.clone();
+        let note_durable = self.waiting.time_write();
         Box::new(move |result: io::Result<()>| {
             if let Err(error) = &result
                 && let Some(health) = health.upgrade()
@@ -176,6 +179,7 @@ impl LogStore {
                     if let Some(last) = last {
                         promises::report(group, Promise::Entry(last));
                         tail.synced(last.index);
+                        note_durable();
                     }
                     landing.add(flushed);
                 }
@@ -337,11 +341,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = codec::encode_vote(vote);
-        if defect!(VOTE_NOT_DURABLE) {
-            let saved = self.journal.save_vote(self.group, bytes, Box::new(drop));
+        // That the candidate has won is no new promise: no vote lies between the two, and the boot
+        // delay protects its lease. Its entries follow this record in the journal.
+        let is_promised = self.durable_vote.is_some_and(|known| known.leader_id == vote.leader_id);
+        if is_promised || defect!(VOTE_NOT_DURABLE) {
+            let saved = self.journal.save_vote(self.group, bytes, self.completion(None, None));
             return saved.map_err(|e| self.failed(e));
         }
-        self.durably(|journal, done| journal.save_vote(self.group, bytes, done)).await
+        let note_durable = self.waiting.time_write();
+        self.durably(|journal, done| journal.save_vote(self.group, bytes, done)).await?;
+        note_durable();
+        self.durable_vote = Some(*vote);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

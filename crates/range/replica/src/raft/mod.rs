@@ -7,9 +7,11 @@
 //!   slow round trip is therefore replaced with a new one.
 //! * It sends each member one heartbeat at a time. A read does not wait for the response to an
 //!   earlier one, unless the lease would expire without that response.
-//! * It responds to a heartbeat without waiting for earlier entries. A follower whose entries have
-//!   waited an election timeout for a sync rejects heartbeats, so that it keeps no leader in
-//!   office.
+//! * It responds to a heartbeat without waiting for earlier entries. A follower whose disk hangs
+//!   rejects heartbeats, so that it keeps no leader in office.
+//! * Its election timeout runs while votes are synced, so `votes.rs` holds back pre-votes.
+//! * It saves a vote again once its candidate has won, and sends nothing meanwhile. That record is
+//!   not awaited.
 //! * It reads a thousand committed entries ahead of apply, so a follower accepts no entries while
 //!   16 MiB are waiting to be applied.
 //! * It reads a replication session to the end after closing it, so the session is terminated when
@@ -40,6 +42,7 @@ pub(crate) mod timers;
 pub(crate) mod transfers;
 pub(crate) mod types;
 pub(crate) mod values;
+mod votes;
 pub(crate) mod waiting;
 
 /// openraft's handle of one range.

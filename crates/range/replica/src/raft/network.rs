@@ -29,8 +29,8 @@ use tokio::sync::Notify;
 
 use crate::health::Health;
 use crate::leadership::Leadership;
+use crate::options::Timings;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
-use crate::promises::{self, Promise};
 use crate::raft::answers::Answers;
 use crate::raft::convert;
 use crate::raft::restored::Restored;
@@ -42,7 +42,7 @@ use crate::raft::types::{
     AppendEntries, AppendResult, RaftNode, RpcError, Snapshot, Transfer, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
-use crate::split::child;
+use crate::raft::waiting::Waiting;
 use crate::split::holds::SplitHolds;
 use crate::traffic::Traffic;
 
@@ -67,7 +67,11 @@ pub(crate) struct NetworkShared {
     pub(crate) replica: ReplicaId,
     pub(crate) journal: Arc<Journal>,
     pub(crate) engine: Arc<Engine>,
-    pub(crate) session_idle_max: Duration,
+    pub(crate) timings: Timings,
+    pub(crate) waiting: Arc<Waiting>,
+    /// The last term whose leader began a transfer, and until when the successor is awaited. A
+    /// lock, since transfers begin on any thread.
+    pub(crate) successor_due: Mutex<Option<(Term, Deadline)>>,
     /// Read rounds under way: heartbeats go out at once while there are any. openraft does not
     /// distinguish a probe for a read from a periodic heartbeat.
     pub(crate) rounds: AtomicUsize,
@@ -113,7 +117,7 @@ impl NetworkShared {
         self.engine.durable_point().index.0.min(held)
     }
 
-    fn group(&self) -> GroupId {
+    pub(super) fn group(&self) -> GroupId {
         GroupId { range: self.range, replica: self.replica }
     }
 
@@ -289,7 +293,7 @@ impl NetStreamAppend<TypeConfig> for Network {
                 return Ok(nothing);
             };
             if let Some(obsolete) = obsolete {
-                let idle_max = self.shared.session_idle_max;
+                let idle_max = self.shared.timings.session_idle_max;
                 let opened = self.shared.peers.open_session(&self.address);
                 let session = opened.map_err(|e| self.failed(&e, action, idle_max))?;
                 let to = self.address;
@@ -354,38 +358,21 @@ impl Network {
         };
         if answered.is_ok() {
             self.answer_took = shared.answers.now().saturating_sub(began);
+            shared.answers.note_round_trip(self.answer_took);
             shared.answers.refresh_next_heartbeat(self.answer_took).await;
         }
         Some(answered)
     }
 
-    async fn ask_vote(
+    /// Converts a voter's response for openraft, and notes the range time in it.
+    fn voted(
         &self,
-        request: VoteRequest,
-        pre_vote: bool,
-        option: RPCOption,
+        response: Result<peer::VoteResponse, PeerError>,
+        option: &RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        let ttl = option.hard_ttl();
-        if !pre_vote {
-            let promise = Promise::vote(&request.vote, request.leadership_transfer_from.is_some());
-            promises::report(self.shared.group(), promise);
-        }
-        let request = convert::vote_request_to_wire(&request, pre_vote);
-        let deadline = Deadline::after(ttl);
-        let answer = loop {
-            let answer = self.shared.peers.vote(&self.address, request, ttl).await;
-            // The voter of a new child may be restarting for its own seed.
-            let asks_again = matches!(answer, Err(PeerError::Refused(_)))
-                && deadline.remaining() > child::ASK_AGAIN
-                && child::is_newborn(&self.shared.journal, self.shared.group());
-            if !asks_again {
-                break answer;
-            }
-            sleep(child::ASK_AGAIN).await;
-        };
-        let answer = answer.map_err(|e| self.failed(&e, RPCTypes::Vote, ttl))?;
-        self.shared.leadership.note_reported_time(Term(answer.clock_term), answer.clock_ms);
-        convert::vote_response_from_wire(&answer).map_err(|e| NetworkError::new(&e).into())
+        let response = response.map_err(|e| self.failed(&e, RPCTypes::Vote, option.hard_ttl()))?;
+        self.shared.leadership.note_reported_time(Term(response.clock_term), response.clock_ms);
+        convert::vote_response_from_wire(&response).map_err(|e| NetworkError::new(&e).into())
     }
 }
 
@@ -395,7 +382,8 @@ impl NetVote<TypeConfig> for Network {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.ask_vote(request, false, option).await
+        let response = self.shared.request_vote(&self.address, &request).await;
+        self.voted(response, &option)
     }
 
     async fn pre_vote(
@@ -403,7 +391,8 @@ impl NetVote<TypeConfig> for Network {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.ask_vote(request, true, option).await
+        let response = self.shared.request_pre_vote(&self.address, &request).await;
+        self.voted(response, &option)
     }
 }
 

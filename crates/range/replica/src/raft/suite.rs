@@ -174,6 +174,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         waiting: Waiting::new(Arc::new(RealClock)),
         landing: Landing::at_once(),
         reads: Pool::inline(),
+        durable_vote: None,
     }
 }
 

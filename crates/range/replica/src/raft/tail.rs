@@ -27,7 +27,8 @@ pub(crate) struct Tail {
     split: AtomicU64,
     /// Index of the last entry when the replica was opened.
     opened: u64,
-    /// The value of `synced` that was first seen to lag behind the log, and when.
+    /// The durable end of the journal while `synced` lags behind the log, and when it was first
+    /// seen.
     lagging: Mutex<Option<(u64, Duration)>>,
     /// Sessions to wake, one for each other replica of the range. The lock is held
     /// while they are woken.
@@ -90,13 +91,14 @@ impl Tail {
         self.synced.store(index, Ordering::Release);
     }
 
-    /// Returns for how long entries have waited without any sync, as far as earlier calls saw it.
-    pub(crate) fn unsynced_for(&self, now: Duration) -> Duration {
-        let synced = self.synced.load(Ordering::Acquire);
+    /// Returns for how long entries have waited without any sync of the journal, whose end is
+    /// `durable`, as far as earlier calls saw it.
+    pub(crate) fn unsynced_for(&self, durable: impl FnOnce() -> u64, now: Duration) -> Duration {
+        let durable = (self.synced.load(Ordering::Acquire) < self.end()).then(durable);
         let mut lagging = self.lagging.lock();
-        let since = lagging.filter(|(index, _)| *index == synced).map_or(now, |(_, since)| since);
-        *lagging = (synced < self.end()).then_some((synced, since));
-        lagging.map_or(Duration::ZERO, |_| now.saturating_sub(since))
+        let since = lagging.filter(|(end, _)| Some(*end) == durable).map_or(now, |(_, at)| at);
+        *lagging = durable.map(|end| (end, since));
+        now.saturating_sub(since)
     }
 
     /// Returns the index of the last entry that is known here to be committed.

@@ -1,4 +1,4 @@
-//! Whether a replica's core waits for its log, and for how long.
+//! Whether a replica's core waits for its log, and how long writes to the log take.
 //!
 //! openraft's core awaits votes, truncations, and appends that the journal has no room
 //! for. Meanwhile it processes no messages. Requests must then wait elsewhere or be
@@ -10,19 +10,51 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 
+use crate::options::DISK_SILENCE_MAX;
+
 /// Time after which a waiting core is sent nothing more until it goes on.
 const LONG: Duration = Duration::from_secs(1);
+/// Two writes in a row, each of which may wait for a sync that is in progress.
+const SYNCS_ALLOWED: u32 = 4;
+/// Longest silence of a disk whose last write was slow as well.
+const SLOW_DISK_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The time at which the core of one replica began to wait.
 pub(crate) struct Waiting {
     clock: Arc<dyn Clock>,
     /// Monotonic nanoseconds; `u64::MAX` while it does not wait.
     since_nanos: AtomicU64,
+    /// The end of the last wait, likewise; `u64::MAX` before the first one.
+    ended_nanos: AtomicU64,
+    /// The time that the last vote or entries took to become durable here.
+    write_nanos: AtomicU64,
 }
 
 impl Waiting {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { clock, since_nanos: AtomicU64::new(u64::MAX) })
+        let (since_nanos, ended_nanos) = (u64::MAX.into(), u64::MAX.into());
+        Arc::new(Self { clock, since_nanos, ended_nanos, write_nanos: 0.into() })
+    }
+
+    /// Starts to time a write to the journal. The result must be called when that is durable.
+    pub(crate) fn time_write(self: &Arc<Self>) -> impl FnOnce() + use<> {
+        let (this, began) = (self.clone(), self.now_nanos());
+        move || this.write_nanos.store(this.now_nanos().saturating_sub(began), Ordering::Relaxed)
+    }
+
+    /// Returns the time in which a disk like this one syncs its pending entries and then a vote.
+    pub(crate) fn sync_allowance(&self) -> Duration {
+        (SYNCS_ALLOWED * self.last_write()).min(DISK_SILENCE_MAX)
+    }
+
+    /// Returns the time without any sync after which this disk hangs, rather than being slow.
+    pub(crate) fn disk_silence_max(&self) -> Duration {
+        (DISK_SILENCE_MAX + 2 * self.last_write()).min(SLOW_DISK_SILENCE_MAX)
+    }
+
+    /// A measurement, so it may only extend waits, and never a lease.
+    fn last_write(&self) -> Duration {
+        Duration::from_nanos(self.write_nanos.load(Ordering::Relaxed))
     }
 
     /// Notes that the core waits from now on, until the returned guard is dropped.
@@ -31,17 +63,20 @@ impl Waiting {
         Wait(self)
     }
 
-    /// Whether the core waits. It publishes no new term or role meanwhile.
-    pub(crate) fn is_now(&self) -> bool {
-        self.since_nanos.load(Ordering::Acquire) != u64::MAX
+    /// Whether the core waits, or did so less than `time` ago.
+    pub(crate) fn has_waited_within(&self, time: Duration) -> bool {
+        self.elapsed(&self.since_nanos).is_some()
+            || self.elapsed(&self.ended_nanos).is_some_and(|ago| ago < time)
     }
 
     /// Whether the core has waited for so long that callers must not wait with it.
     pub(crate) fn is_long(&self) -> bool {
-        match self.since_nanos.load(Ordering::Acquire) {
-            u64::MAX => false,
-            since => Duration::from_nanos(self.now_nanos().saturating_sub(since)) >= LONG,
-        }
+        self.elapsed(&self.since_nanos).is_some_and(|waited| waited >= LONG)
+    }
+
+    fn elapsed(&self, nanos: &AtomicU64) -> Option<Duration> {
+        let at = nanos.load(Ordering::Acquire);
+        (at != u64::MAX).then(|| Duration::from_nanos(self.now_nanos().saturating_sub(at)))
     }
 
     fn now_nanos(&self) -> u64 {
@@ -53,6 +88,7 @@ struct Wait<'a>(&'a Waiting);
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
+        self.0.ended_nanos.store(self.0.now_nanos(), Ordering::Release);
         self.0.since_nanos.store(u64::MAX, Ordering::Release);
     }
 }

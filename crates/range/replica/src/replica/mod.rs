@@ -309,8 +309,7 @@ impl Replica {
     /// tenth of a second, or some tenths if the range sleeps.
     ///
     /// A follower that heard from its own group's leader a moment ago needs no election timer.
-    /// Without a known leader it is never parked, except while its core waits for the log. A leader
-    /// is parked only while it sleeps.
+    /// Without a known leader it is never parked. A leader is parked only while it sleeps.
     pub fn tend(&self) {
         let info = self.inner.leadership.info();
         let is_heard = self.hears_leader(info.role);
@@ -322,7 +321,7 @@ impl Replica {
         self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
         let is_quiet = info.role == Role::Follower && info.leader.is_some();
         let fresh = self.inner.unheard_for() < self.inner.sleep.silence_max();
-        match self.inner.waiting.is_long() || is_quiet && fresh && self.inner.may_campaign() {
+        match is_quiet && fresh && self.inner.may_campaign() {
             true => self.park(),
             false => self.unpark(),
         }

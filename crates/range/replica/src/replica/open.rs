@@ -159,7 +159,7 @@ async fn open_here(
     let leadership = new_leadership(&options, &deps, &state, &health, heritage);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership, &reader);
-    let waiting = Waiting::new(deps.clock.clone());
+    let waiting = network.waiting.clone();
     let log = new_log(group, &deps, &health, (&network.tail, &waiting));
     let tasks = Tasks::new();
     let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks);
@@ -237,6 +237,7 @@ fn new_log(
         waiting: waiting.clone(),
         landing: deps.landing.clone(),
         reads: deps.apply_pools.reads.clone(),
+        durable_vote: None,
     }
 }
 
@@ -373,7 +374,9 @@ fn new_network(
         replica: options.replica,
         journal: deps.journal.clone(),
         engine: deps.engine.clone(),
-        session_idle_max: options.timings.session_idle_max,
+        timings: options.timings.clone(),
+        waiting: Waiting::new(deps.clock.clone()),
+        successor_due: Mutex::default(),
         rounds: Default::default(),
         probed: Default::default(),
         holds: Holds::default(),

@@ -179,7 +179,8 @@ pub struct Cluster {
     /// The clocks of the nodes; a node without one uses the clock of the test.
     pub clocks: BTreeMap<NodeId, Arc<VirtualClock>>,
     pub nodes: BTreeMap<NodeId, Node>,
-    entropy: Arc<SimEntropy>,
+    /// The randomness of nodes that are started from now on.
+    pub entropy: Arc<SimEntropy>,
     pub tune: fn(&mut ReplicaOptions),
     segment_bytes: u64,
     /// The threads that apply waits for, of nodes that are started from now on.
@@ -239,7 +240,7 @@ impl Cluster {
         cluster
     }
 
-    async fn unfounded(
+    pub async fn unfounded(
         count: u64,
         tune: fn(&mut ReplicaOptions),
         clocks: BTreeMap<NodeId, Arc<VirtualClock>>,
@@ -261,7 +262,7 @@ impl Cluster {
         cluster
     }
 
-    async fn found(&self) {
+    pub async fn found(&self) {
         let voters = self.nodes.values().map(|n| (n.replica_id(), n.id())).collect();
         let founder = self.nodes.values().next().expect("there is a node");
         founder.replica.initialize(voters).await.unwrap();
@@ -511,7 +512,8 @@ pub async fn open_node(
     let (stop, hang) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let until = [stop.clone(), hang.clone()];
     let (journal_stalls, engine_stalls) = (watch::Sender::new(false), watch::Sender::new(false));
-    spawn(write_journal(journal.clone(), writer, until, journal_stalls.subscribe()));
+    let stalls = journal_stalls.subscribe();
+    spawn(write_journal(journal.clone(), writer, until, stalls, peers.sync_time()));
     if !journal.groups().contains(&group) {
         let created = journal.create_group(group, Bytes::new(), Box::new(drop));
         created.map_err(holdfast_replica::Error::Journal)?;
@@ -585,13 +587,21 @@ async fn write_journal(
     mut writer: Writer,
     until: [Arc<Notify>; 2],
     mut stalls: watch::Receiver<bool>,
+    sync_time: impl Fn() -> Duration,
 ) {
     let [stop, hang] = until;
     let work = Arc::new(Notify::new());
     let ring = work.clone();
     journal.set_wake(move || ring.notify_one());
     while goes_on(&mut stalls).await {
-        let Ok(step) = writer.step() else { return };
+        let Ok(mut step) = writer.half_step() else { return };
+        if step == Step::Unsynced {
+            if !sync_time().is_zero() {
+                sleep(sync_time()).await;
+            }
+            let Ok(synced) = writer.half_step() else { return };
+            step = synced;
+        }
         if let Step::Idle { next } = step {
             let next = next.unwrap_or(Duration::from_secs(3_600)).max(Duration::from_millis(1));
             tokio::select! {

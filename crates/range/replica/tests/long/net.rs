@@ -14,7 +14,7 @@ use holdfast_replica::{
     Error, PeerAddress, PeerError, Peers, Replica, SESSION_REQUESTS_MAX, Session, SnapshotSource,
     SnapshotTurn,
 };
-use holdfast_runtime::{sleep, spawn};
+use holdfast_runtime::{sleep, spawn, timeout};
 use holdfast_wire::peer::v1 as peer;
 use tokio::sync::mpsc;
 
@@ -36,6 +36,8 @@ pub struct Net {
     deaf: Mutex<BTreeSet<NodeId>>,
     /// Additional delay of every message.
     pub delay: Mutex<Duration>,
+    /// Time that each sync of the journal takes on these nodes.
+    pub sync_times: Arc<Mutex<BTreeMap<NodeId, Duration>>>,
     pub walls: Mutex<Walls>,
     /// Additional delay of entries to these nodes; all other messages are as quick as ever.
     pub slow_entries: Mutex<BTreeMap<NodeId, Duration>>,
@@ -156,6 +158,12 @@ pub struct End {
 impl End {
     pub fn of(net: &Arc<Net>, node: NodeId, clock: Arc<dyn Clock>) -> Self {
         Self { net: Arc::downgrade(net), node, clock }
+    }
+
+    /// Returns a function that reports how long a sync of this node takes.
+    pub fn sync_time(&self) -> impl Fn() -> Duration + Send + use<> {
+        let (times, node) = (self.net().unwrap().sync_times.clone(), self.node);
+        move || times.lock().get(&node).copied().unwrap_or_default()
     }
 
     fn net(&self) -> Result<Arc<Net>, PeerError> {
@@ -317,12 +325,13 @@ impl Peers for End {
         &self,
         to: &PeerAddress,
         request: peer::VoteRequest,
-        _: Duration,
+        limit: Duration,
     ) -> BoxFuture<'static, Result<peer::VoteResponse, PeerError>> {
         if let Some(net) = self.net.upgrade() {
             net.votes.fetch_add(1, Ordering::Relaxed);
         }
-        self.call(to, move |replica| async move { replica.handle_vote(request).await })
+        let sent = self.call(to, move |replica| async move { replica.handle_vote(request).await });
+        Box::pin(async move { timeout(limit, sent).await.unwrap_or(Err(PeerError::Timeout)) })
     }
 
     fn transfer(

@@ -172,6 +172,8 @@ async fn seeded_children_keep_their_votes_of_a_higher_term() {
     for node in cluster.nodes.values() {
         assert!(vote(&child(node), 7).await, "an empty child votes");
     }
+    // Until that election has timed out.
+    sleep(SECOND).await;
     split(&cluster).await;
     let began = cluster.clock.monotonic();
     assert_eq!(child_leader(&cluster).await.leader().term.0, 8);

@@ -45,10 +45,11 @@ async fn a_leader_whose_disk_hangs_hands_over_although_the_first_request_is_lost
     let (old, heir) = (cluster.leader().await, cluster.follower().await);
     old.journal_stalls.send_replace(true);
     cluster.net.lost_transfers.lock().insert(heir.id());
-    let unseen = old.replica.transfer_leader(Some(heir.id())).await;
-    assert!(heir.is_leader(), "{unseen:?}");
-    assert!(matches!(unseen, Err(Error::Unconfirmed(_))), "{unseen:?}");
-    // It cannot save its vote, so it does not know yet that it was deposed.
+    let next = old.replica.transfer_leader(Some(heir.id())).await;
+    assert!(heir.is_leader(), "{next:?}");
+    assert_eq!(next.ok(), Some(heir.replica_id()));
+    // It cannot save its vote, so it cannot step down.
+    sleep(Duration::from_secs(1)).await;
     let again = old.replica.transfer_leader(None).await;
     assert!(matches!(again, Err(Error::Timeout("the disk is not responding"))), "{again:?}");
 }
@@ -78,8 +79,8 @@ async fn follower_that_syncs_nothing_neither_renews_the_lease_nor_becomes_succes
     cluster.isolate(lost.id(), true);
     hanging.journal_stalls.send_replace(true);
     let write = put("k", "v");
-    let stuck = timeout(Duration::from_secs(2), leader.replica.propose(&write, deadline())).await;
-    assert!(stuck.is_err(), "{stuck:?}");
+    let stuck = leader.replica.propose(&write, deadline()).await;
+    assert!(matches!(stuck, Err(ProposeError::Unknown(_))), "{stuck:?}");
     let refused = leader.replica.propose(&write, deadline()).await;
     assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
     let transfer = leader.replica.transfer_leader(None).await;
