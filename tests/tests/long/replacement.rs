@@ -1,9 +1,13 @@
 //! A disk is replaced as `docs/how-to/manage-nodes.md` says, and no advice on the way loses data.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::ensure;
+use holdfast_client::Move;
+use holdfast_model::{NodeId, RangeDescriptor};
 use holdfast_tests::{Cli, Options, PATIENCE, scenario, until};
+use tokio::time::sleep;
 
 #[test]
 fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
@@ -65,6 +69,56 @@ fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
         ensure!(node.log().contains("if a volume is not mounted"), "it gives no cause");
         node.set_arguments(Vec::new());
         node.start()?;
+        cluster.healthy().await
+    });
+}
+
+#[test]
+fn two_forgotten_volumes_are_mounted_without_taking_other_ranges_down() {
+    scenario(Options::nodes(5), async |cluster| {
+        let cli = Cli::new(&cluster.endpoints()[..3]);
+        cli.ok("keyspace create wide --ranges 16")?;
+        cluster.healthy().await?;
+        let client = cluster.client_at(1).connect().await?;
+        let old = [cluster.status(4).await?.node_id, cluster.status(5).await?.node_id];
+        cluster.kill([4, 5])?;
+        for node in [4, 5] {
+            fs::rename(cluster.node(node).data(), cluster.node(node).folder().join("volume"))?;
+            cluster.node_mut(node).start()?;
+        }
+        // Ranges with both old nodes have no majority. The others are repaired.
+        let on = |range: &RangeDescriptor, nodes: [u64; 2]| {
+            nodes.iter().filter(|node| range.replica_on(NodeId(**node)).is_some()).count()
+        };
+        let new = until(async || {
+            let map = client.cluster().map().await?;
+            ensure!(map.ranges.values().all(|range| on(range, old) != 1), "repairs are left");
+            let new = [cluster.status(4).await?.node_id, cluster.status(5).await?.node_id];
+            ensure!(new.iter().all(|id| *id > 5), "the nodes have not joined");
+            Ok(new)
+        })
+        .await?;
+        for _ in 0..10 {
+            let moves = client.cluster().moves().await?.moves;
+            let is_to_new = |one: &Move| one.to.iter().any(|node| new.contains(&node.0));
+            ensure!(!moves.iter().any(|one| one.cause == "balance" && is_to_new(one)), "{moves:?}");
+            sleep(Duration::from_millis(500)).await;
+        }
+        let map = client.cluster().map().await?;
+        let needs_new = |range: &&RangeDescriptor| 2 * on(range, new) > range.replicas.len();
+        ensure!(map.ranges.values().find(needs_new).is_none(), "{map:?}");
+
+        cluster.kill([4, 5])?;
+        for node in [4, 5] {
+            fs::remove_dir_all(cluster.node(node).data())?;
+            fs::rename(cluster.node(node).folder().join("volume"), cluster.node(node).data())?;
+            cluster.node_mut(node).start()?;
+        }
+        until(async || cli.ok("--keyspace wide scan").map(drop)).await?;
+        for id in new {
+            cli.ok(&format!("cluster drain {id} --wait"))?;
+            cli.ok(&format!("cluster remove {id}"))?;
+        }
         cluster.healthy().await
     });
 }

@@ -67,7 +67,7 @@ type Held<'a> = (RangeId, &'a Range, ReplicaId);
 #[derive(Default)]
 struct Movable<'a> {
     by_node: BTreeMap<NodeId, Vec<Held<'a>>>,
-    /// Replicas of a node that can go to a zone without costing their range a zone. They are looked
+    /// Replicas of a node that can go to a zone without harm to their range. They are looked
     /// up once, since a zone has many nodes, and each of them is asked again after each move.
     to_zone: BTreeMap<(NodeId, usize), Vec<Held<'a>>>,
     /// Whether any of them belongs to a half of a split.
@@ -76,10 +76,10 @@ struct Movable<'a> {
 
 impl<'a> Movable<'a> {
     /// Returns the replicas of `giver` that can go to the zone of `taker`.
-    fn for_zone_of(&mut self, loads: &Loads, giver: &Load, taker: &Load) -> &[Held<'a>] {
+    fn for_zone_of(&mut self, planner: &Planner<'_>, giver: &Load, taker: &Load) -> &[Held<'a>] {
         let held = self.by_node.get(&giver.id).into_iter().flatten();
         self.to_zone.entry((giver.id, taker.zone)).or_insert_with(|| {
-            let keeps = |held: &&Held<'a>| keeps_zones(loads, held.1, held.2, taker);
+            let keeps = |held: &&Held<'a>| planner.may_replace(held.0, held.1, held.2, taker.id);
             held.filter(keeps).copied().collect()
         })
     }
@@ -120,29 +120,29 @@ impl Planner<'_> {
         // Each move takes a slot of its taker.
         for _ in 0..self.loads.nodes.len() * SNAPSHOTS_MAX {
             let nodes = emptiest_first(&self.loads);
-            let next = next_spreading(&self.loads, &nodes, &mut keyspaces, &mut movable)
-                .or_else(|| next_move(&self.loads, &nodes, &mut movable));
+            let next = next_spreading(self, &nodes, &mut keyspaces, &mut movable)
+                .or_else(|| next_move(self, &nodes, &mut movable));
             let Some(((id, range, replica), to)) = next else { return };
             if let Some(left) = view.weights_pause() {
                 self.put_off(id, Reason::WeightsMayChange(left));
                 return;
             }
-            let is_spread = |taker| keeps_zones(&self.loads, range, replica, taker);
-            assert!(self.loads.get(to).is_some_and(is_spread), "balancing costs {id} a zone");
+            assert!(self.may_replace(id, range, replica, to), "balancing harms {id}");
             movable.remove(id);
             self.plan_move(id, range, Cause::Balance, &[replica], &[to]);
         }
     }
 }
 
-/// Returns the nodes that take replicas, ordered by the measure in which each is fullest.
+/// Returns the nodes that take replicas and are not successors, ordered by the measure in which
+/// each is fullest.
 fn emptiest_first(loads: &Loads) -> Vec<&Load> {
     let fullness = |load: &Load| {
         let ratios = loads.held_and_share(load).map(|(held, share)| held / share);
         ratios.into_iter().fold(0.0, f64::max)
     };
-    let mut nodes: Vec<(f64, &Load)> =
-        loads.nodes.iter().filter(|load| load.takes_replicas).map(|l| (fullness(l), l)).collect();
+    let takers = loads.nodes.iter().filter(|load| load.takes_replicas && load.is_settled());
+    let mut nodes: Vec<(f64, &Load)> = takers.map(|load| (fullness(load), load)).collect();
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
     nodes.into_iter().map(|(_, load)| load).collect()
 }
@@ -150,16 +150,17 @@ fn emptiest_first(loads: &Loads) -> Vec<&Load> {
 /// Returns the replica to move next to spread one of `keyspaces`, and its new node. Drops the
 /// keyspaces for which it finds none.
 fn next_spreading<'a>(
-    loads: &Loads,
+    planner: &Planner<'_>,
     nodes: &[&Load],
     keyspaces: &mut Vec<KeyspaceId>,
     movable: &mut Movable<'a>,
 ) -> Option<(Held<'a>, NodeId)> {
+    let loads = &planner.loads;
     while let Some(&id) = keyspaces.last() {
         let spread = &loads.keyspaces[&id];
         let belongs = |range: &Range| range.keyspace == Some(id) && !range.is_pinned;
         for (giver, taker) in spread.uneven_pairs(nodes) {
-            let ranges = movable.for_zone_of(loads, giver, taker);
+            let ranges = movable.for_zone_of(planner, giver, taker);
             if let Some(found) = best(loads, ranges, giver, taker, &belongs) {
                 return Some((found, taker.id));
             }
@@ -171,10 +172,11 @@ fn next_spreading<'a>(
 
 /// Returns the replica to move next to even out the totals, and its new node.
 fn next_move<'a>(
-    loads: &Loads,
+    planner: &Planner<'_>,
     nodes: &[&Load],
     movable: &mut Movable<'a>,
 ) -> Option<(Held<'a>, NodeId)> {
+    let loads = &planner.loads;
     for taker in nodes.iter().filter(|load| load.is_ready()) {
         for giver in nodes.iter().rev() {
             let uneven = uneven(loads, giver, taker);
@@ -186,7 +188,7 @@ fn next_move<'a>(
             if for_halves == [false; 2] && rate_max.is_none() {
                 continue;
             }
-            let ranges = movable.for_zone_of(loads, giver, taker);
+            let ranges = movable.for_zone_of(planner, giver, taker);
             let helps = |range: &Range| {
                 let [by_number, by_bytes] = if range.has_split { for_halves } else { uneven };
                 let by_rate = rate_max.is_some_and(|max| is_worth_shedding(range, max));
@@ -268,15 +270,4 @@ fn best<'a>(
     let with_change = ranges.iter().filter(|held| helps(held.1)).map(|held| (change(held.1), held));
     let helpful = with_change.filter(|(change, held)| *change < -GAIN_MIN && may_move(held));
     helpful.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, held)| *held)
-}
-
-/// Whether `range` is in as many zones as before if `taker` gets the place of `replica`.
-pub(crate) fn keeps_zones(loads: &Loads, range: &Range, replica: ReplicaId, taker: &Load) -> bool {
-    let from = range.copy.members.get(&replica).and_then(|node| loads.get(*node));
-    if from.is_some_and(|from| from.zone == taker.zone) {
-        return true;
-    }
-    let mut hosts = range.nodes_without(&[replica]);
-    hosts.push(taker.id);
-    loads.zones_of(&hosts) >= loads.zones_of(&range.nodes_without(&[]))
 }

@@ -6,7 +6,7 @@ use crate::loads::{Load, Loads};
 use crate::{Range, Reason};
 
 /// Returns the nodes that could take one more replica of `range` sooner or later, if the others are
-/// on `staying`. If some of them are in a zone without a replica, only those are returned.
+/// on `staying`. Of those that `may_take` it, it returns the ones in the least crowded zones.
 ///
 /// # Errors
 /// The reason why there is none, and why waiting does not help, or [`Reason::CleaningUp`].
@@ -14,10 +14,11 @@ pub(crate) fn candidates<'a>(
     loads: &'a Loads,
     range: &Range,
     staying: &[NodeId],
+    may_take: fn(&Load) -> bool,
 ) -> Result<Vec<&'a Load>, Reason> {
-    let takers = || loads.nodes.iter().filter(|load| load.takes_replicas);
+    let takers = loads.nodes.iter().filter(|load| load.takes_replicas && may_take(load));
     let is_free = |load: &&Load| !staying.contains(&load.id) && !range.occupies(load.id);
-    let mut found: Vec<&Load> = takers().filter(is_free).collect();
+    let mut found: Vec<&Load> = takers.filter(is_free).collect();
     if found.is_empty() {
         return Err(shortage(loads, range, staying));
     }
@@ -25,10 +26,12 @@ pub(crate) fn candidates<'a>(
     if found.is_empty() {
         return Err(Reason::NoRoomAnywhere);
     }
-    if found.iter().any(|load| is_in_new_zone(loads, load, staying)) {
-        found.retain(|load| is_in_new_zone(loads, load, staying));
-    }
-    Ok(found)
+    Ok(loads.least_crowded(found, staying))
+}
+
+/// The filter of [`candidates`] that accepts every node.
+pub(crate) fn any_node(_: &Load) -> bool {
+    true
 }
 
 /// Returns why no node is free for one more replica of `range`.
@@ -44,11 +47,6 @@ fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
     if others.all(has_member) { Reason::NoOtherNode } else { Reason::CleaningUp }
 }
 
-/// Whether the node's zone has none of `staying`.
-pub(crate) fn is_in_new_zone(loads: &Loads, load: &Load, staying: &[NodeId]) -> bool {
-    !staying.iter().any(|node| loads.get(*node).is_some_and(|other| other.zone == load.zone))
-}
-
 /// Returns the node that takes one more replica of `range` now, if the others are on `staying`.
 ///
 /// # Errors
@@ -59,9 +57,10 @@ pub(crate) fn choose(
     id: RangeId,
     range: &Range,
     staying: &[NodeId],
+    may_take: fn(&Load) -> bool,
 ) -> Result<NodeId, Reason> {
-    let candidates = candidates(loads, range, staying)?;
-    let is_any_answering = candidates.iter().any(|load| load.is_connected);
+    let candidates = candidates(loads, range, staying, may_take)?;
+    let is_any_answering = candidates.iter().any(|load| load.syncs);
     let silent = candidates.first().filter(|_| !is_any_answering);
     let obstacle = silent.map_or(Reason::Queued, |load| Reason::TargetIsSilent(load.id));
     let ready = candidates.into_iter().filter(|load| load.is_ready());

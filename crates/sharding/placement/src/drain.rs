@@ -5,9 +5,10 @@ use std::fmt;
 use holdfast_env::defect;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
-use crate::choice::{candidates, least_loaded};
-use crate::loads::Loads;
+use crate::choice::{any_node, candidates, least_loaded};
+use crate::loads::Load;
 use crate::need::surplus;
+use crate::plan::Planner;
 use crate::shortage::{explained, joining};
 use crate::{ClusterView, NodeState, Range, Reason};
 
@@ -46,8 +47,8 @@ impl fmt::Display for CannotLeave {
     }
 }
 
-/// Checks whether every range of `node` has another place to go, room included. Nodes that are
-/// leaving already are none.
+/// Checks whether every range of `node` has another place to go, with disk space and without
+/// losing margin. Nodes that are leaving already are none.
 ///
 /// # Errors
 /// [`CannotLeave`], with what has to change before the node can be drained.
@@ -57,8 +58,8 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
         return Err(CannotLeave::Unknown(node));
     };
     leaving.state = NodeState::Draining;
-    let mut loads = Loads::new(&after);
-    if !loads.nodes.iter().any(|load| load.takes_replicas) {
+    let mut planner = Planner::new(&after);
+    if !planner.loads.nodes.iter().any(|load| load.takes_replicas) {
         return Err(joining(&after).map_or(CannotLeave::LastNode, CannotLeave::Joining));
     }
     for (id, range) in &after.ranges {
@@ -70,7 +71,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
         if surplus(range.voters().len(), after.voters_wanted(*id, range)) > 0 {
             continue;
         }
-        if let Err(reason) = find_place(&mut loads, *id, range, *replica) {
+        if let Err(reason) = find_place(&mut planner, *id, range, *replica) {
             return Err(match explained(&after, range, reason) {
                 Reason::NodeIsJoining(node) => CannotLeave::Joining(node),
                 reason => CannotLeave::Range { range: *id, reason },
@@ -82,25 +83,29 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
 
 /// Finds another node for a voter of `range`, and counts the range there.
 fn find_place(
-    loads: &mut Loads,
+    planner: &mut Planner<'_>,
     id: RangeId,
     range: &Range,
     replica: ReplicaId,
 ) -> Result<(), Reason> {
     // Which nodes will be free after a move is not known yet, only how many it takes.
-    let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count();
+    let takers = planner.loads.nodes.iter().filter(|load| load.takes_replicas).count();
     if range.records.planned_move.is_some() && range.voters().len() <= takers {
         return Ok(());
     }
-    match candidates(loads, range, &range.nodes_without(&[replica])) {
-        Ok(found) => {
-            let to = least_loaded(loads, id, range, found.into_iter());
-            to.into_iter().for_each(|to| loads.add(to, range));
-            Ok(())
-        }
-        Err(Reason::CleaningUp) => Ok(()),
-        Err(reason) => Err(reason),
+    let staying = range.nodes_without(&[replica]);
+    let place = |may_take: fn(&Load) -> bool| -> Result<NodeId, Reason> {
+        let found = candidates(&planner.loads, range, &staying, may_take)?.into_iter();
+        let found = found.filter(|load| planner.keeps_margin(id, range, &[replica], &[load.id]));
+        least_loaded(&planner.loads, id, range, found)
+            .ok_or_else(|| planner.margin_obstacle(range, &staying))
+    };
+    match place(Load::is_settled).or_else(|_| place(any_node)) {
+        Ok(to) => planner.loads.add(to, range),
+        Err(Reason::CleaningUp) => {}
+        Err(reason) => return Err(reason),
     }
+    Ok(())
 }
 
 /// Whether `node`, which is being drained, can be removed for good: no active record and no

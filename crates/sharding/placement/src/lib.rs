@@ -20,8 +20,7 @@
 //!   a newer position that no longer has it.
 //! * One voter never becomes two on the way to three, and only a member of a uniform membership
 //!   proposes it.
-//! * No move leaves fewer zones than before, unless the nodes that can take a replica allow no
-//!   more.
+//! * No move lowers the margin of a range below the one that its keyspace asks for.
 //! * Each move for balance lowers one measure of all loads, so balance ends.
 //! * Each beginning of a plan is a plan: the caller may carry out as much as fits.
 
@@ -35,6 +34,7 @@ mod explorer;
 mod homes;
 mod loads;
 mod manual;
+mod margin;
 mod need;
 mod plan;
 mod reason;

@@ -27,7 +27,11 @@ pub(crate) struct Load {
     pub zone: usize,
     /// Whether it may hold more replicas, now or soon.
     pub takes_replicas: bool,
-    pub is_connected: bool,
+    /// Whether it is meant to hold replicas, even if it cannot now.
+    pub stays: bool,
+    /// Whether it responds and its logs advance.
+    pub syncs: bool,
+    pub predecessor: Option<NodeId>,
     pub has_joined: bool,
     pub weight_was_changed: bool,
     /// Part of all loads that it should carry; 0 if it takes no replicas.
@@ -73,7 +77,9 @@ impl Loads {
             index,
             zone: names.partition_point(|name| *name < node.zone.as_str()),
             takes_replicas: takes(node),
-            is_connected: node.silent_for.is_zero(),
+            stays: node.stays(),
+            syncs: node.syncs(),
+            predecessor: node.predecessor,
             has_joined: node.has_joined,
             weight_was_changed: node.weight_changed_at.is_some(),
             share: weight(node) / weights.max(1.0) * part(node).min(1.0),
@@ -171,15 +177,6 @@ impl Loads {
         self.nodes.get_mut(index)
     }
 
-    /// Returns the number of distinct zones of `nodes`.
-    pub fn zones_of(&self, nodes: &[NodeId]) -> usize {
-        let zone = |node: &NodeId| self.get(*node).map(|load| load.zone);
-        let is_first = |(index, node): &(usize, &NodeId)| {
-            !nodes.iter().take(*index).any(|other| zone(other) == zone(node))
-        };
-        nodes.iter().enumerate().filter(is_first).count()
-    }
-
     /// Returns the amounts that the node holds, and those that it should.
     pub fn held_and_share(&self, load: &Load) -> [(f64, f64); 3] {
         from_fn(|measure| (load.held[measure], self.total[measure] * load.share))
@@ -268,7 +265,12 @@ impl Load {
 
     /// Whether it can receive a snapshot now.
     pub fn is_ready(&self) -> bool {
-        self.is_connected && self.incoming < SNAPSHOTS_MAX
+        self.syncs && self.incoming < SNAPSHOTS_MAX
+    }
+
+    /// Whether it is not a successor, so that margins count its voters.
+    pub fn is_settled(&self) -> bool {
+        self.predecessor.is_none()
     }
 }
 

@@ -4,10 +4,9 @@ use std::fmt;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
-use crate::balance::keeps_zones;
 use crate::choice::{candidates, least_loaded};
-use crate::loads::Loads;
-use crate::plan::{Decision, decision};
+use crate::loads::Load;
+use crate::plan::{Decision, Planner, decision};
 use crate::shortage::explained;
 use crate::{Cause, ClusterView, PlannedMove, Range, Reason};
 
@@ -24,7 +23,7 @@ pub enum CannotMove {
     Occupied(RangeId, NodeId),
     /// The node takes no replicas: it is not active, is leaving, or was silent for too long.
     TakesNone(NodeId),
-    /// The range would be in fewer zones than before.
+    /// The voters of the range would be spread less evenly over the zones.
     FewerZones(RangeId, NodeId),
     /// Something else is in the way.
     Range(RangeId, Reason),
@@ -54,8 +53,8 @@ impl fmt::Display for CannotMove {
             Self::FewerZones(RangeId(range), NodeId(node)) => {
                 write!(
                     f,
-                    "moving range {range} to node {node} would leave it in fewer zones; choose \
-                     another node"
+                    "moving range {range} to node {node} would spread it less evenly over the \
+                     zones; choose another node"
                 )
             }
             Self::Range(RangeId(range), reason) => {
@@ -89,10 +88,10 @@ pub fn manual_move(
     let is_there = |replica: &&ReplicaId| range.copy.members.get(replica) == Some(&from);
     let replica = range.voters().iter().find(is_there).copied();
     let replica = replica.ok_or(CannotMove::NoReplica(id, from))?;
-    let loads = Loads::new(view);
+    let planner = Planner::new(view);
     let to = match to {
-        Some(to) => check(&loads, id, range, replica, to)?,
-        None => best(&loads, id, range, replica)
+        Some(to) => check(&planner, id, range, replica, to)?,
+        None => best(&planner, id, range, replica)
             .map_err(|reason| CannotMove::Range(id, explained(view, range, reason)))?,
     };
     let planned_move = PlannedMove {
@@ -106,23 +105,28 @@ pub fn manual_move(
 }
 
 /// Returns the node that suits best in the place of `replica`.
-fn best(loads: &Loads, id: RangeId, range: &Range, replica: ReplicaId) -> Result<NodeId, Reason> {
-    let found = candidates(loads, range, &range.nodes_without(&[replica]))?;
-    let answering = found.into_iter().filter(|load| load.is_connected);
-    let keeping = answering.filter(|load| keeps_zones(loads, range, replica, load));
-    let best = least_loaded(loads, id, range, keeping);
+fn best(
+    planner: &Planner<'_>,
+    id: RangeId,
+    range: &Range,
+    replica: ReplicaId,
+) -> Result<NodeId, Reason> {
+    let staying = range.nodes_without(&[replica]);
+    let found = candidates(&planner.loads, range, &staying, Load::is_settled)?;
+    let may_take = |load: &&Load| load.syncs && planner.may_replace(id, range, replica, load.id);
+    let best = least_loaded(&planner.loads, id, range, found.into_iter().filter(may_take));
     best.ok_or(Reason::NoOtherNode)
 }
 
 /// Returns `to` if it can take the place of `replica`.
 fn check(
-    loads: &Loads,
+    planner: &Planner<'_>,
     id: RangeId,
     range: &Range,
     replica: ReplicaId,
     to: NodeId,
 ) -> Result<NodeId, CannotMove> {
-    let taker = loads.get(to).filter(|load| load.takes_replicas && load.is_connected);
+    let taker = planner.loads.get(to).filter(|load| load.takes_replicas && load.syncs);
     let taker = taker.ok_or(CannotMove::TakesNone(to))?;
     if range.occupies(to) {
         return Err(CannotMove::Occupied(id, to));
@@ -130,8 +134,15 @@ fn check(
     if !taker.has_room(range) {
         return Err(CannotMove::Range(id, Reason::NoRoom(to)));
     }
-    match keeps_zones(loads, range, replica, taker) {
-        true => Ok(to),
-        false => Err(CannotMove::FewerZones(id, to)),
+    if !planner.loads.keeps_spread(range, replica, to) {
+        return Err(CannotMove::FewerZones(id, to));
     }
+    if !planner.keeps_margin(id, range, &[replica], &[to]) {
+        let succeeds = |predecessor| Reason::Succeeds { node: to, predecessor };
+        return Err(CannotMove::Range(
+            id,
+            taker.predecessor.map_or(Reason::LowersMargin, succeeds),
+        ));
+    }
+    Ok(to)
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
-use crate::choice::{candidates, is_in_new_zone};
+use crate::choice::{any_node, candidates};
 use crate::plan::Planner;
 use crate::{Cause, NodeState, Range, silence};
 
@@ -17,13 +17,22 @@ pub(crate) struct Need {
     pub add: usize,
 }
 
-/// Returns how many voters a range can do without. Three voters never become two: one of two dead
-/// nodes would stop the range, as with a single voter.
+/// Returns how many voters a range can do without. An odd number changes by two where it can: four
+/// voters in three zones do not survive the loss of a zone, while three and five do. Three voters
+/// never become two: one of two dead nodes would stop the range, as with a single voter.
 pub(crate) fn surplus(voters: usize, wanted: usize) -> usize {
     match (voters, wanted) {
-        (3, 1) => 2,
         (3, 2) => 0,
-        _ => usize::from(voters > wanted),
+        _ => voters.saturating_sub(wanted).min(1 + voters % 2),
+    }
+}
+
+/// Returns how many voters a range gets next. One voter never becomes two, so a range that should
+/// have two gets three.
+fn missing(voters: usize, wanted: usize) -> usize {
+    match (voters, wanted) {
+        (1, 2) => 2,
+        _ => wanted.saturating_sub(voters).min(1 + voters % 2),
     }
 }
 
@@ -32,24 +41,25 @@ impl Planner<'_> {
     pub fn need(&self, id: RangeId, range: &Range) -> Option<Need> {
         let voters = range.voters().len();
         let wanted = self.view.voters_wanted(id, range);
-        let surplus = surplus(voters, wanted);
         let worst = self.worst(range);
-        if surplus > 0 {
-            let cause = worst.map_or(Cause::Surplus, |(cause, _)| cause);
-            let remove = self.least_useful(range, surplus);
-            let add = usize::from(self.holds_zone(range, &remove, wanted));
-            return Some(Need { cause, remove, add });
-        }
-        if let Some((cause, replica)) = worst {
-            return Some(Need { cause, remove: vec![replica], add: 1 });
-        }
-        if voters < wanted {
-            // One voter never becomes two, so a range that should have two gets three.
-            let add = if voters == 1 { 2 } else { 1 };
-            return Some(Need { cause: Cause::Missing, remove: Vec::new(), add });
-        }
-        let remove = vec![self.crowded(range)?];
-        Some(Need { cause: Cause::Zones, remove, add: 1 })
+        let shrink = |count| Need {
+            cause: worst.map_or(Cause::Surplus, |(cause, _)| cause),
+            remove: self.least_useful(range, count),
+            add: 0,
+        };
+        let counts = (1..=surplus(voters, wanted)).rev().filter(|count| voters - count != 2);
+        let shrinking: Vec<Need> = counts.map(shrink).collect();
+        let safe = shrinking.iter().find(|need| {
+            self.keeps_margin(id, range, &need.remove, &[]) && !self.vacates_zone(range, need)
+        });
+        let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
+        let add = missing(voters, wanted);
+        (safe.cloned())
+            .or_else(|| worst.map(replace))
+            .or_else(|| (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add }))
+            .or_else(|| Some(replace((Cause::Zones, self.crowded(range)?))))
+            // It has to wait, and gets a reason.
+            .or_else(|| shrinking.into_iter().next())
     }
 
     /// Returns the voter that most urgently has to be replaced, and why.
@@ -75,42 +85,34 @@ impl Planner<'_> {
         is_leaving.then_some(Cause::Drain)
     }
 
-    /// Whether `remove` is one voter on a node that is drained, and the only one in a zone that the
-    /// range needs and that has a node for another. It is replaced then, and a different voter goes
-    /// later. That needs more voters that answer than its removal does, so all of them have to.
-    fn holds_zone(&self, range: &Range, remove: &[ReplicaId], wanted: usize) -> bool {
-        let [replica] = remove else { return false };
-        let is_drained = self.trouble(range, *replica) == Some(Cause::Drain);
-        let is_sound = |id: &ReplicaId| {
-            let node = self.view.node_of(range, *id);
-            node.is_some_and(|node| node.silent_for.is_zero()) && !range.retired.contains(id)
+    /// Whether a drain would take the last copy of a healthy range out of a zone that it needs, and
+    /// that has a node for another. Such a copy outlasts the loss of the other zones.
+    fn vacates_zone(&self, range: &Range, need: &Need) -> bool {
+        let (hosts, staying) = (range.nodes_without(&[]), range.nodes_without(&need.remove));
+        let is_vacated = |node: NodeId| {
+            self.loads.neighbours(node, &staying) == 0 && self.loads.neighbours(node, &hosts) > 0
         };
-        let staying = range.nodes_without(remove);
-        let needed = self.loads.zones_of(&range.nodes_without(&[])).min(wanted);
-        is_drained
-            && range.voters().iter().all(is_sound)
-            && self.loads.zones_of(&staying) < needed
-            && self.has_new_zone(range, &staying)
-    }
-
-    /// Whether a node in a zone without any of `staying` could take a replica of `range`.
-    fn has_new_zone(&self, range: &Range, staying: &[NodeId]) -> bool {
-        let found = candidates(&self.loads, range, staying).unwrap_or_default();
-        found.iter().any(|load| is_in_new_zone(&self.loads, load, staying))
+        let takers = || candidates(&self.loads, range, &staying, any_node).unwrap_or_default();
+        need.cause == Cause::Drain
+            && range.voters().iter().all(|id| self.counts_on(range, *id))
+            && self.loads.crowding(&staying) > 0
+            && takers().iter().any(|load| is_vacated(load.id))
     }
 
     /// Returns `count` voters to do without: those that are lost, then those with wrong content,
-    /// then those with a bad sector, then others in trouble, then silent ones, then those whose
-    /// zone has another, then those on the fullest nodes.
+    /// then those with a bad sector, then others in trouble, then those that the margin does not
+    /// count, then those in the fullest zone, then those on the fullest nodes.
     fn least_useful(&self, range: &Range, count: usize) -> Vec<ReplicaId> {
         let mut chosen = Vec::new();
         while chosen.len() < count {
-            let zones = |without: &[ReplicaId]| self.loads.zones_of(&range.nodes_without(without));
+            let crowding =
+                |without: &[ReplicaId]| self.loads.crowding(&range.nodes_without(without));
             let key = |id: &ReplicaId| {
                 let with: Vec<_> = chosen.iter().copied().chain([*id]).collect();
                 let trouble = self.trouble(range, *id);
                 let silence = self.view.node_of(range, *id).map(|node| node.silent_for);
-                let rank = (trouble.is_none(), trouble, Reverse(silence), Reverse(zones(&with)));
+                let counts = self.counts_on(range, *id);
+                let rank = (trouble.is_none(), trouble, Reverse(silence), counts, crowding(&with));
                 // A lost replica does not answer: those that stay have to be a majority.
                 let is_there = trouble != Some(Cause::Lost);
                 let is_sound = (!range.wrong.contains(id), !range.unreadable.contains(id));
@@ -131,19 +133,21 @@ impl Planner<'_> {
         load.map_or(0.0, |load| self.loads.change(load, range, -1.0))
     }
 
-    /// Returns a voter that shares its zone with another, if a node in an unused zone could take
-    /// its place.
+    /// Returns a voter in the fullest zone, if a node in a zone with fewer could take its place.
     fn crowded(&self, range: &Range) -> Option<ReplicaId> {
-        let hosts = range.nodes_without(&[]);
-        let zones = self.loads.zones_of(&hosts);
-        if zones >= hosts.len().min(self.loads.zones) {
+        let crowding = self.loads.crowding(&range.nodes_without(&[]));
+        if crowding <= self.loads.crowding_min(range.voters().len()) {
             return None;
         }
-        let shares_zone =
-            |id: &&ReplicaId| self.loads.zones_of(&range.nodes_without(&[**id])) == zones;
-        let crowded = range.voters().iter().filter(shares_zone);
-        let with_relief = crowded.map(|id| (self.relief(range, *id), *id));
-        let (_, id) = with_relief.min_by(|a, b| a.0.total_cmp(&b.0))?;
-        self.has_new_zone(range, &range.nodes_without(&[id])).then_some(id)
+        let key = |id: &ReplicaId| {
+            let rank =
+                (self.loads.crowding(&range.nodes_without(&[*id])), self.counts_on(range, *id));
+            (rank, self.relief(range, *id), *id)
+        };
+        let keyed = range.voters().iter().map(key);
+        let (.., id) = keyed.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)))?;
+        let mut after = range.nodes_without(&[id]);
+        after.push(candidates(&self.loads, range, &after, any_node).ok()?.first()?.id);
+        (self.loads.crowding(&after) < crowding).then_some(id)
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
-use crate::choice::choose;
-use crate::loads::{Loads, SNAPSHOTS_MAX};
+use crate::choice::{any_node, choose};
+use crate::loads::{Load, Loads, SNAPSHOTS_MAX};
 use crate::need::Need;
 use crate::review::Review;
 use crate::shortage::explained;
@@ -196,12 +196,38 @@ impl<'a> Planner<'a> {
         range.voters().len() > 1 && !others.any(|load| load.takes_replicas && load.has_room(range))
     }
 
-    /// Chooses the nodes of as many new replicas as needed, or of one if there is no second node.
+    /// Returns the nodes of the new replicas, with which `range` keeps its margin.
     fn newcomers(&self, id: RangeId, range: &Range, need: &Need) -> Result<Vec<NodeId>, Reason> {
+        let staying = range.nodes_without(&need.remove);
+        let keeps_margin = |add: &Vec<NodeId>| self.keeps_margin(id, range, &need.remove, add);
+        let mut chosen = self.choose_several(id, range, need, any_node)?;
+        if !keeps_margin(&chosen) {
+            chosen = match self.choose_several(id, range, need, Load::is_settled) {
+                Ok(settled) if keeps_margin(&settled) => settled,
+                Err(reason @ (Reason::Queued | Reason::TargetIsSilent(_))) => return Err(reason),
+                _ => return Err(self.margin_obstacle(range, &staying)),
+            };
+        }
+        if !chosen.is_empty() && self.view.awaits_rewrite(range) {
+            return Err(Reason::Rewriting);
+        }
+        let source = range.leader.and_then(|leader| self.loads.get(leader));
+        let is_busy = source.is_some_and(|node| node.outgoing + chosen.len() > SNAPSHOTS_MAX);
+        if is_busy && !chosen.is_empty() { Err(Reason::Queued) } else { Ok(chosen) }
+    }
+
+    /// Chooses the nodes of as many new replicas as needed, or of one if there is no second node.
+    fn choose_several(
+        &self,
+        id: RangeId,
+        range: &Range,
+        need: &Need,
+        may_take: fn(&Load) -> bool,
+    ) -> Result<Vec<NodeId>, Reason> {
         let mut staying = range.nodes_without(&need.remove);
         let mut chosen = Vec::new();
         for _ in 0..need.add {
-            match choose(&self.loads, id, range, &staying) {
+            match choose(&self.loads, id, range, &staying, may_take) {
                 Ok(node) => {
                     staying.push(node);
                     chosen.push(node);
@@ -213,12 +239,7 @@ impl<'a> Planner<'a> {
                 Err(_) => break,
             }
         }
-        if !chosen.is_empty() && self.view.awaits_rewrite(range) {
-            return Err(Reason::Rewriting);
-        }
-        let source = range.leader.and_then(|leader| self.loads.get(leader));
-        let is_busy = source.is_some_and(|node| node.outgoing + chosen.len() > SNAPSHOTS_MAX);
-        if is_busy && !chosen.is_empty() { Err(Reason::Queued) } else { Ok(chosen) }
+        Ok(chosen)
     }
 
     /// Notes why a range that should move has to wait.

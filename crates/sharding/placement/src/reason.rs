@@ -9,7 +9,14 @@ use holdfast_model::{NodeId, ReplicaId};
 const STALLED_REMEDY: &str = "its replica cannot be moved; repair its disk or free up disk space \
                               on it, or add a node if most other voters are healthy";
 
-/// The sentence for [`Reason::NoMajority`].
+const UNPROVEN: &str =
+    "the new replicas become voters once their nodes have been connected for a minute";
+const REPLICAS_DIFFER: &str =
+    "its replicas differ, and it is unknown which are correct; run `holdfast check`";
+const MOST_ARE_SILENT: &str = "most nodes are unreachable; check the network, or if they are \
+    permanently lost, see `holdfast cluster recover`";
+const LOWERS_MARGIN: &str = "the range would survive fewer failures after the move; bring \
+    unreachable nodes back, or add a node to the smallest zone";
 const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their nodes back, or if \
                            they are permanently lost, see `holdfast cluster recover` and \
                            `holdfast backup create --salvage`";
@@ -66,6 +73,17 @@ pub enum Reason {
     /// The logs of the node stand still, and no other node can take its replica, or the range has
     /// no majority without it.
     Stalled(NodeId),
+    /// The range would survive fewer failures after the move.
+    LowersMargin,
+    /// The range needs the zone of this node to keep its margin, and the node is down.
+    ZoneIsDown(NodeId),
+    /// The node would get a healthy replica, and has started at the address of another member.
+    Succeeds {
+        /// The node.
+        node: NodeId,
+        /// The member.
+        predecessor: NodeId,
+    },
     /// Other ranges are served first.
     Queued,
     /// Remains of an earlier move are being removed.
@@ -128,9 +146,7 @@ impl fmt::Display for Reason {
             }
             Self::Disconnected(ReplicaId(id)) => &format!("replica {id} is not connected"),
             Self::CatchingUp(ReplicaId(id)) => &format!("replica {id} is still catching up"),
-            Self::Unproven(_) => {
-                "the new replicas become voters once their nodes have been connected for a minute"
-            }
+            Self::Unproven(_) => UNPROVEN,
             Self::VotersAreSilent { answering, needed } => &format!(
                 "only {answering} of the remaining voters can be reached, but the move requires \
                  {needed}; bring the unreachable nodes back"
@@ -142,6 +158,14 @@ impl fmt::Display for Reason {
             Self::NodeIsDown(NodeId(node)) => {
                 &format!("no other node can take the replica; bring node {node} back or add a node")
             }
+            Self::ZoneIsDown(NodeId(node)) => &format!(
+                "the range needs the zone of node {node}; bring that node back, remove it, or add \
+                 a node to its zone"
+            ),
+            Self::Succeeds { node: NodeId(node), predecessor: NodeId(old) } => &format!(
+                "node {node} has replaced node {old}, and takes no healthy replica until node \
+                 {old} is removed"
+            ),
             Self::NodeIsJoining(NodeId(node)) => &format!("node {node} has not finished joining"),
             Self::OthersReach(NodeId(node)) => &format!(
                 "node {node} is unreachable from this node but not from others; check the network"
@@ -161,6 +185,7 @@ impl fmt::Display for Reason {
                 "the second replica becomes a voter once there is a third; add a node"
             }
             Self::NoMajority => NO_MAJORITY,
+            Self::LowersMargin => LOWERS_MARGIN,
             Self::NoOtherNode => "no other node can take the replica; add a node",
             Self::NoRoomAnywhere => {
                 "no node has enough disk space for the range; add a node or a larger disk"
@@ -169,13 +194,8 @@ impl fmt::Display for Reason {
             Self::CleaningUp => "cleaning up after an earlier move",
             Self::Splitting => "the range is being split; wait until that has finished",
             Self::Rewriting => "its move waits up to 5 minutes for the rewrite after a split",
-            Self::ReplicasDiffer => {
-                "its replicas differ, and it is unknown which are correct; run `holdfast check`"
-            }
-            Self::MostNodesAreSilent => {
-                "most nodes are unreachable; check the network, or if they are permanently lost, \
-                 see `holdfast cluster recover`"
-            }
+            Self::ReplicasDiffer => REPLICAS_DIFFER,
+            Self::MostNodesAreSilent => MOST_ARE_SILENT,
             Self::AnotherIsReplacedFirst => "another unreachable node or zone is replaced first",
             Self::NotNeeded => "the move is no longer needed",
             Self::LessUrgent => "a more urgent move replaces it",

@@ -89,7 +89,7 @@ pub enum Cause {
     Drain,
     /// The range has fewer replicas than wanted.
     Missing,
-    /// Its replicas are in fewer zones than they could be.
+    /// Its replicas could be spread more evenly over the zones.
     Zones,
     /// It has more replicas than wanted.
     Surplus,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
-use crate::choice::choose;
+use crate::choice::{any_node, choose};
 use crate::loads::room_needed;
 use crate::plan::Planner;
 use crate::vote::majority;
@@ -40,6 +40,9 @@ impl Planner<'_> {
         if !planned_move.add.is_empty() && !planned_move.add.keys().any(is_arriving) {
             return Review::Keep(None);
         }
+        if self.lowers_margin(id, range, planned_move) {
+            return Review::Withdraw(Reason::LowersMargin);
+        }
         let has_reason = self.has_reason(id, range, planned_move);
         let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
         // A range that grows does so first: it loses nothing by it. But it cannot while too few of
@@ -47,14 +50,14 @@ impl Planner<'_> {
         let voters = range.voters().len();
         let can_grow = self.view.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)
-            || planned_move.add.len() > 1;
+            || (voters == 1 && planned_move.add.len() > 1);
         // A newcomer whose node is away replaces no member.
         let is_away = planned_move.add.values().any(|host| self.view.is_dead(*host));
         let is_free = !grows && !is_away;
         if let Some((cause, replica)) =
             worst.filter(|(cause, _)| is_free && (*cause < planned_move.cause || !has_reason))
         {
-            if !self.take_over(range, planned_move, replica) {
+            if !self.take_over(id, range, planned_move, replica) {
                 return Review::Withdraw(Reason::LessUrgent);
             }
             let remove = [replica].into();
@@ -179,18 +182,32 @@ impl Planner<'_> {
     }
 
     /// Whether the newcomer of `planned_move` can take the place of `replica` instead.
-    fn take_over(&self, range: &Range, planned_move: &PlannedMove, replica: ReplicaId) -> bool {
-        let mut hosts = range.nodes_without(&[replica]);
-        hosts.extend(planned_move.add.values());
-        let before = range.nodes_without(&[]);
-        planned_move.add.len() == 1 && self.loads.zones_of(&hosts) >= self.loads.zones_of(&before)
+    fn take_over(
+        &self,
+        id: RangeId,
+        range: &Range,
+        planned_move: &PlannedMove,
+        replica: ReplicaId,
+    ) -> bool {
+        let mut hosts = planned_move.add.values();
+        hosts.len() == 1 && hosts.all(|host| self.may_replace(id, range, replica, *host))
+    }
+
+    /// Whether a move that has not changed the voters yet would now lower the margin, because other
+    /// voters have failed or zones have changed since it was planned.
+    /// So would some repairs once the lost node is back.
+    fn lowers_margin(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> bool {
+        let remove: Vec<ReplicaId> = planned_move.remove.iter().copied().collect();
+        let add: Vec<NodeId> = planned_move.add.values().copied().collect();
+        let has_changed = remove.iter().any(|replica| !range.voters().contains(replica));
+        !has_changed && !self.keeps_margin(id, range, &remove, &add)
     }
 
     /// Returns the node that lets a voter and its learner become three voters, or why none does.
     fn third_node(&self, id: RangeId, range: &Range) -> Result<NodeId, Reason> {
         let hosts: Vec<NodeId> = range.copy.members.values().copied().collect();
         let is_wanted = self.view.voters_wanted(id, range) > 1;
-        match choose(&self.loads, id, range, &hosts) {
+        match choose(&self.loads, id, range, &hosts, any_node) {
             _ if !is_wanted => Err(Reason::ThirdNodeIsMissing),
             Err(Reason::TooFewNodes { .. } | Reason::NoOtherNode) => {
                 Err(Reason::ThirdNodeIsMissing)

@@ -17,9 +17,7 @@ pub(crate) fn joining(view: &ClusterView) -> Option<NodeId> {
 
 /// Returns a node that would take replicas if it were not down, preferably one of `range`.
 fn down(view: &ClusterView, range: &Range) -> Option<NodeId> {
-    let is_down = |node: &Node| {
-        node.state == NodeState::Active && !node.is_leaving() && node.is_dead(view.dead_after)
-    };
+    let is_down = |node: &Node| node.stays() && node.is_dead(view.dead_after);
     let down = view.nodes.iter().filter(|(_, node)| is_down(node)).map(|(id, _)| *id);
     down.min_by_key(|id| !range.occupies(*id))
 }

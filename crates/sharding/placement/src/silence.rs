@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_model::NodeId;
 
-use crate::choice::candidates;
+use crate::choice::{any_node, candidates};
 use crate::loads::Loads;
 use crate::{ClusterView, Node, NodeState, Reason};
 
@@ -48,7 +48,7 @@ fn holds_ranges(
         let hosts = range.nodes_without(&[]);
         let staying: Vec<_> = hosts.iter().copied().filter(|node| !nodes.contains(node)).collect();
         let is_moving = range.records.planned_move.is_some();
-        let has_place = || is_moving || candidates(loads, range, &staying).is_ok();
+        let has_place = || is_moving || candidates(loads, range, &staying, any_node).is_ok();
         let can_move = || view.has_majority(range) && has_place();
         staying.len() < hosts.len() && (!replaceable || can_move())
     })

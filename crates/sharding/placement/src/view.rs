@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_model::{KeyspaceId, NodeId, RangeId, ReplicaId};
+use holdfast_env::defect;
+use holdfast_model::{KeyspaceId, Margin, NodeId, RangeId, ReplicaId};
 
 use crate::vote::majority;
 use crate::{Membership, NodeState, RangeRecords, silence};
@@ -42,6 +43,8 @@ pub struct Node {
     pub stalled_for: Duration,
     /// The bytes that it has for more ranges.
     pub room_bytes: u64,
+    /// A member at whose address it has started with an empty directory, until that is removed.
+    pub predecessor: Option<NodeId>,
 }
 
 impl Node {
@@ -50,6 +53,16 @@ impl Node {
         self.state == NodeState::Draining
             || self.state == NodeState::Removed
             || self.weight_milli == 0
+    }
+
+    /// Whether it is meant to hold replicas, even if it cannot now.
+    pub(crate) fn stays(&self) -> bool {
+        self.state == NodeState::Active && !self.is_leaving()
+    }
+
+    /// Whether it responds and its logs advance.
+    pub(crate) fn syncs(&self) -> bool {
+        self.silent_for.is_zero() && self.stalled_for.is_zero() && self.state != NodeState::Removed
     }
 
     /// Whether it is silent for all nodes, and for as long as `dead_after`. No node measures the
@@ -67,10 +80,7 @@ impl Node {
 
     /// Whether it may hold replicas, now or soon.
     pub(crate) fn takes_replicas(&self, dead_after: Duration) -> bool {
-        self.state == NodeState::Active
-            && !self.is_leaving()
-            && !self.is_dead(dead_after)
-            && !self.is_stalled(dead_after)
+        self.stays() && !self.is_dead(dead_after) && !self.is_stalled(dead_after)
     }
 }
 
@@ -171,7 +181,8 @@ pub struct ClusterView {
 impl ClusterView {
     /// Returns the number of voters that `range` should have.
     ///
-    /// Range 0 wants five with five active nodes, else three, else one. Nodes that leave do not
+    /// Range 0 wants five with five active nodes, unless one zone would then hold a majority that
+    /// it does not hold of three. Otherwise it wants three, else one. Nodes that leave do not
     /// count, so it never blocks a drain, and lost ones only as [`ClusterView::has_five_nodes`]
     /// says. A voter on a node of weight 0 still counts for three: it stays until another node can
     /// replace it. On two nodes range 0 keeps both voters if it was bootstrapped so, and otherwise
@@ -180,7 +191,7 @@ impl ClusterView {
         if id != SYSTEM_RANGE {
             return range.replicas_wanted.max(1);
         }
-        if self.has_five_nodes(range) {
+        if self.has_five_nodes(range) && self.has_zones_for_five() {
             return 5;
         }
         let hosts = range.nodes_without(&[]);
@@ -192,6 +203,19 @@ impl ClusterView {
         }
     }
 
+    /// Whether five voters survive the loss of any zone if three do.
+    pub fn has_zones_for_five(&self) -> bool {
+        self.margin_wanted(5).covers(&self.margin_wanted(3))
+    }
+
+    /// Returns the margin that a range with `voters` voters should have. Zones count once every
+    /// node has one, since each gets its own in a rolling restart.
+    pub(crate) fn margin_wanted(&self, voters: usize) -> Margin<&str> {
+        let zones = || self.nodes.values().filter(|node| node.stays()).map(|node| &*node.zone);
+        let has_zones = !zones().any(str::is_empty) && !defect!(ZONE_HOLDS_MAJORITY);
+        Margin::wanted(voters, zones().map(|zone| if has_zones { zone } else { "" }))
+    }
+
     /// Whether range 0, whose members `range` shows, has nodes for five voters.
     ///
     /// One lost voter counts: the other four can spare one more. Of five voters, two lost ones
@@ -200,8 +224,7 @@ impl ClusterView {
     /// remove it again.
     fn has_five_nodes(&self, range: &Range) -> bool {
         let hosts = range.nodes_without(&[]);
-        let active = || self.nodes.iter().filter(|(_, node)| node.state == NodeState::Active);
-        let staying = || active().filter(|(_, node)| !node.is_leaving());
+        let staying = || self.nodes.iter().filter(|(_, node)| node.stays());
         let is_lost = |node: &Node| silence::is_lost(self, node);
         let has_grown = hosts.len() > 3 || range.records.planned_move.is_some();
         let is_there = |node: &Node| node.silent_for.is_zero() || (has_grown && !is_lost(node));

@@ -12,7 +12,7 @@
 //! Invariants:
 //! * The same input gives the same output on every machine: no float, no hash-map order.
 //! * A range has as many replicas as requested, or one on every node that has weight.
-//! * Replicas are in distinct zones while unused zones remain.
+//! * The replicas of a range are spread over the zones as evenly as their nodes allow.
 //! * No node holds more than 1.25 times its share, unless zones leave no other choice.
 //! Source: Karger et al. 1997 (consistent hashing); Mirrokni, Thorup, Zadimoghaddam 2016 (bounded
 //! loads); Harvey et al. 2003 (optimal semi-matchings, for leaders).

@@ -89,21 +89,18 @@ impl Ring {
             loads.held[next] += 1;
             chosen.push(next);
         }
-        let is_used = |zone: &usize| chosen.iter().any(|one| self.members[*one].zone == *zone);
-        let zones = (0..self.zones).filter(is_used).count();
-        assert_eq!(zones, wanted.min(self.zones), "no zone is used twice while another is unused");
         chosen.into_iter().map(|member| self.members[member].id).collect()
     }
 
-    /// Returns the first member on the walk from `point` that has room and is in an unused zone
-    /// (while there are any); if none has room, the least loaded of them.
+    /// Returns the first member on the walk from `point` that has room and is in a zone with the
+    /// fewest replicas so far; if none has room, the least loaded of them.
     fn next_replica(&self, point: u64, chosen: &[usize], loads: &Loads) -> Option<usize> {
-        let zone_is_taken = |zone| chosen.iter().any(|member| self.members[*member].zone == zone);
-        let zones_remain = (0..self.zones).any(|zone| !zone_is_taken(zone));
-        let is_eligible = |member: &usize| {
-            let is_same_zone = zones_remain && zone_is_taken(self.members[*member].zone);
-            !is_same_zone && !chosen.contains(member)
-        };
+        let zone = |member: &usize| self.members[*member].zone;
+        let neighbours =
+            |one: &usize| chosen.iter().filter(|other| zone(other) == zone(one)).count();
+        let free = (0..self.members.len()).filter(|member| !chosen.contains(member));
+        let fewest = free.map(|member| neighbours(&member)).min()?;
+        let is_eligible = |member: &usize| neighbours(member) == fewest && !chosen.contains(member);
         let with_room = |member: &usize| loads.has_room(*member) && is_eligible(member);
         self.walk(point).find(with_room).or_else(|| {
             let members = (0..self.members.len()).filter(is_eligible);

@@ -4,6 +4,8 @@
 //! a replica of each range is fixed. The amount that a part cannot take, or must take beyond its
 //! weight, is divided among the others by their weights: water-filling.
 
+use std::collections::BTreeMap;
+
 /// Shares are counted in thousandths of a replica.
 pub const REPLICA: u64 = 1_000;
 
@@ -42,22 +44,30 @@ pub struct Zone {
 /// Returns the share of each zone in units of 1 / [`REPLICA`], if each range has as many replicas
 /// as `wanted`, or one on every node. Rounding may add or take one unit.
 ///
-/// Shares follow the weights, but a zone has at least one replica of every range that has enough
-/// replicas for all zones, and at most one of a range that has not.
+/// Shares follow the weights, as far as the replicas of each range stay spread evenly: of five
+/// replicas in three zones, each zone has one or two.
 pub fn zone_shares(zones: &[Zone], wanted: &[u64]) -> Vec<u64> {
-    let count = zones.len() as u64;
-    let nodes: u64 = zones.iter().map(|zone| zone.nodes).sum();
-    let wanted = || wanted.iter().map(|wanted| (*wanted).min(nodes));
-    let part = |zone: &Zone| {
-        let most = |wanted: u64| (wanted.saturating_sub(count) + 1).min(zone.nodes).min(wanted);
-        Claimant {
-            weight: zone.weight,
-            min: wanted().filter(|wanted| *wanted >= count).count() as u64 * REPLICA,
-            max: wanted().map(most).sum::<u64>() * REPLICA,
+    let up_to = |level: u64| zones.iter().map(|zone| zone.nodes.min(level)).sum::<u64>();
+    let nodes = up_to(u64::MAX);
+    let mut ranges_by_replicas: BTreeMap<u64, u64> = BTreeMap::new();
+    for replicas in wanted {
+        *ranges_by_replicas.entry(nodes.min(*replicas)).or_default() += 1;
+    }
+    let mut parts: Vec<Claimant> =
+        zones.iter().map(|zone| Claimant { weight: zone.weight, min: 0, max: 0 }).collect();
+    let mut total = 0;
+    for (replicas, ranges) in ranges_by_replicas {
+        let fullest = (0..replicas).find(|level| up_to(*level) >= replicas).unwrap_or(replicas);
+        let unused = up_to(fullest) - replicas;
+        for (part, zone) in parts.iter_mut().zip(zones) {
+            let most = zone.nodes.min(fullest);
+            let least = zone.nodes.min(fullest.saturating_sub(1)).max(most.saturating_sub(unused));
+            part.min += least * ranges * REPLICA;
+            part.max += most * ranges * REPLICA;
         }
-    };
-    let parts: Vec<Claimant> = zones.iter().map(part).collect();
-    shares(wanted().sum::<u64>() * REPLICA, &parts)
+        total += replicas * ranges * REPLICA;
+    }
+    shares(total, &parts)
 }
 
 /// Returns the shares of `total`, or all maxima if they add up to less. Rounding may add a

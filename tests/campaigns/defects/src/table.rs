@@ -489,6 +489,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::SALVAGE_WINS_BY_TIME, &[disasters(2)]),
     (d::UNDELETE_TRUSTS_SETTING, &[disasters(2_598)]),
     (d::DAMAGE_FORGOTTEN, &[disasters(1), disasters(2_598)]),
+    (
+        d::ZONE_HOLDS_MAJORITY,
+        &[placement("margins", "no_zone_holds_a_majority_once_a_lost_zone_has_returned")],
+    ),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),
     (
         d::REMOVED_BY_COPIES,

@@ -8,6 +8,7 @@ use holdfast_placement::{ClusterView, DEAD_AFTER_DEFAULT, Membership, Node, Node
 use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::NodeRecord;
 
+use super::succession::predecessors;
 use crate::system_range::convert;
 use crate::system_range::layout::{Records, has_published_leader};
 
@@ -88,7 +89,7 @@ impl NodeReports {
         all.map(|one| (ReplicaId(one.replica_id), Duration::from_millis(one.age_ms))).collect()
     }
 
-    fn node(&self, id: NodeId, record: &NodeRecord) -> Node {
+    fn node(&self, id: NodeId, record: &NodeRecord, predecessor: Option<NodeId>) -> Node {
         let described = record.node.clone().unwrap_or_default();
         let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
@@ -107,6 +108,7 @@ impl NodeReports {
             is_heard_by_others: self.is_heard_by_others(id),
             stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
             room_bytes: report.map_or(ROOM_UNKNOWN, |report| report.room_bytes),
+            predecessor,
         }
     }
 }
@@ -130,9 +132,10 @@ impl Sizes {
 /// bootstrapped. A decision on it is written only if `sys/cluster` is still as in `records`.
 pub(crate) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
     let cluster = &records.cluster.as_ref()?.value;
+    let predecessors = predecessors(records);
     let nodes = records.nodes.iter().map(|(id, record)| {
         let id = NodeId(*id);
-        (id, heard.node(id, &record.value))
+        (id, heard.node(id, &record.value, predecessors.get(&id).copied()))
     });
     Some(ClusterView {
         nodes: nodes.collect(),

@@ -19,7 +19,7 @@ use crate::system_range::layout::{REPLICA_ID_MIN, system_keyspace};
 
 /// Replication factor if none is given.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u32 = 3;
-/// Replicas of range 0 in a cluster of five nodes and more.
+/// Replicas of range 0 in a cluster of five nodes and more, if its zones allow them.
 const SYSTEM_REPLICAS_MAX: u32 = 5;
 /// Silence after which a node counts as dead. One that restarts is back before.
 const DEAD_AFTER: Duration = Duration::from_secs(300);
@@ -167,7 +167,7 @@ pub(crate) fn beginning(
         kind: v1::KeyspaceKind::Native.into(),
         ..v1::Keyspace::default()
     };
-    let system_replicas = if count >= SYSTEM_REPLICAS_MAX {
+    let system_replicas = if count >= SYSTEM_REPLICAS_MAX && empty(nodes).has_zones_for_five() {
         SYSTEM_REPLICAS_MAX
     } else {
         REPLICATION_FACTOR_DEFAULT.min(count)
@@ -212,6 +212,7 @@ fn empty(nodes: &[v1::Node]) -> ClusterView {
         silent_for: Duration::ZERO,
         is_heard_by_others: true,
         stalled_for: Duration::ZERO,
+        predecessor: None,
         room_bytes: u64::MAX,
     };
     ClusterView {

@@ -5,10 +5,11 @@
 //!   the address. A member that takes over an address is never a successor.
 //! * It counts only while both nodes are members with the same peer address, and is deleted
 //!   afterwards. So a node that returns at another address is an ordinary member again.
-//! * It only shortens the wait for a silent node. All other rules for lost nodes still apply.
+//! * It shortens the wait for a silent node. All other rules for lost nodes still apply.
+//! * While it counts, placement does not count on the successor, which so gets no healthy replica.
 //! * Older versions ignore the record, so it is written at any cluster version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
@@ -46,6 +47,12 @@ pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<Nod
     };
     let silent = heard.silences.keys().copied().filter(|id| !heard.is_heard_by_others(*id));
     silent.filter(has_successor).collect()
+}
+
+/// Returns each successor with one of the members that it succeeds.
+pub(super) fn predecessors(records: &Records) -> BTreeMap<NodeId, NodeId> {
+    let valid = records.successors.iter().filter(|(old, new)| counts(records, **old, new.value));
+    valid.map(|(old, new)| (NodeId(new.value), NodeId(*old))).collect()
 }
 
 /// Whether the recorded succession of `old` by `new` still counts.

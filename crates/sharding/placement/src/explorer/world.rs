@@ -130,6 +130,7 @@ impl World {
             silent_for: Duration::from_secs(u64::from(!self.is_up(NodeId(id)))),
             is_heard_by_others: false,
             stalled_for: Duration::ZERO,
+            predecessor: None,
             has_joined: false,
             room_bytes: u64::MAX,
         };

@@ -26,6 +26,7 @@ pub fn node(zone: &str, weight_milli: u32) -> Node {
         silent_for: Duration::ZERO,
         is_heard_by_others: false,
         stalled_for: Duration::ZERO,
+        predecessor: None,
         has_joined: false,
         room_bytes: u64::MAX / 2,
     }

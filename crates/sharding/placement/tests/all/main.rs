@@ -10,6 +10,7 @@ mod growing;
 mod large;
 mod leading;
 mod manual;
+mod margins;
 mod recovery;
 mod repairing;
 mod shrinking;

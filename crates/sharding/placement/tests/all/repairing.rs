@@ -266,7 +266,7 @@ fn a_lost_replica_takes_the_newcomer_of_a_less_urgent_move() {
 #[test]
 fn a_range_that_cannot_grow_for_want_of_voters_has_the_lost_one_replaced_first() {
     let mut cluster = one_range(5);
-    cluster.range_mut(1).replicas_wanted = 5;
+    cluster.range_mut(1).replicas_wanted = 4;
     let growth = planned_move(&cluster.decide()).unwrap().clone();
     assert_eq!((growth.cause, growth.add.len()), (Cause::Missing, 1));
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT);

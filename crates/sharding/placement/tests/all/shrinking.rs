@@ -61,7 +61,7 @@ fn a_drain_does_not_replace_another_replica_that_is_in_doubt() {
         let third = range.copy.members.iter().find(|(_, node)| node.0 == 3).map(|(id, _)| *id);
         (range.wrong, range.is_doubtful) = (third.into_iter().collect(), true);
     };
-    assert_eq!(steps_of_a_drain("c", doubt), Vec::<Vec<u64>>::new());
+    assert_eq!(steps_of_a_drain("c", doubt), [[1, 3, 4, 5]], "only the drained one goes");
 }
 
 proptest! {

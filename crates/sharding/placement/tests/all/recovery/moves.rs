@@ -63,6 +63,7 @@ impl World {
                 silent_for: Duration::from_secs(u64::from(is_silent && !is_removed)),
                 is_heard_by_others: false,
                 stalled_for: Duration::ZERO,
+                predecessor: None,
                 room_bytes: u64::MAX,
             };
             (*id, node)

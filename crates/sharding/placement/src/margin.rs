@@ -1,0 +1,129 @@
+//! The margin of a range before and after a move, and the spread of its voters over the zones.
+//!
+//! One rule limits every move: it may lower the [`Margin`] only down to the one that the keyspace
+//! asks for. A repair always passes, because the voter that it replaces does not count.
+//!
+//! Placement counts on a voter if it syncs and its node is not a *successor*. A successor has
+//! started with an empty directory at the address of a member. Its machine may only have booted
+//! without the volume, and then the successor disappears when the operator mounts that.
+//!
+//! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
+//! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
+//! the largest margin.
+
+use holdfast_env::defect;
+use holdfast_model::{Margin, NodeId, RangeId, ReplicaId};
+
+use crate::loads::{Load, Loads};
+use crate::plan::Planner;
+use crate::{Range, Reason};
+
+impl Planner<'_> {
+    /// Whether `range` has as much margin as now, or as it should have, once it has lost the voters
+    /// `remove` and has new ones on `add`. These count as syncing, since the move waits for that.
+    pub fn keeps_margin(
+        &self,
+        id: RangeId,
+        range: &Range,
+        remove: &[ReplicaId],
+        add: &[NodeId],
+    ) -> bool {
+        let before = self.margin(range, &[], &[]);
+        let after = self.margin(range, remove, add);
+        if after.covers(&before) {
+            return true;
+        }
+        let wanted = self.view.margin_wanted(self.view.voters_wanted(id, range));
+        let needs_zones = before.survives_any_zone() && wanted.survives_any_zone();
+        after.spare_voters >= before.spare_voters.min(wanted.spare_voters)
+            && (after.survives_any_zone() || !needs_zones)
+    }
+
+    /// Whether a replica on `node` can take the place of `replica` without crowding the range or
+    /// lowering its margin.
+    pub fn may_replace(
+        &self,
+        id: RangeId,
+        range: &Range,
+        replica: ReplicaId,
+        node: NodeId,
+    ) -> bool {
+        self.loads.keeps_spread(range, replica, node)
+            && self.keeps_margin(id, range, &[replica], &[node])
+    }
+
+    /// Whether the margin of `range` counts its voter `replica`.
+    pub fn counts_on(&self, range: &Range, replica: ReplicaId) -> bool {
+        let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
+        load.is_some_and(|load| load.syncs && load.is_settled())
+            && !range.retired.contains(&replica)
+    }
+
+    /// Returns why the nodes that could keep the margin of `range` take no replica beside those on
+    /// `staying`. These are the nodes of the zones that have the fewest.
+    pub fn margin_obstacle(&self, range: &Range, staying: &[NodeId]) -> Reason {
+        let hosts = range.nodes_without(&[]);
+        let is_outside = |load: &&Load| load.stays && !hosts.contains(&load.id);
+        let outside = self.loads.nodes.iter().filter(is_outside).collect();
+        let obstacle = |load: &Load| match load.predecessor {
+            Some(predecessor) => Reason::Succeeds { node: load.id, predecessor },
+            None if !load.takes_replicas => Reason::ZoneIsDown(load.id),
+            None if !load.has_room(range) => Reason::NoRoom(load.id),
+            None if range.occupies(load.id) => Reason::CleaningUp,
+            None => Reason::LowersMargin,
+        };
+        let obstacles = self.loads.least_crowded(outside, staying).into_iter().map(obstacle);
+        let passing = obstacles.min_by_key(|reason| *reason != Reason::CleaningUp);
+        passing.unwrap_or(Reason::LowersMargin)
+    }
+
+    fn margin(&self, range: &Range, remove: &[ReplicaId], add: &[NodeId]) -> Margin<Option<usize>> {
+        let zone = |node: &NodeId| self.loads.zone(*node);
+        let staying = range.voters().iter().filter(|id| !remove.contains(id));
+        let staying = staying
+            .map(|id| (range.copy.members.get(id).and_then(zone), self.counts_on(range, *id)));
+        let is_settled = |node: &NodeId| self.loads.get(*node).is_some_and(Load::is_settled);
+        Margin::of(staying.chain(add.iter().map(|node| (zone(node), is_settled(node)))))
+    }
+}
+
+impl Loads {
+    /// Returns the number of pairs of `nodes` that share a zone.
+    pub fn crowding(&self, nodes: &[NodeId]) -> usize {
+        let with_earlier =
+            |(index, node): (usize, &NodeId)| self.neighbours(*node, &nodes[..index]);
+        nodes.iter().enumerate().map(with_earlier).sum()
+    }
+
+    /// Returns the crowding of `voters` voters that are spread evenly over all zones.
+    pub fn crowding_min(&self, voters: usize) -> usize {
+        (0..voters).map(|earlier| earlier / self.zones.max(1)).sum()
+    }
+
+    /// Returns how many of `others` are in the zone of `node`.
+    pub fn neighbours(&self, node: NodeId, others: &[NodeId]) -> usize {
+        let zone = self.zone(node);
+        let count = others.iter().filter(|other| self.zone(**other) == zone).count();
+        if defect!(ZONE_HOLDS_MAJORITY) { count.min(1) } else { count }
+    }
+
+    /// Keeps those of `nodes` whose zones have the fewest of `staying`.
+    pub fn least_crowded<'a>(&self, mut nodes: Vec<&'a Load>, staying: &[NodeId]) -> Vec<&'a Load> {
+        let zones: Vec<_> = nodes.iter().map(|load| self.neighbours(load.id, staying)).collect();
+        let fewest = zones.iter().min();
+        let mut zones = zones.iter();
+        nodes.retain(|_| zones.next() == fewest);
+        nodes
+    }
+
+    /// Whether `range` is no more crowded if `node` gets the place of `replica`.
+    pub fn keeps_spread(&self, range: &Range, replica: ReplicaId, node: NodeId) -> bool {
+        let staying = range.nodes_without(&[replica]);
+        let from = range.copy.members.get(&replica);
+        from.is_none_or(|from| self.neighbours(node, &staying) <= self.neighbours(*from, &staying))
+    }
+
+    fn zone(&self, node: NodeId) -> Option<usize> {
+        self.get(node).map(|load| load.zone)
+    }
+}
