@@ -126,6 +126,19 @@ const overview = () => {
             },
           },
     })),
+    latencies: {
+      slow: [],
+      nodes: nodes
+        .filter(({ isDown }) => !isDown)
+        .map(({ id }, _, all) => ({
+          id,
+          sync_us: 700 + 40 * id,
+          round_trips_us: Object.fromEntries(
+            all.filter((other) => other.id !== id).map((other) => [other.id, 200 + other.id]),
+          ),
+          obstacle: "",
+        })),
+    },
     keyspaces: keyspaces.map(([name, kind]) => ({
       name,
       kind,

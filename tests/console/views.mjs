@@ -65,6 +65,24 @@ export const views = ({ nodes, open, close, put }) => ({
     await close(page);
   },
 
+  async "the overview shows sync times and round trips, and what is slow"() {
+    const page = await open("overview");
+    const region = page.getByRole("region", { name: "Disks and links" });
+    await region.waitFor();
+    const latencies = {
+      slow: ["slow disk: syncs take 1.0 s on node 2"],
+      nodes: [
+        { id: 1, sync_us: null, round_trips_us: { 2: 300 }, obstacle: "" },
+        { id: 2, sync_us: 1e6, round_trips_us: { 1: 160_000 }, obstacle: "is <b>slow</b>" },
+      ],
+    };
+    await change(page, "/console/api/overview", (found) => ({ ...found, latencies }));
+    await page.getByText("Slow disk: syncs take 1.0 s on node 2").waitFor();
+    const cells = await region.locator("tbody tr").last().locator("td").allInnerTexts();
+    assert.deepEqual(cells, ["2", "1.0 s", "160 ms", "–", "is <b>slow</b>"]);
+    await close(page, "latencies");
+  },
+
   async "the overview shows the last backups as text, or how to create one"() {
     const page = await open("overview");
     await page.getByText("holdfast backup create STORE").waitFor();

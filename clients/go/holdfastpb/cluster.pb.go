@@ -287,7 +287,7 @@ func (x RecordDifference_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Kind.Descriptor instead.
 func (RecordDifference_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64, 0}
 }
 
 type RecordDifference_Change int32
@@ -339,7 +339,7 @@ func (x RecordDifference_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Change.Descriptor instead.
 func (RecordDifference_Change) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58, 1}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64, 1}
 }
 
 type InitRequest struct {
@@ -1590,6 +1590,8 @@ type StatusResponse struct {
 	MapRevision      uint64                 `protobuf:"varint,18,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
 	Backups          []*BackupSchedule      `protobuf:"bytes,19,rep,name=backups,proto3" json:"backups,omitempty"`
 	EtcdPorts        []*EtcdPort            `protobuf:"bytes,20,rep,name=etcd_ports,json=etcdPorts,proto3" json:"etcd_ports,omitempty"`
+	Latencies        *NodeLatencies         `protobuf:"bytes,30,opt,name=latencies,proto3" json:"latencies,omitempty"`
+	Leadership       *NodeLeadership        `protobuf:"bytes,31,opt,name=leadership,proto3" json:"leadership,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -1764,6 +1766,244 @@ func (x *StatusResponse) GetEtcdPorts() []*EtcdPort {
 	return nil
 }
 
+func (x *StatusResponse) GetLatencies() *NodeLatencies {
+	if x != nil {
+		return x.Latencies
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetLeadership() *NodeLeadership {
+	if x != nil {
+		return x.Leadership
+	}
+	return nil
+}
+
+type NodeLatencies struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SyncUs        uint64                 `protobuf:"varint,1,opt,name=sync_us,json=syncUs,proto3" json:"sync_us,omitempty"`
+	RoundTrips    []*RoundTrip           `protobuf:"bytes,2,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeLatencies) Reset() {
+	*x = NodeLatencies{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeLatencies) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeLatencies) ProtoMessage() {}
+
+func (x *NodeLatencies) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeLatencies.ProtoReflect.Descriptor instead.
+func (*NodeLatencies) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *NodeLatencies) GetSyncUs() uint64 {
+	if x != nil {
+		return x.SyncUs
+	}
+	return 0
+}
+
+func (x *NodeLatencies) GetRoundTrips() []*RoundTrip {
+	if x != nil {
+		return x.RoundTrips
+	}
+	return nil
+}
+
+type RoundTrip struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	TimeUs        uint64                 `protobuf:"varint,2,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
+	MinUs         uint64                 `protobuf:"varint,3,opt,name=min_us,json=minUs,proto3" json:"min_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoundTrip) Reset() {
+	*x = RoundTrip{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoundTrip) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoundTrip) ProtoMessage() {}
+
+func (x *RoundTrip) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
+func (*RoundTrip) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RoundTrip) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetTimeUs() uint64 {
+	if x != nil {
+		return x.TimeUs
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetMinUs() uint64 {
+	if x != nil {
+		return x.MinUs
+	}
+	return 0
+}
+
+type NodeLeadership struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Obstacle       string                 `protobuf:"bytes,1,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	PinnedRangeIds []uint64               `protobuf:"varint,2,rep,packed,name=pinned_range_ids,json=pinnedRangeIds,proto3" json:"pinned_range_ids,omitempty"`
+	Preferences    *LeaderPreferences     `protobuf:"bytes,3,opt,name=preferences,proto3" json:"preferences,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *NodeLeadership) Reset() {
+	*x = NodeLeadership{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeLeadership) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeLeadership) ProtoMessage() {}
+
+func (x *NodeLeadership) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeLeadership.ProtoReflect.Descriptor instead.
+func (*NodeLeadership) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *NodeLeadership) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *NodeLeadership) GetPinnedRangeIds() []uint64 {
+	if x != nil {
+		return x.PinnedRangeIds
+	}
+	return nil
+}
+
+func (x *NodeLeadership) GetPreferences() *LeaderPreferences {
+	if x != nil {
+		return x.Preferences
+	}
+	return nil
+}
+
+type LeaderPreferences struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Zone           string                 `protobuf:"bytes,1,opt,name=zone,proto3" json:"zone,omitempty"`
+	AvoidedNodeIds []uint64               `protobuf:"varint,2,rep,packed,name=avoided_node_ids,json=avoidedNodeIds,proto3" json:"avoided_node_ids,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *LeaderPreferences) Reset() {
+	*x = LeaderPreferences{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaderPreferences) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaderPreferences) ProtoMessage() {}
+
+func (x *LeaderPreferences) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaderPreferences.ProtoReflect.Descriptor instead.
+func (*LeaderPreferences) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *LeaderPreferences) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *LeaderPreferences) GetAvoidedNodeIds() []uint64 {
+	if x != nil {
+		return x.AvoidedNodeIds
+	}
+	return nil
+}
+
 type EtcdPort struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -1774,7 +2014,7 @@ type EtcdPort struct {
 
 func (x *EtcdPort) Reset() {
 	*x = EtcdPort{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +2026,7 @@ func (x *EtcdPort) String() string {
 func (*EtcdPort) ProtoMessage() {}
 
 func (x *EtcdPort) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +2039,7 @@ func (x *EtcdPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EtcdPort.ProtoReflect.Descriptor instead.
 func (*EtcdPort) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EtcdPort) GetAddress() string {
@@ -1830,7 +2070,7 @@ type NodeFigures struct {
 
 func (x *NodeFigures) Reset() {
 	*x = NodeFigures{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +2082,7 @@ func (x *NodeFigures) String() string {
 func (*NodeFigures) ProtoMessage() {}
 
 func (x *NodeFigures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +2095,7 @@ func (x *NodeFigures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFigures.ProtoReflect.Descriptor instead.
 func (*NodeFigures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NodeFigures) GetReads() []uint64 {
@@ -1910,7 +2150,7 @@ type RangeWait struct {
 
 func (x *RangeWait) Reset() {
 	*x = RangeWait{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2162,7 @@ func (x *RangeWait) String() string {
 func (*RangeWait) ProtoMessage() {}
 
 func (x *RangeWait) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2175,7 @@ func (x *RangeWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeWait.ProtoReflect.Descriptor instead.
 func (*RangeWait) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RangeWait) GetRangeId() uint64 {
@@ -1961,7 +2201,7 @@ type StateHashRequest struct {
 
 func (x *StateHashRequest) Reset() {
 	*x = StateHashRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1973,7 +2213,7 @@ func (x *StateHashRequest) String() string {
 func (*StateHashRequest) ProtoMessage() {}
 
 func (x *StateHashRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1986,7 +2226,7 @@ func (x *StateHashRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateHashRequest.ProtoReflect.Descriptor instead.
 func (*StateHashRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StateHashRequest) GetRangeId() uint64 {
@@ -2007,7 +2247,7 @@ type StateHashResponse struct {
 
 func (x *StateHashResponse) Reset() {
 	*x = StateHashResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2259,7 @@ func (x *StateHashResponse) String() string {
 func (*StateHashResponse) ProtoMessage() {}
 
 func (x *StateHashResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2272,7 @@ func (x *StateHashResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateHashResponse.ProtoReflect.Descriptor instead.
 func (*StateHashResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StateHashResponse) GetReplicaId() uint64 {
@@ -2066,7 +2306,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2078,7 +2318,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[19]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2091,7 +2331,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferLeaderRequest) GetRangeId() uint64 {
@@ -2109,15 +2349,17 @@ func (x *TransferLeaderRequest) GetToNodeId() uint64 {
 }
 
 type TransferLeaderResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	LeaderNodeId  uint64                 `protobuf:"varint,1,opt,name=leader_node_id,json=leaderNodeId,proto3" json:"leader_node_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	LeaderNodeId   uint64                 `protobuf:"varint,1,opt,name=leader_node_id,json=leaderNodeId,proto3" json:"leader_node_id,omitempty"`
+	Pinned         bool                   `protobuf:"varint,2,opt,name=pinned,proto3" json:"pinned,omitempty"`
+	UnpinnedReason string                 `protobuf:"bytes,3,opt,name=unpinned_reason,json=unpinnedReason,proto3" json:"unpinned_reason,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +2371,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[20]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +2384,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNodeId() uint64 {
@@ -2150,6 +2392,132 @@ func (x *TransferLeaderResponse) GetLeaderNodeId() uint64 {
 		return x.LeaderNodeId
 	}
 	return 0
+}
+
+func (x *TransferLeaderResponse) GetPinned() bool {
+	if x != nil {
+		return x.Pinned
+	}
+	return false
+}
+
+func (x *TransferLeaderResponse) GetUnpinnedReason() string {
+	if x != nil {
+		return x.UnpinnedReason
+	}
+	return ""
+}
+
+type PreferLeadersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Clear         bool                   `protobuf:"varint,1,opt,name=clear,proto3" json:"clear,omitempty"`
+	Zone          *string                `protobuf:"bytes,2,opt,name=zone,proto3,oneof" json:"zone,omitempty"`
+	AvoidNodeIds  []uint64               `protobuf:"varint,3,rep,packed,name=avoid_node_ids,json=avoidNodeIds,proto3" json:"avoid_node_ids,omitempty"`
+	AllowNodeIds  []uint64               `protobuf:"varint,4,rep,packed,name=allow_node_ids,json=allowNodeIds,proto3" json:"allow_node_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreferLeadersRequest) Reset() {
+	*x = PreferLeadersRequest{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreferLeadersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreferLeadersRequest) ProtoMessage() {}
+
+func (x *PreferLeadersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreferLeadersRequest.ProtoReflect.Descriptor instead.
+func (*PreferLeadersRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *PreferLeadersRequest) GetClear() bool {
+	if x != nil {
+		return x.Clear
+	}
+	return false
+}
+
+func (x *PreferLeadersRequest) GetZone() string {
+	if x != nil && x.Zone != nil {
+		return *x.Zone
+	}
+	return ""
+}
+
+func (x *PreferLeadersRequest) GetAvoidNodeIds() []uint64 {
+	if x != nil {
+		return x.AvoidNodeIds
+	}
+	return nil
+}
+
+func (x *PreferLeadersRequest) GetAllowNodeIds() []uint64 {
+	if x != nil {
+		return x.AllowNodeIds
+	}
+	return nil
+}
+
+type PreferLeadersResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Preferences   *LeaderPreferences     `protobuf:"bytes,1,opt,name=preferences,proto3" json:"preferences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PreferLeadersResponse) Reset() {
+	*x = PreferLeadersResponse{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PreferLeadersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PreferLeadersResponse) ProtoMessage() {}
+
+func (x *PreferLeadersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PreferLeadersResponse.ProtoReflect.Descriptor instead.
+func (*PreferLeadersResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *PreferLeadersResponse) GetPreferences() *LeaderPreferences {
+	if x != nil {
+		return x.Preferences
+	}
+	return nil
 }
 
 type CreateKeyspaceRequest struct {
@@ -2172,7 +2540,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2552,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[21]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2565,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -2293,7 +2661,7 @@ type CreateKeyspaceResponse struct {
 
 func (x *CreateKeyspaceResponse) Reset() {
 	*x = CreateKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2673,7 @@ func (x *CreateKeyspaceResponse) String() string {
 func (*CreateKeyspaceResponse) ProtoMessage() {}
 
 func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2686,7 @@ func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CreateKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -2344,7 +2712,7 @@ type AlterKeyspaceRequest struct {
 
 func (x *AlterKeyspaceRequest) Reset() {
 	*x = AlterKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2724,7 @@ func (x *AlterKeyspaceRequest) String() string {
 func (*AlterKeyspaceRequest) ProtoMessage() {}
 
 func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2737,7 @@ func (x *AlterKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AlterKeyspaceRequest) GetName() string {
@@ -2437,7 +2805,7 @@ type AlterKeyspaceResponse struct {
 
 func (x *AlterKeyspaceResponse) Reset() {
 	*x = AlterKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2817,7 @@ func (x *AlterKeyspaceResponse) String() string {
 func (*AlterKeyspaceResponse) ProtoMessage() {}
 
 func (x *AlterKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[24]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2830,7 @@ func (x *AlterKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlterKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*AlterKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AlterKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -2483,7 +2851,7 @@ type DropKeyspaceRequest struct {
 
 func (x *DropKeyspaceRequest) Reset() {
 	*x = DropKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2863,7 @@ func (x *DropKeyspaceRequest) String() string {
 func (*DropKeyspaceRequest) ProtoMessage() {}
 
 func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[25]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2876,7 @@ func (x *DropKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DropKeyspaceRequest) GetName() string {
@@ -2540,7 +2908,7 @@ type DropKeyspaceResponse struct {
 
 func (x *DropKeyspaceResponse) Reset() {
 	*x = DropKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2552,7 +2920,7 @@ func (x *DropKeyspaceResponse) String() string {
 func (*DropKeyspaceResponse) ProtoMessage() {}
 
 func (x *DropKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[26]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2565,7 +2933,7 @@ func (x *DropKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*DropKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 type CountKeysRequest struct {
@@ -2577,7 +2945,7 @@ type CountKeysRequest struct {
 
 func (x *CountKeysRequest) Reset() {
 	*x = CountKeysRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2589,7 +2957,7 @@ func (x *CountKeysRequest) String() string {
 func (*CountKeysRequest) ProtoMessage() {}
 
 func (x *CountKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[27]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2602,7 +2970,7 @@ func (x *CountKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountKeysRequest.ProtoReflect.Descriptor instead.
 func (*CountKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CountKeysRequest) GetKeyspace() string {
@@ -2624,7 +2992,7 @@ type CountKeysResponse struct {
 
 func (x *CountKeysResponse) Reset() {
 	*x = CountKeysResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2636,7 +3004,7 @@ func (x *CountKeysResponse) String() string {
 func (*CountKeysResponse) ProtoMessage() {}
 
 func (x *CountKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[28]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2649,7 +3017,7 @@ func (x *CountKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountKeysResponse.ProtoReflect.Descriptor instead.
 func (*CountKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CountKeysResponse) GetLiveKeys() uint64 {
@@ -2689,7 +3057,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +3069,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[29]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +3082,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FinalizeUpgradeRequest) GetWithoutNodeIds() []uint64 {
@@ -2733,7 +3101,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2745,7 +3113,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[30]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2758,7 +3126,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FinalizeUpgradeResponse) GetClusterVersion() uint32 {
@@ -2776,7 +3144,7 @@ type MovesRequest struct {
 
 func (x *MovesRequest) Reset() {
 	*x = MovesRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3156,7 @@ func (x *MovesRequest) String() string {
 func (*MovesRequest) ProtoMessage() {}
 
 func (x *MovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[31]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3169,7 @@ func (x *MovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovesRequest.ProtoReflect.Descriptor instead.
 func (*MovesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 type MovesResponse struct {
@@ -2816,7 +3184,7 @@ type MovesResponse struct {
 
 func (x *MovesResponse) Reset() {
 	*x = MovesResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +3196,7 @@ func (x *MovesResponse) String() string {
 func (*MovesResponse) ProtoMessage() {}
 
 func (x *MovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[32]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +3209,7 @@ func (x *MovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovesResponse.ProtoReflect.Descriptor instead.
 func (*MovesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MovesResponse) GetMoves() []*Move {
@@ -2886,7 +3254,7 @@ type Split struct {
 
 func (x *Split) Reset() {
 	*x = Split{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +3266,7 @@ func (x *Split) String() string {
 func (*Split) ProtoMessage() {}
 
 func (x *Split) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[33]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3279,7 @@ func (x *Split) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Split.ProtoReflect.Descriptor instead.
 func (*Split) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Split) GetRangeId() uint64 {
@@ -2966,7 +3334,7 @@ type SplitRangeRequest struct {
 
 func (x *SplitRangeRequest) Reset() {
 	*x = SplitRangeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3346,7 @@ func (x *SplitRangeRequest) String() string {
 func (*SplitRangeRequest) ProtoMessage() {}
 
 func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[34]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3359,7 @@ func (x *SplitRangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeRequest.ProtoReflect.Descriptor instead.
 func (*SplitRangeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SplitRangeRequest) GetRangeId() uint64 {
@@ -3017,7 +3385,7 @@ type SplitRangeResponse struct {
 
 func (x *SplitRangeResponse) Reset() {
 	*x = SplitRangeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3397,7 @@ func (x *SplitRangeResponse) String() string {
 func (*SplitRangeResponse) ProtoMessage() {}
 
 func (x *SplitRangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[35]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3410,7 @@ func (x *SplitRangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRangeResponse.ProtoReflect.Descriptor instead.
 func (*SplitRangeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SplitRangeResponse) GetSplit() *Split {
@@ -3062,7 +3430,7 @@ type CancelledMove struct {
 
 func (x *CancelledMove) Reset() {
 	*x = CancelledMove{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3074,7 +3442,7 @@ func (x *CancelledMove) String() string {
 func (*CancelledMove) ProtoMessage() {}
 
 func (x *CancelledMove) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[36]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3087,7 +3455,7 @@ func (x *CancelledMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelledMove.ProtoReflect.Descriptor instead.
 func (*CancelledMove) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CancelledMove) GetPlanned() *Move {
@@ -3119,7 +3487,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3499,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[37]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3512,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Move) GetRangeId() uint64 {
@@ -3207,7 +3575,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3219,7 +3587,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[38]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3232,7 +3600,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SnapshotProgress) GetSentBytes() uint64 {
@@ -3268,7 +3636,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3648,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[39]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3661,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NodeStanding) GetNodeId() uint64 {
@@ -3335,7 +3703,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3715,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[40]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3728,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MoveReplicaRequest) GetRangeId() uint64 {
@@ -3393,7 +3761,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3773,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[41]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3786,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *MoveReplicaResponse) GetWished() *Move {
@@ -3438,7 +3806,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3450,7 +3818,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[42]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3463,7 +3831,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DrainNodeRequest) GetNodeId() uint64 {
@@ -3488,7 +3856,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3868,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[43]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3881,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 type RemoveNodeRequest struct {
@@ -3525,7 +3893,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3905,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[44]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3918,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() uint64 {
@@ -3568,7 +3936,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +3948,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[45]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +3961,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 type MaintainNodeRequest struct {
@@ -3606,7 +3974,7 @@ type MaintainNodeRequest struct {
 
 func (x *MaintainNodeRequest) Reset() {
 	*x = MaintainNodeRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3618,7 +3986,7 @@ func (x *MaintainNodeRequest) String() string {
 func (*MaintainNodeRequest) ProtoMessage() {}
 
 func (x *MaintainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[46]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3631,7 +3999,7 @@ func (x *MaintainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNodeRequest.ProtoReflect.Descriptor instead.
 func (*MaintainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MaintainNodeRequest) GetNodeId() uint64 {
@@ -3656,7 +4024,7 @@ type MaintainNodeResponse struct {
 
 func (x *MaintainNodeResponse) Reset() {
 	*x = MaintainNodeResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +4036,7 @@ func (x *MaintainNodeResponse) String() string {
 func (*MaintainNodeResponse) ProtoMessage() {}
 
 func (x *MaintainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[47]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +4049,7 @@ func (x *MaintainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNodeResponse.ProtoReflect.Descriptor instead.
 func (*MaintainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 type HotKeysRequest struct {
@@ -3693,7 +4061,7 @@ type HotKeysRequest struct {
 
 func (x *HotKeysRequest) Reset() {
 	*x = HotKeysRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +4073,7 @@ func (x *HotKeysRequest) String() string {
 func (*HotKeysRequest) ProtoMessage() {}
 
 func (x *HotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[48]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +4086,7 @@ func (x *HotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKeysRequest.ProtoReflect.Descriptor instead.
 func (*HotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *HotKeysRequest) GetHistory() bool {
@@ -3742,7 +4110,7 @@ type HotKeysResponse struct {
 
 func (x *HotKeysResponse) Reset() {
 	*x = HotKeysResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +4122,7 @@ func (x *HotKeysResponse) String() string {
 func (*HotKeysResponse) ProtoMessage() {}
 
 func (x *HotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[49]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +4135,7 @@ func (x *HotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKeysResponse.ProtoReflect.Descriptor instead.
 func (*HotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *HotKeysResponse) GetNodeId() uint64 {
@@ -3824,7 +4192,7 @@ type KeyspaceActivity struct {
 
 func (x *KeyspaceActivity) Reset() {
 	*x = KeyspaceActivity{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +4204,7 @@ func (x *KeyspaceActivity) String() string {
 func (*KeyspaceActivity) ProtoMessage() {}
 
 func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[50]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4217,7 @@ func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceActivity.ProtoReflect.Descriptor instead.
 func (*KeyspaceActivity) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *KeyspaceActivity) GetKeyspace() string {
@@ -3897,7 +4265,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +4277,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[51]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4290,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *HotKey) GetKeyspace() string {
@@ -3999,7 +4367,7 @@ type RangeCalls struct {
 
 func (x *RangeCalls) Reset() {
 	*x = RangeCalls{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4379,7 @@ func (x *RangeCalls) String() string {
 func (*RangeCalls) ProtoMessage() {}
 
 func (x *RangeCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[52]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4392,7 @@ func (x *RangeCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCalls.ProtoReflect.Descriptor instead.
 func (*RangeCalls) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RangeCalls) GetRangeId() uint64 {
@@ -4058,7 +4426,7 @@ type CallMinute struct {
 
 func (x *CallMinute) Reset() {
 	*x = CallMinute{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4438,7 @@ func (x *CallMinute) String() string {
 func (*CallMinute) ProtoMessage() {}
 
 func (x *CallMinute) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[53]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4451,7 @@ func (x *CallMinute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMinute.ProtoReflect.Descriptor instead.
 func (*CallMinute) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CallMinute) GetMinutesAgo() uint32 {
@@ -4109,7 +4477,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4489,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4502,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CheckRequest) GetRangeId() uint64 {
@@ -4155,7 +4523,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4167,7 +4535,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4180,7 +4548,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckResponse) GetReadBytes() uint64 {
@@ -4216,7 +4584,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4596,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4609,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckResult) GetReplicas() uint32 {
@@ -4287,7 +4655,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4299,7 +4667,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4312,7 +4680,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Difference) GetReplicaId() uint64 {
@@ -4376,7 +4744,7 @@ type RecordDifference struct {
 
 func (x *RecordDifference) Reset() {
 	*x = RecordDifference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4756,7 @@ func (x *RecordDifference) String() string {
 func (*RecordDifference) ProtoMessage() {}
 
 func (x *RecordDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4769,7 @@ func (x *RecordDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDifference.ProtoReflect.Descriptor instead.
 func (*RecordDifference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RecordDifference) GetKind() RecordDifference_Kind {
@@ -4444,7 +4812,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4456,7 +4824,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4469,7 +4837,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *CutRequest) GetKeyspaces() []string {
@@ -4516,7 +4884,7 @@ type CutResponse struct {
 
 func (x *CutResponse) Reset() {
 	*x = CutResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4896,7 @@ func (x *CutResponse) String() string {
 func (*CutResponse) ProtoMessage() {}
 
 func (x *CutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4909,7 @@ func (x *CutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutResponse.ProtoReflect.Descriptor instead.
 func (*CutResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CutResponse) GetClusterId() []byte {
@@ -4613,7 +4981,7 @@ type CutSpan struct {
 
 func (x *CutSpan) Reset() {
 	*x = CutSpan{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4625,7 +4993,7 @@ func (x *CutSpan) String() string {
 func (*CutSpan) ProtoMessage() {}
 
 func (x *CutSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4638,7 +5006,7 @@ func (x *CutSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSpan.ProtoReflect.Descriptor instead.
 func (*CutSpan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CutSpan) GetKeyspaceId() uint64 {
@@ -4687,7 +5055,7 @@ type ReleaseMarksRequest struct {
 
 func (x *ReleaseMarksRequest) Reset() {
 	*x = ReleaseMarksRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4699,7 +5067,7 @@ func (x *ReleaseMarksRequest) String() string {
 func (*ReleaseMarksRequest) ProtoMessage() {}
 
 func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4712,7 +5080,7 @@ func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReleaseMarksRequest) GetKeyspaces() []string {
@@ -4744,7 +5112,7 @@ type ReleaseMarksResponse struct {
 
 func (x *ReleaseMarksResponse) Reset() {
 	*x = ReleaseMarksResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4756,7 +5124,7 @@ func (x *ReleaseMarksResponse) String() string {
 func (*ReleaseMarksResponse) ProtoMessage() {}
 
 func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4769,7 +5137,7 @@ func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 type ReplaceKeyspaceRequest struct {
@@ -4786,7 +5154,7 @@ type ReplaceKeyspaceRequest struct {
 
 func (x *ReplaceKeyspaceRequest) Reset() {
 	*x = ReplaceKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4798,7 +5166,7 @@ func (x *ReplaceKeyspaceRequest) String() string {
 func (*ReplaceKeyspaceRequest) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4811,7 +5179,7 @@ func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReplaceKeyspaceRequest) GetName() string {
@@ -4866,7 +5234,7 @@ type ReplaceKeyspaceResponse struct {
 
 func (x *ReplaceKeyspaceResponse) Reset() {
 	*x = ReplaceKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +5246,7 @@ func (x *ReplaceKeyspaceResponse) String() string {
 func (*ReplaceKeyspaceResponse) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +5259,7 @@ func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReplaceKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -5046,7 +5414,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"voter_sets\x18\x19 \x03(\v2\x15.holdfast.v1.VoterSetR\tvoterSets\x120\n" +
 	"\x14wants_zone_tolerance\x18\x1a \x01(\bR\x12wantsZoneTolerance\"%\n" +
 	"\bVoterSet\x12\x19\n" +
-	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xf2\x05\n" +
+	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"\xe9\x06\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12\x17\n" +
@@ -5071,7 +5439,26 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\fmap_revision\x18\x12 \x01(\x04R\vmapRevision\x125\n" +
 	"\abackups\x18\x13 \x03(\v2\x1b.holdfast.v1.BackupScheduleR\abackups\x124\n" +
 	"\n" +
-	"etcd_ports\x18\x14 \x03(\v2\x15.holdfast.v1.EtcdPortR\tetcdPorts\"@\n" +
+	"etcd_ports\x18\x14 \x03(\v2\x15.holdfast.v1.EtcdPortR\tetcdPorts\x128\n" +
+	"\tlatencies\x18\x1e \x01(\v2\x1a.holdfast.v1.NodeLatenciesR\tlatencies\x12;\n" +
+	"\n" +
+	"leadership\x18\x1f \x01(\v2\x1b.holdfast.v1.NodeLeadershipR\n" +
+	"leadership\"a\n" +
+	"\rNodeLatencies\x12\x17\n" +
+	"\async_us\x18\x01 \x01(\x04R\x06syncUs\x127\n" +
+	"\vround_trips\x18\x02 \x03(\v2\x16.holdfast.v1.RoundTripR\n" +
+	"roundTrips\"T\n" +
+	"\tRoundTrip\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
+	"\atime_us\x18\x02 \x01(\x04R\x06timeUs\x12\x15\n" +
+	"\x06min_us\x18\x03 \x01(\x04R\x05minUs\"\x98\x01\n" +
+	"\x0eNodeLeadership\x12\x1a\n" +
+	"\bobstacle\x18\x01 \x01(\tR\bobstacle\x12(\n" +
+	"\x10pinned_range_ids\x18\x02 \x03(\x04R\x0epinnedRangeIds\x12@\n" +
+	"\vpreferences\x18\x03 \x01(\v2\x1e.holdfast.v1.LeaderPreferencesR\vpreferences\"Q\n" +
+	"\x11LeaderPreferences\x12\x12\n" +
+	"\x04zone\x18\x01 \x01(\tR\x04zone\x12(\n" +
+	"\x10avoided_node_ids\x18\x02 \x03(\x04R\x0eavoidedNodeIds\"@\n" +
 	"\bEtcdPort\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\"\xca\x01\n" +
@@ -5097,9 +5484,19 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x15TransferLeaderRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1c\n" +
 	"\n" +
-	"to_node_id\x18\x02 \x01(\x04R\btoNodeId\">\n" +
+	"to_node_id\x18\x02 \x01(\x04R\btoNodeId\"\x7f\n" +
 	"\x16TransferLeaderResponse\x12$\n" +
-	"\x0eleader_node_id\x18\x01 \x01(\x04R\fleaderNodeId\"\xf5\x03\n" +
+	"\x0eleader_node_id\x18\x01 \x01(\x04R\fleaderNodeId\x12\x16\n" +
+	"\x06pinned\x18\x02 \x01(\bR\x06pinned\x12'\n" +
+	"\x0funpinned_reason\x18\x03 \x01(\tR\x0eunpinnedReason\"\x9a\x01\n" +
+	"\x14PreferLeadersRequest\x12\x14\n" +
+	"\x05clear\x18\x01 \x01(\bR\x05clear\x12\x17\n" +
+	"\x04zone\x18\x02 \x01(\tH\x00R\x04zone\x88\x01\x01\x12$\n" +
+	"\x0eavoid_node_ids\x18\x03 \x03(\x04R\favoidNodeIds\x12$\n" +
+	"\x0eallow_node_ids\x18\x04 \x03(\x04R\fallowNodeIdsB\a\n" +
+	"\x05_zone\"Y\n" +
+	"\x15PreferLeadersResponse\x12@\n" +
+	"\vpreferences\x18\x01 \x01(\v2\x1e.holdfast.v1.LeaderPreferencesR\vpreferences\"\xf5\x03\n" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12-\n" +
@@ -5357,7 +5754,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x12AVAILABILITY_ALARM\x10\x03\x12\x1a\n" +
 	"\x16AVAILABILITY_DISK_FULL\x10\x04\x12\x18\n" +
 	"\x14AVAILABILITY_STALLED\x10\x05\x12\x1a\n" +
-	"\x16AVAILABILITY_NO_QUORUM\x10\x062\xe6\r\n" +
+	"\x16AVAILABILITY_NO_QUORUM\x10\x062\xbe\x0e\n" +
 	"\aCluster\x12;\n" +
 	"\x04Init\x12\x18.holdfast.v1.InitRequest\x1a\x19.holdfast.v1.InitResponse\x128\n" +
 	"\x03Map\x12\x17.holdfast.v1.MapRequest\x1a\x18.holdfast.v1.MapResponse\x12?\n" +
@@ -5366,7 +5763,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\bWatchMap\x12\x17.holdfast.v1.MapRequest\x1a\x18.holdfast.v1.MapResponse0\x01\x12A\n" +
 	"\x06Status\x12\x1a.holdfast.v1.StatusRequest\x1a\x1b.holdfast.v1.StatusResponse\x12J\n" +
 	"\tStateHash\x12\x1d.holdfast.v1.StateHashRequest\x1a\x1e.holdfast.v1.StateHashResponse\x12Y\n" +
-	"\x0eTransferLeader\x12\".holdfast.v1.TransferLeaderRequest\x1a#.holdfast.v1.TransferLeaderResponse\x12Y\n" +
+	"\x0eTransferLeader\x12\".holdfast.v1.TransferLeaderRequest\x1a#.holdfast.v1.TransferLeaderResponse\x12V\n" +
+	"\rPreferLeaders\x12!.holdfast.v1.PreferLeadersRequest\x1a\".holdfast.v1.PreferLeadersResponse\x12Y\n" +
 	"\x0eCreateKeyspace\x12\".holdfast.v1.CreateKeyspaceRequest\x1a#.holdfast.v1.CreateKeyspaceResponse\x12V\n" +
 	"\rAlterKeyspace\x12!.holdfast.v1.AlterKeyspaceRequest\x1a\".holdfast.v1.AlterKeyspaceResponse\x12S\n" +
 	"\fDropKeyspace\x12 .holdfast.v1.DropKeyspaceRequest\x1a!.holdfast.v1.DropKeyspaceResponse\x12L\n" +
@@ -5399,7 +5797,7 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Splits)(0),                     // 0: holdfast.v1.Splits
 	(Compaction)(0),                 // 1: holdfast.v1.Compaction
@@ -5421,60 +5819,66 @@ var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(*ReplicaStatus)(nil),           // 17: holdfast.v1.ReplicaStatus
 	(*VoterSet)(nil),                // 18: holdfast.v1.VoterSet
 	(*StatusResponse)(nil),          // 19: holdfast.v1.StatusResponse
-	(*EtcdPort)(nil),                // 20: holdfast.v1.EtcdPort
-	(*NodeFigures)(nil),             // 21: holdfast.v1.NodeFigures
-	(*RangeWait)(nil),               // 22: holdfast.v1.RangeWait
-	(*StateHashRequest)(nil),        // 23: holdfast.v1.StateHashRequest
-	(*StateHashResponse)(nil),       // 24: holdfast.v1.StateHashResponse
-	(*TransferLeaderRequest)(nil),   // 25: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 26: holdfast.v1.TransferLeaderResponse
-	(*CreateKeyspaceRequest)(nil),   // 27: holdfast.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceResponse)(nil),  // 28: holdfast.v1.CreateKeyspaceResponse
-	(*AlterKeyspaceRequest)(nil),    // 29: holdfast.v1.AlterKeyspaceRequest
-	(*AlterKeyspaceResponse)(nil),   // 30: holdfast.v1.AlterKeyspaceResponse
-	(*DropKeyspaceRequest)(nil),     // 31: holdfast.v1.DropKeyspaceRequest
-	(*DropKeyspaceResponse)(nil),    // 32: holdfast.v1.DropKeyspaceResponse
-	(*CountKeysRequest)(nil),        // 33: holdfast.v1.CountKeysRequest
-	(*CountKeysResponse)(nil),       // 34: holdfast.v1.CountKeysResponse
-	(*FinalizeUpgradeRequest)(nil),  // 35: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 36: holdfast.v1.FinalizeUpgradeResponse
-	(*MovesRequest)(nil),            // 37: holdfast.v1.MovesRequest
-	(*MovesResponse)(nil),           // 38: holdfast.v1.MovesResponse
-	(*Split)(nil),                   // 39: holdfast.v1.Split
-	(*SplitRangeRequest)(nil),       // 40: holdfast.v1.SplitRangeRequest
-	(*SplitRangeResponse)(nil),      // 41: holdfast.v1.SplitRangeResponse
-	(*CancelledMove)(nil),           // 42: holdfast.v1.CancelledMove
-	(*Move)(nil),                    // 43: holdfast.v1.Move
-	(*SnapshotProgress)(nil),        // 44: holdfast.v1.SnapshotProgress
-	(*NodeStanding)(nil),            // 45: holdfast.v1.NodeStanding
-	(*MoveReplicaRequest)(nil),      // 46: holdfast.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 47: holdfast.v1.MoveReplicaResponse
-	(*DrainNodeRequest)(nil),        // 48: holdfast.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 49: holdfast.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),       // 50: holdfast.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 51: holdfast.v1.RemoveNodeResponse
-	(*MaintainNodeRequest)(nil),     // 52: holdfast.v1.MaintainNodeRequest
-	(*MaintainNodeResponse)(nil),    // 53: holdfast.v1.MaintainNodeResponse
-	(*HotKeysRequest)(nil),          // 54: holdfast.v1.HotKeysRequest
-	(*HotKeysResponse)(nil),         // 55: holdfast.v1.HotKeysResponse
-	(*KeyspaceActivity)(nil),        // 56: holdfast.v1.KeyspaceActivity
-	(*HotKey)(nil),                  // 57: holdfast.v1.HotKey
-	(*RangeCalls)(nil),              // 58: holdfast.v1.RangeCalls
-	(*CallMinute)(nil),              // 59: holdfast.v1.CallMinute
-	(*CheckRequest)(nil),            // 60: holdfast.v1.CheckRequest
-	(*CheckResponse)(nil),           // 61: holdfast.v1.CheckResponse
-	(*CheckResult)(nil),             // 62: holdfast.v1.CheckResult
-	(*Difference)(nil),              // 63: holdfast.v1.Difference
-	(*RecordDifference)(nil),        // 64: holdfast.v1.RecordDifference
-	(*CutRequest)(nil),              // 65: holdfast.v1.CutRequest
-	(*CutResponse)(nil),             // 66: holdfast.v1.CutResponse
-	(*CutSpan)(nil),                 // 67: holdfast.v1.CutSpan
-	(*ReleaseMarksRequest)(nil),     // 68: holdfast.v1.ReleaseMarksRequest
-	(*ReleaseMarksResponse)(nil),    // 69: holdfast.v1.ReleaseMarksResponse
-	(*ReplaceKeyspaceRequest)(nil),  // 70: holdfast.v1.ReplaceKeyspaceRequest
-	(*ReplaceKeyspaceResponse)(nil), // 71: holdfast.v1.ReplaceKeyspaceResponse
-	(*BackupSchedule)(nil),          // 72: holdfast.v1.BackupSchedule
-	(*ReadPoint)(nil),               // 73: holdfast.v1.ReadPoint
+	(*NodeLatencies)(nil),           // 20: holdfast.v1.NodeLatencies
+	(*RoundTrip)(nil),               // 21: holdfast.v1.RoundTrip
+	(*NodeLeadership)(nil),          // 22: holdfast.v1.NodeLeadership
+	(*LeaderPreferences)(nil),       // 23: holdfast.v1.LeaderPreferences
+	(*EtcdPort)(nil),                // 24: holdfast.v1.EtcdPort
+	(*NodeFigures)(nil),             // 25: holdfast.v1.NodeFigures
+	(*RangeWait)(nil),               // 26: holdfast.v1.RangeWait
+	(*StateHashRequest)(nil),        // 27: holdfast.v1.StateHashRequest
+	(*StateHashResponse)(nil),       // 28: holdfast.v1.StateHashResponse
+	(*TransferLeaderRequest)(nil),   // 29: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 30: holdfast.v1.TransferLeaderResponse
+	(*PreferLeadersRequest)(nil),    // 31: holdfast.v1.PreferLeadersRequest
+	(*PreferLeadersResponse)(nil),   // 32: holdfast.v1.PreferLeadersResponse
+	(*CreateKeyspaceRequest)(nil),   // 33: holdfast.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceResponse)(nil),  // 34: holdfast.v1.CreateKeyspaceResponse
+	(*AlterKeyspaceRequest)(nil),    // 35: holdfast.v1.AlterKeyspaceRequest
+	(*AlterKeyspaceResponse)(nil),   // 36: holdfast.v1.AlterKeyspaceResponse
+	(*DropKeyspaceRequest)(nil),     // 37: holdfast.v1.DropKeyspaceRequest
+	(*DropKeyspaceResponse)(nil),    // 38: holdfast.v1.DropKeyspaceResponse
+	(*CountKeysRequest)(nil),        // 39: holdfast.v1.CountKeysRequest
+	(*CountKeysResponse)(nil),       // 40: holdfast.v1.CountKeysResponse
+	(*FinalizeUpgradeRequest)(nil),  // 41: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 42: holdfast.v1.FinalizeUpgradeResponse
+	(*MovesRequest)(nil),            // 43: holdfast.v1.MovesRequest
+	(*MovesResponse)(nil),           // 44: holdfast.v1.MovesResponse
+	(*Split)(nil),                   // 45: holdfast.v1.Split
+	(*SplitRangeRequest)(nil),       // 46: holdfast.v1.SplitRangeRequest
+	(*SplitRangeResponse)(nil),      // 47: holdfast.v1.SplitRangeResponse
+	(*CancelledMove)(nil),           // 48: holdfast.v1.CancelledMove
+	(*Move)(nil),                    // 49: holdfast.v1.Move
+	(*SnapshotProgress)(nil),        // 50: holdfast.v1.SnapshotProgress
+	(*NodeStanding)(nil),            // 51: holdfast.v1.NodeStanding
+	(*MoveReplicaRequest)(nil),      // 52: holdfast.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 53: holdfast.v1.MoveReplicaResponse
+	(*DrainNodeRequest)(nil),        // 54: holdfast.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 55: holdfast.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),       // 56: holdfast.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 57: holdfast.v1.RemoveNodeResponse
+	(*MaintainNodeRequest)(nil),     // 58: holdfast.v1.MaintainNodeRequest
+	(*MaintainNodeResponse)(nil),    // 59: holdfast.v1.MaintainNodeResponse
+	(*HotKeysRequest)(nil),          // 60: holdfast.v1.HotKeysRequest
+	(*HotKeysResponse)(nil),         // 61: holdfast.v1.HotKeysResponse
+	(*KeyspaceActivity)(nil),        // 62: holdfast.v1.KeyspaceActivity
+	(*HotKey)(nil),                  // 63: holdfast.v1.HotKey
+	(*RangeCalls)(nil),              // 64: holdfast.v1.RangeCalls
+	(*CallMinute)(nil),              // 65: holdfast.v1.CallMinute
+	(*CheckRequest)(nil),            // 66: holdfast.v1.CheckRequest
+	(*CheckResponse)(nil),           // 67: holdfast.v1.CheckResponse
+	(*CheckResult)(nil),             // 68: holdfast.v1.CheckResult
+	(*Difference)(nil),              // 69: holdfast.v1.Difference
+	(*RecordDifference)(nil),        // 70: holdfast.v1.RecordDifference
+	(*CutRequest)(nil),              // 71: holdfast.v1.CutRequest
+	(*CutResponse)(nil),             // 72: holdfast.v1.CutResponse
+	(*CutSpan)(nil),                 // 73: holdfast.v1.CutSpan
+	(*ReleaseMarksRequest)(nil),     // 74: holdfast.v1.ReleaseMarksRequest
+	(*ReleaseMarksResponse)(nil),    // 75: holdfast.v1.ReleaseMarksResponse
+	(*ReplaceKeyspaceRequest)(nil),  // 76: holdfast.v1.ReplaceKeyspaceRequest
+	(*ReplaceKeyspaceResponse)(nil), // 77: holdfast.v1.ReplaceKeyspaceResponse
+	(*BackupSchedule)(nil),          // 78: holdfast.v1.BackupSchedule
+	(*ReadPoint)(nil),               // 79: holdfast.v1.ReadPoint
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: holdfast.v1.InitRequest.splits:type_name -> holdfast.v1.Splits
@@ -5492,95 +5896,102 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	3,  // 12: holdfast.v1.ReplicaStatus.availability:type_name -> holdfast.v1.Availability
 	18, // 13: holdfast.v1.ReplicaStatus.voter_sets:type_name -> holdfast.v1.VoterSet
 	17, // 14: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
-	22, // 15: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
-	21, // 16: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
-	72, // 17: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
-	20, // 18: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
-	11, // 19: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
-	1,  // 20: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
-	2,  // 21: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
-	13, // 22: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 23: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 24: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	11, // 25: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
-	13, // 26: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
-	0,  // 27: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
-	12, // 28: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	43, // 29: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
-	45, // 30: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
-	42, // 31: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
-	39, // 32: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
-	39, // 33: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
-	43, // 34: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
-	9,  // 35: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
-	9,  // 36: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
-	44, // 37: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
-	43, // 38: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
-	57, // 39: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	58, // 40: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
-	59, // 41: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
-	56, // 42: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
-	58, // 43: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
-	62, // 44: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
-	63, // 45: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
-	64, // 46: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
-	4,  // 47: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
-	5,  // 48: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
-	12, // 49: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	67, // 50: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	73, // 51: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	12, // 52: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	6,  // 53: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	14, // 54: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	14, // 55: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	14, // 56: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	16, // 57: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	23, // 58: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	25, // 59: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	27, // 60: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	29, // 61: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	31, // 62: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	33, // 63: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	35, // 64: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	37, // 65: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	46, // 66: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	40, // 67: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	48, // 68: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	50, // 69: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	52, // 70: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	54, // 71: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	60, // 72: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	65, // 73: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	68, // 74: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	70, // 75: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	7,  // 76: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	15, // 77: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	15, // 78: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	15, // 79: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	19, // 80: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	24, // 81: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	26, // 82: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	28, // 83: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	30, // 84: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	32, // 85: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	34, // 86: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	36, // 87: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	38, // 88: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	47, // 89: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	41, // 90: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	49, // 91: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	51, // 92: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	53, // 93: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	55, // 94: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	61, // 95: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	66, // 96: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	69, // 97: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	71, // 98: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	76, // [76:99] is the sub-list for method output_type
-	53, // [53:76] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	26, // 15: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
+	25, // 16: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
+	78, // 17: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
+	24, // 18: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
+	20, // 19: holdfast.v1.StatusResponse.latencies:type_name -> holdfast.v1.NodeLatencies
+	22, // 20: holdfast.v1.StatusResponse.leadership:type_name -> holdfast.v1.NodeLeadership
+	21, // 21: holdfast.v1.NodeLatencies.round_trips:type_name -> holdfast.v1.RoundTrip
+	23, // 22: holdfast.v1.NodeLeadership.preferences:type_name -> holdfast.v1.LeaderPreferences
+	23, // 23: holdfast.v1.PreferLeadersResponse.preferences:type_name -> holdfast.v1.LeaderPreferences
+	11, // 24: holdfast.v1.CreateKeyspaceRequest.history:type_name -> holdfast.v1.History
+	1,  // 25: holdfast.v1.CreateKeyspaceRequest.compaction:type_name -> holdfast.v1.Compaction
+	2,  // 26: holdfast.v1.CreateKeyspaceRequest.kind:type_name -> holdfast.v1.KeyspaceKind
+	13, // 27: holdfast.v1.CreateKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 28: holdfast.v1.CreateKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	12, // 29: holdfast.v1.CreateKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	11, // 30: holdfast.v1.AlterKeyspaceRequest.history:type_name -> holdfast.v1.History
+	13, // 31: holdfast.v1.AlterKeyspaceRequest.limits:type_name -> holdfast.v1.KeyspaceLimits
+	0,  // 32: holdfast.v1.AlterKeyspaceRequest.splits:type_name -> holdfast.v1.Splits
+	12, // 33: holdfast.v1.AlterKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	49, // 34: holdfast.v1.MovesResponse.moves:type_name -> holdfast.v1.Move
+	51, // 35: holdfast.v1.MovesResponse.nodes:type_name -> holdfast.v1.NodeStanding
+	48, // 36: holdfast.v1.MovesResponse.cancelled:type_name -> holdfast.v1.CancelledMove
+	45, // 37: holdfast.v1.MovesResponse.splits:type_name -> holdfast.v1.Split
+	45, // 38: holdfast.v1.SplitRangeResponse.split:type_name -> holdfast.v1.Split
+	49, // 39: holdfast.v1.CancelledMove.planned:type_name -> holdfast.v1.Move
+	9,  // 40: holdfast.v1.Move.add:type_name -> holdfast.v1.Replica
+	9,  // 41: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
+	50, // 42: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
+	49, // 43: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
+	63, // 44: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	64, // 45: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
+	65, // 46: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
+	62, // 47: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
+	64, // 48: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
+	68, // 49: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
+	69, // 50: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
+	70, // 51: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
+	4,  // 52: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
+	5,  // 53: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
+	12, // 54: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	73, // 55: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
+	79, // 56: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	12, // 57: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	6,  // 58: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	14, // 59: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	14, // 60: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	14, // 61: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	16, // 62: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	27, // 63: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	29, // 64: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	31, // 65: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
+	33, // 66: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	35, // 67: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	37, // 68: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	39, // 69: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	41, // 70: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	43, // 71: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	52, // 72: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	46, // 73: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	54, // 74: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	56, // 75: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	58, // 76: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	60, // 77: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	66, // 78: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	71, // 79: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	74, // 80: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	76, // 81: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	7,  // 82: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	15, // 83: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	15, // 84: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	15, // 85: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	19, // 86: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	28, // 87: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	30, // 88: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	32, // 89: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
+	34, // 90: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	36, // 91: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	38, // 92: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	40, // 93: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	42, // 94: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	44, // 95: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	53, // 96: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	47, // 97: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	55, // 98: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	57, // 99: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	59, // 100: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	61, // 101: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	67, // 102: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	72, // 103: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	75, // 104: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	77, // 105: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	82, // [82:106] is the sub-list for method output_type
+	58, // [58:82] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -5597,14 +6008,15 @@ func file_holdfast_v1_cluster_proto_init() {
 		(*History_Manual)(nil),
 	}
 	file_holdfast_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[29].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   66,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	Cluster_Status_FullMethodName          = "/holdfast.v1.Cluster/Status"
 	Cluster_StateHash_FullMethodName       = "/holdfast.v1.Cluster/StateHash"
 	Cluster_TransferLeader_FullMethodName  = "/holdfast.v1.Cluster/TransferLeader"
+	Cluster_PreferLeaders_FullMethodName   = "/holdfast.v1.Cluster/PreferLeaders"
 	Cluster_CreateKeyspace_FullMethodName  = "/holdfast.v1.Cluster/CreateKeyspace"
 	Cluster_AlterKeyspace_FullMethodName   = "/holdfast.v1.Cluster/AlterKeyspace"
 	Cluster_DropKeyspace_FullMethodName    = "/holdfast.v1.Cluster/DropKeyspace"
@@ -55,6 +56,7 @@ type ClusterClient interface {
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	StateHash(ctx context.Context, in *StateHashRequest, opts ...grpc.CallOption) (*StateHashResponse, error)
 	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error)
+	PreferLeaders(ctx context.Context, in *PreferLeadersRequest, opts ...grpc.CallOption) (*PreferLeadersResponse, error)
 	CreateKeyspace(ctx context.Context, in *CreateKeyspaceRequest, opts ...grpc.CallOption) (*CreateKeyspaceResponse, error)
 	AlterKeyspace(ctx context.Context, in *AlterKeyspaceRequest, opts ...grpc.CallOption) (*AlterKeyspaceResponse, error)
 	DropKeyspace(ctx context.Context, in *DropKeyspaceRequest, opts ...grpc.CallOption) (*DropKeyspaceResponse, error)
@@ -154,6 +156,16 @@ func (c *clusterClient) TransferLeader(ctx context.Context, in *TransferLeaderRe
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TransferLeaderResponse)
 	err := c.cc.Invoke(ctx, Cluster_TransferLeader_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) PreferLeaders(ctx context.Context, in *PreferLeadersRequest, opts ...grpc.CallOption) (*PreferLeadersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PreferLeadersResponse)
+	err := c.cc.Invoke(ctx, Cluster_PreferLeaders_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -349,6 +361,7 @@ type ClusterServer interface {
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	StateHash(context.Context, *StateHashRequest) (*StateHashResponse, error)
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error)
+	PreferLeaders(context.Context, *PreferLeadersRequest) (*PreferLeadersResponse, error)
 	CreateKeyspace(context.Context, *CreateKeyspaceRequest) (*CreateKeyspaceResponse, error)
 	AlterKeyspace(context.Context, *AlterKeyspaceRequest) (*AlterKeyspaceResponse, error)
 	DropKeyspace(context.Context, *DropKeyspaceRequest) (*DropKeyspaceResponse, error)
@@ -395,6 +408,9 @@ func (UnimplementedClusterServer) StateHash(context.Context, *StateHashRequest) 
 }
 func (UnimplementedClusterServer) TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method TransferLeader not implemented")
+}
+func (UnimplementedClusterServer) PreferLeaders(context.Context, *PreferLeadersRequest) (*PreferLeadersResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PreferLeaders not implemented")
 }
 func (UnimplementedClusterServer) CreateKeyspace(context.Context, *CreateKeyspaceRequest) (*CreateKeyspaceResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method CreateKeyspace not implemented")
@@ -580,6 +596,24 @@ func _Cluster_TransferLeader_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServer).TransferLeader(ctx, req.(*TransferLeaderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_PreferLeaders_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PreferLeadersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).PreferLeaders(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_PreferLeaders_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).PreferLeaders(ctx, req.(*PreferLeadersRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -888,6 +922,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TransferLeader",
 			Handler:    _Cluster_TransferLeader_Handler,
+		},
+		{
+			MethodName: "PreferLeaders",
+			Handler:    _Cluster_PreferLeaders_Handler,
 		},
 		{
 			MethodName: "CreateKeyspace",

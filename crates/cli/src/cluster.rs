@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_admin as admin;
 use holdfast_client::Error;
-use holdfast_model::{ClusterMap, KeyspaceDescriptor, NodeId, RangeId, ReplicaRole, Splits};
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, ReplicaRole, Splits};
 use holdfast_wire::v1;
 use serde_json::json;
 use tonic::Status;
@@ -14,7 +14,7 @@ use crate::args::{Cli, Cluster, Output};
 use crate::exit::{Exit, code_name, failure, refused};
 use crate::keyspace::{keyspace_json, warn_of_two_replicas};
 use crate::output::{self, Table};
-use crate::{hot, manual_move, moves, nodes, recover, session, splits, status, upgrade};
+use crate::{hot, leaders, manual_move, moves, nodes, recover, session, splits, status, upgrade};
 
 /// Time limit of commands that create or drop replicas.
 pub const CREATE_LIMIT: Duration = Duration::from_secs(60);
@@ -99,7 +99,8 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
             output::line(&map_json(&map).to_string())?;
             Ok(Exit::Done)
         }
-        Cluster::Transfer { range, to } => transfer(cli, *range, *to).await,
+        Cluster::Transfer { range, to } => leaders::transfer(cli, *range, *to).await,
+        Cluster::Leaders(args) => leaders::run(cli, args).await,
         Cluster::Moves => moves::list(cli).await,
         Cluster::Hot { limit } => hot::run(cli, *limit, cli.patience.unwrap_or(STATUS_LIMIT)).await,
         Cluster::Move { range, from, to, wait } => {
@@ -260,17 +261,6 @@ fn map_json(map: &ClusterMap) -> serde_json::Value {
         "cluster": map.cluster.to_string(), "revision": map.revision.0,
         "nodes": nodes_json(map), "keyspaces": keyspaces, "ranges": ranges,
     })
-}
-
-async fn transfer(cli: &Cli, range: u64, to: u64) -> Result<Exit> {
-    let map = admin::map(&cli.endpoints, cli.timeout()).await?;
-    if !map.ranges.contains_key(&RangeId(range)) {
-        return Err(refused(format!("range {range} does not exist")));
-    }
-    let to = (to != 0).then_some(NodeId(to));
-    let leader = changes(cli, cli.timeout()).await?.transfer_leader(RangeId(range), to).await?.0;
-    let document = json!({"range": range, "leader": leader});
-    say(cli, &format!("range {range} is led by node {leader}"), &document)
 }
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ mod etcd;
 mod guarded;
 mod hot;
 mod keyspace;
+mod latencies;
+mod leaders;
 mod local;
 mod lock;
 mod manual_move;

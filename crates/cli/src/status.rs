@@ -13,7 +13,7 @@ use crate::args::{Cli, Output};
 use crate::cluster::{STATUS_LIMIT, print, say};
 use crate::exit::{Exit, late, unavailable};
 use crate::output::{self, Table};
-use crate::{moves, tenant, upgrade};
+use crate::{latencies, moves, tenant, upgrade};
 
 /// Time limit of `cluster wait` if `--timeout` is not set.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ const GROWTH_LIMIT: Duration = Duration::from_secs(180);
 /// Pause between two checks of `cluster wait`.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The column heads of `cluster status`.
-const HEADS: [&str; 10] = [
+const HEADS: [&str; 12] = [
     "node",
     "state",
     "leads",
@@ -34,6 +34,8 @@ const HEADS: [&str; 10] = [
     "address",
     "zone",
     "cannot reach",
+    latencies::HEADS[0],
+    latencies::HEADS[1],
 ];
 
 /// One node in `cluster status`.
@@ -77,6 +79,7 @@ impl<'a> Row<'a> {
         let cells = [self.node.id.0.to_string(), state.to_owned()].into_iter();
         let cells = cells.chain(figures.unwrap_or_default()).chain(texts);
         let cells = cells.chain([named(&self.unreachable).replace(' ', "")]);
+        let cells = cells.chain(latencies::cells(status.copied()));
         cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).collect()
     }
 
@@ -86,7 +89,7 @@ impl<'a> Row<'a> {
             Ok(status) => status.problems.clone(),
             Err(error) => vec![error.clone()],
         };
-        json!({
+        let node = json!({
             "verdict": health.assessment.verdict(), "margin": margin,
             "may_fail": health.assessment.survives(&[self.node.id].into()),
             "node": self.node.id.0,
@@ -103,7 +106,8 @@ impl<'a> Row<'a> {
             "cluster_problems": health.problems, "cluster_warnings": health.warnings,
             "unwritable_ranges": health.assessment.unwritable(),
             "backups": health.assessment.backups.iter().map(schedule_json).collect::<Vec<_>>(),
-        })
+        });
+        latencies::extend(node, told.copied(), health)
     }
 }
 
@@ -169,6 +173,7 @@ pub async fn show(cli: &Cli) -> Result<Exit> {
     let punctual = health.assessment.backups.iter().filter(|schedule| !schedule.late);
     punctual.for_each(|schedule| output::note(&describe_backups(schedule)));
     health.problems.iter().for_each(|problem| output::note(problem));
+    latencies::notes(&health).iter().for_each(|note| output::note(note));
     note_alarms(&health);
     warn(&health.warnings);
     unfinished.iter().chain(&notes).for_each(|note| output::note(note));

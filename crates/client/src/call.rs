@@ -225,6 +225,7 @@ headerless!(
     ImportUsersResponse,
     InitResponse,
     TransferLeaderResponse,
+    PreferLeadersResponse,
     CreateKeyspaceResponse,
     AlterKeyspaceResponse,
     DropKeyspaceResponse,

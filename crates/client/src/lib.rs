@@ -121,6 +121,7 @@ pub use client::{Client, ClientBuilder};
 pub use cluster::{
     Cluster, Founded, KeyspaceChanges, KeyspaceOptions, LimitChanges, NodeStatus, ReplicaStatus,
 };
+pub use cluster::{LeaderPreferences, LeaderTransfer, PreferenceChanges};
 pub use cluster::{Move, Moves, NodeStanding, Split, SplitChanges};
 pub use counter::{COUNTER_SHARDS_MAX, Counter};
 pub use election::{Election, Leader, Leaders, Leadership};

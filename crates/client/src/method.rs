@@ -72,6 +72,8 @@ methods! {
     CLUSTER_STATUS = "/holdfast.v1.Cluster/Status": StatusRequest -> StatusResponse;
     CLUSTER_TRANSFER_LEADER = "/holdfast.v1.Cluster/TransferLeader":
         TransferLeaderRequest -> TransferLeaderResponse;
+    CLUSTER_PREFER_LEADERS = "/holdfast.v1.Cluster/PreferLeaders":
+        PreferLeadersRequest -> PreferLeadersResponse;
     CLUSTER_MOVES = "/holdfast.v1.Cluster/Moves": MovesRequest -> MovesResponse;
     CLUSTER_MOVE_REPLICA = "/holdfast.v1.Cluster/MoveReplica":
         MoveReplicaRequest -> MoveReplicaResponse;

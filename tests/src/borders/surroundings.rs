@@ -217,6 +217,7 @@ impl Surroundings {
             | ("MoveLeaderRequest", "targetID") => Some(Value::U64(self.node)),
             // The only node cannot leave.
             ("DrainNodeRequest", "cancel") => Some(Value::Bool(true)),
+            ("PreferLeadersRequest", "clear") => Some(Value::Bool(true)),
             ("MemberUpdateRequest", "peerURLs") => {
                 Some(Value::List(vec![Value::String(self.peer_url.clone())]))
             }

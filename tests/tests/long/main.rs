@@ -35,6 +35,7 @@ mod journal;
 mod json;
 mod keyspaces;
 mod late_maps;
+mod leaders;
 mod local;
 mod logs;
 mod lost_volumes;

@@ -16,6 +16,7 @@
 mod assessment;
 mod backups;
 mod findings;
+mod latencies;
 mod links;
 mod margins;
 mod ranges;
@@ -33,6 +34,7 @@ pub use assessment::{
 pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
+pub use latencies::slowness;
 pub use margins::RangeMargin;
 pub use ranges::{EXPORTED, RangeHealth, can_commit, voters};
 pub use readiness::{DISK_HANGS, LOGS_STAND_STILL, growth_warning, is_ready};

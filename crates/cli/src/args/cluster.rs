@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use crate::args::Splits;
 use crate::args::values::duration;
@@ -53,7 +53,16 @@ pub enum Cluster {
     Ranges,
     /// Print the cluster map (nodes, keyspaces and ranges) as JSON.
     Map,
+    /// Show where ranges are led, prefer a zone, or keep leaders off a node.
+    ///
+    /// Without options, lists the preferences and why a node gets no leaders. A preference yields
+    /// in ranges where no preferred node is fit to lead. Any change releases the leaders that
+    /// `transfer` has pinned.
+    Leaders(LeadersArgs),
     /// Transfer the leadership of a range to another node.
+    ///
+    /// With `--to`, the leader is pinned: the balancer leaves it alone until the next election,
+    /// transfer or change by `leaders`.
     Transfer {
         /// ID of the range.
         range: u64,
@@ -151,4 +160,21 @@ pub enum Cluster {
         #[arg(value_parser = super::Unquoted(str::parse::<u64>))]
         without: Vec<u64>,
     },
+}
+
+/// The options of `holdfast cluster leaders`.
+#[derive(Debug, Args)]
+pub struct LeadersArgs {
+    /// Prefer leaders in this zone; "" prefers none.
+    #[arg(long, value_name = "ZONE")]
+    pub prefer_zone: Option<String>,
+    /// Keep leaders off these nodes.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub avoid: Vec<u64>,
+    /// Stop avoiding these nodes.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub allow: Vec<u64>,
+    /// Clear all preferences first.
+    #[arg(long)]
+    pub clear: bool,
 }

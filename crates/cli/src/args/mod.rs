@@ -34,7 +34,7 @@ use crate::args::settings::Unquoted;
 use crate::args::values::duration;
 
 pub use auth::{Auth, AuthKey, AuthRole, AuthUser};
-pub use cluster::Cluster;
+pub use cluster::{Cluster, LeadersArgs};
 pub use holdfast_model::SIZE_UNITS;
 pub use holdfast_terminal::output::Output;
 pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs, SplitArgs, Splits};

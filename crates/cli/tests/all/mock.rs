@@ -199,7 +199,11 @@ fn serve_cluster(node: &mut Node<Member>) {
         Many(now.chain(stream::pending()).boxed())
     });
     node.on("Cluster/TransferLeader", |member, ()| {
-        member.change(v1::TransferLeaderResponse { leader_node_id: 1 })
+        member.change(v1::TransferLeaderResponse {
+            leader_node_id: 1,
+            pinned: true,
+            ..<_>::default()
+        })
     });
     node.on("Cluster/CreateKeyspace", |member, ()| {
         member.change(v1::CreateKeyspaceResponse { keyspace: member.keyspace() })

@@ -1,5 +1,6 @@
 //! Cluster administration: founding, map, status, keyspaces, leadership.
 
+mod leaders;
 mod nodes;
 mod splits;
 
@@ -24,6 +25,7 @@ use crate::error::{Error, error_of_info, error_of_status};
 use crate::method::{self, Method};
 use crate::transport::{Connection, Failure};
 
+pub use leaders::{LeaderPreferences, LeaderTransfer, PreferenceChanges};
 pub use nodes::{Move, Moves, NodeStanding};
 pub use splits::{Split, SplitChanges};
 
@@ -352,32 +354,6 @@ impl Cluster {
             }
         }
         None
-    }
-
-    /// Transfers the leadership of `range` to the node `to`, or to any up-to-date replica, and
-    /// returns the new leader.
-    ///
-    /// # Errors
-    /// * [`Error::FailedPrecondition`] if the node has no up-to-date replica.
-    /// * [`Error::Unknown`] if the transfer may have happened. Check the cluster map.
-    pub async fn transfer_leader(
-        &self,
-        range: RangeId,
-        to: Option<NodeId>,
-    ) -> Result<NodeId, Error> {
-        let request = v1::TransferLeaderRequest {
-            range_id: range.0,
-            to_node_id: to.map_or(0, |node| node.0),
-        };
-        let plan = Plan {
-            target: Target::Range(range),
-            prefer: Prefer::Leader,
-            kind: Kind::Recognised,
-            limit: self.change_limit(),
-            waits: false,
-        };
-        let answer = self.client.inner.call(&method::CLUSTER_TRANSFER_LEADER, &request, plan).await;
-        Ok(NodeId(answer.map_err(|ended| ended.error)?.leader_node_id))
     }
 
     /// Creates a keyspace, and waits until all its ranges are available.

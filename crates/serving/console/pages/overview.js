@@ -3,6 +3,7 @@
 import { h, s, show, table } from "./dom.js";
 import { consoleOf, onOverview } from "./data.js";
 import { brief, clock, count, micros, size, span } from "./format.js";
+import { latencies } from "./latencies.js";
 
 /** Seconds that the lines show. */
 const SECONDS = 120;
@@ -248,6 +249,7 @@ function page(overview) {
     figures(overview),
     h("h2", null, "Nodes"),
     nodeTable(overview),
+    latencies(overview),
     h("h2", null, "Keyspaces"),
     keyspaceTable(overview),
     tenants(overview),

@@ -31,7 +31,7 @@ macro_rules! files {
 }
 
 /// Name, content type and content of every file.
-const FILES: [(&str, &str, &str); 16] = files! {
+const FILES: [(&str, &str, &str); 17] = files! {
     "index.html": HTML,
     "console.css": STYLE,
     "icon.svg": IMAGE,
@@ -41,6 +41,7 @@ const FILES: [(&str, &str, &str); 16] = files! {
     "data.js": SCRIPT,
     "rest.js": SCRIPT,
     "overview.js": SCRIPT,
+    "latencies.js": SCRIPT,
     "ring.js": SCRIPT,
     "ranges.js": SCRIPT,
     "keys.js": SCRIPT,

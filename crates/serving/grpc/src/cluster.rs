@@ -184,6 +184,13 @@ impl v1::cluster_server::Cluster for Service {
         self.administer(request, Gateway::remove_node).await
     }
 
+    async fn prefer_leaders(
+        &self,
+        request: Request<v1::PreferLeadersRequest>,
+    ) -> Result<Response<v1::PreferLeadersResponse>, Status> {
+        self.administer(request, Gateway::prefer_leaders).await
+    }
+
     async fn maintain_node(
         &self,
         request: Request<v1::MaintainNodeRequest>,

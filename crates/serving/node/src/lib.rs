@@ -17,6 +17,7 @@ mod lifecycle;
 mod loads;
 pub mod metrics;
 pub mod peers;
+mod recent;
 pub mod registry;
 pub mod sealed;
 

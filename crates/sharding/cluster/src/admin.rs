@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_gateway::api::{ApiError, Call, ClusterAdmin, Items, Reply};
+use holdfast_gateway::api::{Call, ClusterAdmin, Items, Reply};
 use holdfast_gateway::roles::UserChange;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
@@ -24,7 +24,11 @@ impl ClusterAdmin for Admin {
     }
 
     fn status(&self) -> v1::StatusResponse {
-        self.0.health.status()
+        v1::StatusResponse {
+            latencies: Some(self.0.fitness.latencies()),
+            leadership: Some(self.0.transfers.leadership()),
+            ..self.0.health.status()
+        }
     }
 
     fn peer_status<'a>(&'a self, call: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse> {
@@ -188,15 +192,18 @@ impl ClusterAdmin for Admin {
         call: &'a Call,
         request: v1::TransferLeaderRequest,
     ) -> Reply<'a, v1::TransferLeaderResponse> {
+        let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
+        Box::pin(self.0.transfers.transfer_and_pin(range, to, call.deadline))
+    }
+
+    fn prefer_leaders<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::PreferLeadersRequest,
+    ) -> Reply<'a, v1::PreferLeadersResponse> {
         Box::pin(async move {
-            let moved =
-                self.0.transfers.transfer(RangeId(request.range_id), NodeId(request.to_node_id));
-            let moved = call.deadline.limit(moved).await;
-            let leader = moved.map_err(|_| ApiError::OutcomeUnknown {
-                reason: "the leadership transfer timed out".into(),
-                deadline: true,
-            })??;
-            Ok(v1::TransferLeaderResponse { leader_node_id: leader.0 })
+            let preferences = self.0.transfers.prefer(&request, call.deadline).await?;
+            Ok(v1::PreferLeadersResponse { preferences: Some(preferences) })
         })
     }
 

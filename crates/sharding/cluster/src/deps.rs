@@ -22,7 +22,7 @@ use holdfast_wire::peer::v1::{
     TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{
-    EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
+    Delays, EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
     ReplicaSurvey,
 };
 use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
@@ -140,6 +140,11 @@ pub trait LocalReplicas: Send + Sync + 'static {
 
     /// More about the room for data. Cost: a few atomic loads.
     fn space(&self) -> Space;
+
+    /// The recent time of a journal sync; `None` while it is not known.
+    fn sync_time(&self) -> Option<Duration> {
+        None
+    }
 
     /// Bytes that the journal takes, and the most that it may take.
     fn journal_bytes(&self) -> (u64, u64);
@@ -379,6 +384,19 @@ pub trait OtherNodes: Send + Sync + 'static {
 
     /// The nodes that this node and its peers cannot reach, as last reported.
     fn reach(&self) -> Reach;
+
+    /// The recent round trips to the other nodes, including those that do not answer now.
+    fn round_trips(&self) -> Vec<v1::RoundTrip> {
+        Vec::new()
+    }
+
+    /// The delays that the other nodes have last published. Nodes before version 0.4.0 have none.
+    fn delays(&self) -> BTreeMap<NodeId, Delays> {
+        BTreeMap::new()
+    }
+
+    /// Sets the delays of this node, which the other nodes get with its next ping.
+    fn publish_delays(&self, _delays: Delays) {}
 
     /// The sizes of ranges led by other nodes, as last reported.
     fn sizes(&self) -> BTreeMap<RangeId, RangeSize>;

@@ -69,6 +69,8 @@ pub(crate) const SPREADING: u32 = 6;
 /// The first version in which every planner gives ranges the zone tolerance that the nodes allow.
 /// Before it, waiting for that tolerance could block a rolling upgrade.
 pub(crate) const ZONE_TOLERANCE: u32 = 7;
+/// The first version in which range 0 stores the operator's preferences for leaders.
+pub(crate) const LEADER_PREFERENCES: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.

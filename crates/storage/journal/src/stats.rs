@@ -50,6 +50,12 @@ pub struct Stats {
     pub sync_times: SyncTimes,
     /// The time at which the sync under way began, if there is one, on the monotonic clock.
     pub sync_began: Option<Duration>,
+    /// Probes of an idle disk, each a write and a sync of one block. They are not among `syncs`.
+    pub probes: u64,
+    /// Total duration of these probes.
+    pub probe_time: Duration,
+    /// The time at which the probe in progress began, if there is one.
+    pub probe_began: Option<Duration>,
     /// Live records moved out of the oldest segment.
     pub rewritten_records: u64,
     /// Size of these records, bytes.
@@ -84,6 +90,14 @@ impl Stats {
     pub fn time_in_syncs(&self, now: Duration) -> Duration {
         let under_way = self.sync_began.map(|began| now.saturating_sub(began));
         self.sync_times.total + under_way.unwrap_or_default()
+    }
+
+    /// Counts the probe in progress, if there is one, as finished at `now`.
+    pub(crate) fn note_probe(&mut self, now: Duration) {
+        if let Some(began) = self.probe_began.take() {
+            self.probes += 1;
+            self.probe_time += now.saturating_sub(began);
+        }
     }
 
     /// Counts the sync under way, which has ended.

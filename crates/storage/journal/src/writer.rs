@@ -153,6 +153,8 @@ impl Writer {
         let Some((mut work, mark)) = self.take(now)? else {
             // First, because filling a spare file can take longer than a probe may.
             if self.journal.is_probing() {
+                // It lasts until the next step, before which a simulation lets time pass.
+                self.journal.lock().counters.probe_began = Some(now);
                 self.witness.repeat().map_err(|error| self.fail(None, error))?;
                 self.journal.lock().is_probing = false;
                 return Ok(Step::Tended);
@@ -225,6 +227,7 @@ impl Writer {
         let mark_delay = self.pauses.mark_delay(self.options.mark_delay);
         let mut state = self.journal.lock();
         state.check()?;
+        state.counters.note_probe(now);
         let due = (self.unmarked || state.has_work()) && now >= self.last_sync + mark_delay;
         let urgent = state.queue.urgent;
         if !urgent && !due {

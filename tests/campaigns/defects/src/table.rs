@@ -368,6 +368,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             name: "zone_that_holds_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better",
         }],
     ),
+    (d::SLOW_NODE_LEADS, &[testkit("leaders", "a_distant_node_leads_nothing_until_it_is_near")]),
     (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
         d::NAME_FREED_BEFORE_CLOSE,

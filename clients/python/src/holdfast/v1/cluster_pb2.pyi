@@ -285,7 +285,7 @@ class VoterSet(_message.Message):
     def __init__(self, node_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "version", "state", "replicas", "uptime_ms", "connected_node_ids", "disk_full", "format_version", "room_bytes", "problems", "cluster_version", "newest_version", "waits", "figures", "unready", "warnings", "map_revision", "backups", "etcd_ports")
+    __slots__ = ("cluster_id", "node_id", "version", "state", "replicas", "uptime_ms", "connected_node_ids", "disk_full", "format_version", "room_bytes", "problems", "cluster_version", "newest_version", "waits", "figures", "unready", "warnings", "map_revision", "backups", "etcd_ports", "latencies", "leadership")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -306,6 +306,8 @@ class StatusResponse(_message.Message):
     MAP_REVISION_FIELD_NUMBER: _ClassVar[int]
     BACKUPS_FIELD_NUMBER: _ClassVar[int]
     ETCD_PORTS_FIELD_NUMBER: _ClassVar[int]
+    LATENCIES_FIELD_NUMBER: _ClassVar[int]
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     node_id: int
     version: str
@@ -326,7 +328,45 @@ class StatusResponse(_message.Message):
     map_revision: int
     backups: _containers.RepeatedCompositeFieldContainer[_backup_pb2.BackupSchedule]
     etcd_ports: _containers.RepeatedCompositeFieldContainer[EtcdPort]
-    def __init__(self, cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., version: _Optional[str] = ..., state: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., connected_node_ids: _Optional[_Iterable[int]] = ..., disk_full: bool = ..., format_version: _Optional[int] = ..., room_bytes: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., cluster_version: _Optional[int] = ..., newest_version: _Optional[int] = ..., waits: _Optional[_Iterable[_Union[RangeWait, _Mapping]]] = ..., figures: _Optional[_Union[NodeFigures, _Mapping]] = ..., unready: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., map_revision: _Optional[int] = ..., backups: _Optional[_Iterable[_Union[_backup_pb2.BackupSchedule, _Mapping]]] = ..., etcd_ports: _Optional[_Iterable[_Union[EtcdPort, _Mapping]]] = ...) -> None: ...
+    latencies: NodeLatencies
+    leadership: NodeLeadership
+    def __init__(self, cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., version: _Optional[str] = ..., state: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., uptime_ms: _Optional[int] = ..., connected_node_ids: _Optional[_Iterable[int]] = ..., disk_full: bool = ..., format_version: _Optional[int] = ..., room_bytes: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., cluster_version: _Optional[int] = ..., newest_version: _Optional[int] = ..., waits: _Optional[_Iterable[_Union[RangeWait, _Mapping]]] = ..., figures: _Optional[_Union[NodeFigures, _Mapping]] = ..., unready: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., map_revision: _Optional[int] = ..., backups: _Optional[_Iterable[_Union[_backup_pb2.BackupSchedule, _Mapping]]] = ..., etcd_ports: _Optional[_Iterable[_Union[EtcdPort, _Mapping]]] = ..., latencies: _Optional[_Union[NodeLatencies, _Mapping]] = ..., leadership: _Optional[_Union[NodeLeadership, _Mapping]] = ...) -> None: ...
+
+class NodeLatencies(_message.Message):
+    __slots__ = ("sync_us", "round_trips")
+    SYNC_US_FIELD_NUMBER: _ClassVar[int]
+    ROUND_TRIPS_FIELD_NUMBER: _ClassVar[int]
+    sync_us: int
+    round_trips: _containers.RepeatedCompositeFieldContainer[RoundTrip]
+    def __init__(self, sync_us: _Optional[int] = ..., round_trips: _Optional[_Iterable[_Union[RoundTrip, _Mapping]]] = ...) -> None: ...
+
+class RoundTrip(_message.Message):
+    __slots__ = ("node_id", "time_us", "min_us")
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    TIME_US_FIELD_NUMBER: _ClassVar[int]
+    MIN_US_FIELD_NUMBER: _ClassVar[int]
+    node_id: int
+    time_us: int
+    min_us: int
+    def __init__(self, node_id: _Optional[int] = ..., time_us: _Optional[int] = ..., min_us: _Optional[int] = ...) -> None: ...
+
+class NodeLeadership(_message.Message):
+    __slots__ = ("obstacle", "pinned_range_ids", "preferences")
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    PINNED_RANGE_IDS_FIELD_NUMBER: _ClassVar[int]
+    PREFERENCES_FIELD_NUMBER: _ClassVar[int]
+    obstacle: str
+    pinned_range_ids: _containers.RepeatedScalarFieldContainer[int]
+    preferences: LeaderPreferences
+    def __init__(self, obstacle: _Optional[str] = ..., pinned_range_ids: _Optional[_Iterable[int]] = ..., preferences: _Optional[_Union[LeaderPreferences, _Mapping]] = ...) -> None: ...
+
+class LeaderPreferences(_message.Message):
+    __slots__ = ("zone", "avoided_node_ids")
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    AVOIDED_NODE_IDS_FIELD_NUMBER: _ClassVar[int]
+    zone: str
+    avoided_node_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, zone: _Optional[str] = ..., avoided_node_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class EtcdPort(_message.Message):
     __slots__ = ("address", "keyspace")
@@ -385,10 +425,32 @@ class TransferLeaderRequest(_message.Message):
     def __init__(self, range_id: _Optional[int] = ..., to_node_id: _Optional[int] = ...) -> None: ...
 
 class TransferLeaderResponse(_message.Message):
-    __slots__ = ("leader_node_id",)
+    __slots__ = ("leader_node_id", "pinned", "unpinned_reason")
     LEADER_NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    UNPINNED_REASON_FIELD_NUMBER: _ClassVar[int]
     leader_node_id: int
-    def __init__(self, leader_node_id: _Optional[int] = ...) -> None: ...
+    pinned: bool
+    unpinned_reason: str
+    def __init__(self, leader_node_id: _Optional[int] = ..., pinned: bool = ..., unpinned_reason: _Optional[str] = ...) -> None: ...
+
+class PreferLeadersRequest(_message.Message):
+    __slots__ = ("clear", "zone", "avoid_node_ids", "allow_node_ids")
+    CLEAR_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    AVOID_NODE_IDS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_NODE_IDS_FIELD_NUMBER: _ClassVar[int]
+    clear: bool
+    zone: str
+    avoid_node_ids: _containers.RepeatedScalarFieldContainer[int]
+    allow_node_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, clear: bool = ..., zone: _Optional[str] = ..., avoid_node_ids: _Optional[_Iterable[int]] = ..., allow_node_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class PreferLeadersResponse(_message.Message):
+    __slots__ = ("preferences",)
+    PREFERENCES_FIELD_NUMBER: _ClassVar[int]
+    preferences: LeaderPreferences
+    def __init__(self, preferences: _Optional[_Union[LeaderPreferences, _Mapping]] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
     __slots__ = ("name", "ranges", "replication_factor", "history", "compaction", "kind", "quota_bytes", "limits", "suspended", "splits", "range_bytes", "splits_optional")

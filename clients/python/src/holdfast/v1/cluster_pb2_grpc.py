@@ -50,6 +50,11 @@ class ClusterStub(object):
                 request_serializer=holdfast_dot_v1_dot_cluster__pb2.TransferLeaderRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cluster__pb2.TransferLeaderResponse.FromString,
                 )
+        self.PreferLeaders = channel.unary_unary(
+                '/holdfast.v1.Cluster/PreferLeaders',
+                request_serializer=holdfast_dot_v1_dot_cluster__pb2.PreferLeadersRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cluster__pb2.PreferLeadersResponse.FromString,
+                )
         self.CreateKeyspace = channel.unary_unary(
                 '/holdfast.v1.Cluster/CreateKeyspace',
                 request_serializer=holdfast_dot_v1_dot_cluster__pb2.CreateKeyspaceRequest.SerializeToString,
@@ -185,7 +190,16 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeader(self, request, context):
-        """Transfers the leadership of a range to another node.
+        """Transfers the leadership of a range to another node. A node that is named in the request keeps
+        it; see `TransferLeaderResponse.pinned`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PreferLeaders(self, request, context):
+        """Changes where the cluster prefers its leaders, and releases all pinned leaders. Leaders move in
+        the background. `Status` shows the preferences. Requires cluster version 7.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -361,6 +375,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.TransferLeader,
                     request_deserializer=holdfast_dot_v1_dot_cluster__pb2.TransferLeaderRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cluster__pb2.TransferLeaderResponse.SerializeToString,
+            ),
+            'PreferLeaders': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreferLeaders,
+                    request_deserializer=holdfast_dot_v1_dot_cluster__pb2.PreferLeadersRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cluster__pb2.PreferLeadersResponse.SerializeToString,
             ),
             'CreateKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateKeyspace,
@@ -569,6 +588,23 @@ class Cluster(object):
         return grpc.experimental.unary_unary(request, target, '/holdfast.v1.Cluster/TransferLeader',
             holdfast_dot_v1_dot_cluster__pb2.TransferLeaderRequest.SerializeToString,
             holdfast_dot_v1_dot_cluster__pb2.TransferLeaderResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PreferLeaders(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/holdfast.v1.Cluster/PreferLeaders',
+            holdfast_dot_v1_dot_cluster__pb2.PreferLeadersRequest.SerializeToString,
+            holdfast_dot_v1_dot_cluster__pb2.PreferLeadersResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

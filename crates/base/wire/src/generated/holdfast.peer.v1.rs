@@ -992,11 +992,36 @@ pub struct Frame {
     #[prost(bool, tag = "15")]
     pub lacks_inodes: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Reach {
     /// The other nodes that do not respond on the connections that the sender opens.
     #[prost(uint64, repeated, tag = "1")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Absent from nodes before version 0.4.0.
+    #[prost(message, optional, tag = "2")]
+    pub delays: ::core::option::Option<Delays>,
+}
+/// The latencies by which all nodes choose leaders. They change rarely, and small ones count as 0.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delays {
+    #[prost(uint32, tag = "1")]
+    pub sync_ms: u32,
+    /// Only the links with a delay.
+    #[prost(message, repeated, tag = "2")]
+    pub links: ::prost::alloc::vec::Vec<delays::Link>,
+}
+/// Nested message and enum types in `Delays`.
+pub mod delays {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Link {
+        #[prost(uint64, tag = "1")]
+        pub node_id: u64,
+        #[prost(uint32, tag = "2")]
+        pub round_trip_ms: u32,
+        /// The part of the round trip that distance does not explain: retransmissions and queues.
+        #[prost(uint32, tag = "3")]
+        pub jitter_ms: u32,
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hello {
@@ -2342,6 +2367,10 @@ pub struct TransferLeadershipResponse {
     /// Set if nothing was handed over.
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,
+    /// Set if the request names the receiver, and that leads: empty if it has pinned the leadership,
+    /// or the reason why not. Absent from nodes before version 0.4.0.
+    #[prost(string, optional, tag = "3")]
+    pub unpinned_reason: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -3027,6 +3027,57 @@ pub struct StatusResponse {
     /// The client ports of the node. Nodes of version 0.2.0 report none.
     #[prost(message, repeated, tag = "20")]
     pub etcd_ports: ::prost::alloc::vec::Vec<EtcdPort>,
+    /// The latencies that the node measures. Unset before version 0.4.0.
+    #[prost(message, optional, tag = "30")]
+    pub latencies: ::core::option::Option<NodeLatencies>,
+    /// The conditions that decide which ranges the node leads. Unset before version 0.4.0.
+    #[prost(message, optional, tag = "31")]
+    pub leadership: ::core::option::Option<NodeLeadership>,
+}
+/// The recent latencies of a node's disk and of its links to other nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeLatencies {
+    /// The median time of a journal sync in the last 7 seconds, or 0 if it is not known yet.
+    #[prost(uint64, tag = "1")]
+    pub sync_us: u64,
+    /// One entry for each reachable node that has been measured.
+    #[prost(message, repeated, tag = "2")]
+    pub round_trips: ::prost::alloc::vec::Vec<RoundTrip>,
+}
+/// The round-trip time to another node in the last 15 seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoundTrip {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The 80th percentile. It includes retransmissions, so packet loss raises it.
+    #[prost(uint64, tag = "2")]
+    pub time_us: u64,
+    /// The minimum, which depends only on the distance.
+    #[prost(uint64, tag = "3")]
+    pub min_us: u64,
+}
+/// The conditions that decide which ranges a node leads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeLeadership {
+    /// The reason why other nodes lead in its place, such as "is low on disk space", or empty.
+    #[prost(string, tag = "1")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// The ranges that it leads because of a manual transfer.
+    #[prost(uint64, repeated, tag = "2")]
+    pub pinned_range_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The preferences of the cluster, as far as this node knows them.
+    #[prost(message, optional, tag = "3")]
+    pub preferences: ::core::option::Option<LeaderPreferences>,
+}
+/// The operator's preferences for leaders. They yield if no preferred voter is fit to lead.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderPreferences {
+    /// The zone whose nodes should lead, or empty for none.
+    #[prost(string, tag = "1")]
+    pub zone: ::prost::alloc::string::String,
+    /// The nodes that lead a range only if no other voter can.
+    #[prost(uint64, repeated, tag = "2")]
+    pub avoided_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// A client port, as etcd clients use it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3096,11 +3147,40 @@ pub struct TransferLeaderRequest {
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderResponse {
     /// The new leader.
     #[prost(uint64, tag = "1")]
     pub leader_node_id: u64,
+    /// Whether the leader is pinned: the balancer leaves it alone until the next election, transfer or
+    /// change of preferences. A node that becomes unfit to lead still gives the leadership up.
+    #[prost(bool, tag = "2")]
+    pub pinned: bool,
+    /// The reason why the leader is not pinned. Empty before version 0.4.0.
+    #[prost(string, tag = "3")]
+    pub unpinned_reason: ::prost::alloc::string::String,
+}
+/// At least one field must be set. Preferences that are not mentioned remain unchanged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreferLeadersRequest {
+    /// Clears all preferences before the other fields are applied.
+    #[prost(bool, tag = "1")]
+    pub clear: bool,
+    /// The zone to prefer, which must have a node. An empty string prefers no zone.
+    #[prost(string, optional, tag = "2")]
+    pub zone: ::core::option::Option<::prost::alloc::string::String>,
+    /// The nodes to keep leaders off.
+    #[prost(uint64, repeated, tag = "3")]
+    pub avoid_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The nodes that are no longer avoided.
+    #[prost(uint64, repeated, tag = "4")]
+    pub allow_node_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreferLeadersResponse {
+    /// The preferences that are now in effect.
+    #[prost(message, optional, tag = "1")]
+    pub preferences: ::core::option::Option<LeaderPreferences>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyspaceRequest {
@@ -4135,7 +4215,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "StateHash"));
             self.inner.unary(req, path, codec).await
         }
-        /// Transfers the leadership of a range to another node.
+        /// Transfers the leadership of a range to another node. A node that is named in the request keeps
+        /// it; see `TransferLeaderResponse.pinned`.
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
@@ -4158,6 +4239,32 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "TransferLeader"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes where the cluster prefers its leaders, and releases all pinned leaders. Leaders move in
+        /// the background. `Status` shows the preferences. Requires cluster version 7.
+        pub async fn prefer_leaders(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PreferLeadersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreferLeadersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/PreferLeaders",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "PreferLeaders"));
             self.inner.unary(req, path, codec).await
         }
         /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
@@ -4630,12 +4737,22 @@ pub mod cluster_server {
             tonic::Response<super::StateHashResponse>,
             tonic::Status,
         >;
-        /// Transfers the leadership of a range to another node.
+        /// Transfers the leadership of a range to another node. A node that is named in the request keeps
+        /// it; see `TransferLeaderResponse.pinned`.
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
+        /// Changes where the cluster prefers its leaders, and releases all pinned leaders. Leaders move in
+        /// the background. `Status` shows the preferences. Requires cluster version 7.
+        async fn prefer_leaders(
+            &self,
+            request: tonic::Request<super::PreferLeadersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreferLeadersResponse>,
             tonic::Status,
         >;
         /// Creates a keyspace. Returns when every range of the keyspace has a leader and is serving
@@ -5017,6 +5134,25 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_TRANSFERLEADERREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/PreferLeaders" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::PreferLeadersRequest;
+                        type Response = super::PreferLeadersResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::prefer_leaders(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_PREFERLEADERSREQUEST),
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

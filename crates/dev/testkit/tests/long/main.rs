@@ -9,6 +9,7 @@ mod divergence;
 mod founders;
 mod halfway;
 mod health;
+mod leaders;
 mod lost_majority;
 mod names;
 mod one_way;

@@ -11,6 +11,7 @@
 mod health;
 mod heat;
 mod hot_keys;
+mod latencies;
 mod nodes;
 mod overview;
 mod ranges;

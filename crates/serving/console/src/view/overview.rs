@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::Snapshot;
 use super::health::Health;
+use super::latencies::Latencies;
 use super::traffic::{KeyspaceTraffic, Traffic};
 
 /// The whole document.
@@ -29,6 +30,7 @@ pub(crate) struct Overview<'a> {
     /// Splits that are requested or in progress.
     splits: usize,
     nodes: Vec<Node<'a>>,
+    latencies: Latencies<'a>,
     keyspaces: Vec<Keyspace<'a>>,
     tenants: Vec<Tenant<'a>>,
     backups: Vec<Schedule<'a>>,
@@ -145,6 +147,7 @@ impl<'a> Overview<'a> {
             moves: moves.map_or(0, |moves| moves.moves.len()),
             splits: moves.map_or(0, |moves| moves.splits.len()),
             nodes: map.nodes.values().map(node).collect(),
+            latencies: Latencies::of(&snapshot.answers),
             keyspaces: map.keyspaces.values().map(keyspace).collect(),
             tenants: snapshot.tenants.iter().map(Tenant::of).collect(),
             backups: snapshot.assessment.backups.iter().map(Schedule::of).collect(),

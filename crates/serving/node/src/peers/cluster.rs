@@ -12,8 +12,8 @@ use holdfast_wire::peer::v1::{
     FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize,
     ReadMapRequest, ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
-use holdfast_wire::peer::v1::{RecoverRequest, RecoverResponse};
-use holdfast_wire::v1::{MapResponse, StatusResponse};
+use holdfast_wire::peer::v1::{Delays, RecoverRequest, RecoverResponse};
+use holdfast_wire::v1::{MapResponse, RoundTrip, StatusResponse};
 use tonic::{Response, Status};
 
 use super::transport::Transport;
@@ -81,6 +81,18 @@ impl OtherNodes for Transport {
 
     fn reach(&self) -> Reach {
         self.reach()
+    }
+
+    fn round_trips(&self) -> Vec<RoundTrip> {
+        self.round_trips()
+    }
+
+    fn delays(&self) -> BTreeMap<NodeId, Delays> {
+        self.delays()
+    }
+
+    fn publish_delays(&self, delays: Delays) {
+        self.inner.delays.store(delays.into());
     }
 
     fn sizes(&self) -> BTreeMap<RangeId, RangeSize> {

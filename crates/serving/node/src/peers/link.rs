@@ -23,6 +23,7 @@ use super::conn::Conn;
 use super::introduce::{Signed, shake, shake_at};
 use super::lanes::Lanes;
 use super::outbox::Outbox;
+use super::round_trips::{self, RoundTrips};
 use super::transport::Inner;
 use super::walls::{PeerWall, Reading};
 use crate::identity::HeardEnd;
@@ -89,6 +90,8 @@ pub(super) struct PeerNode {
     pub(super) wall: PeerWall,
     /// The times that those readings took on an open connection.
     pub(super) round_trips: Histogram,
+    /// The latest round trips on the lead stream.
+    pub(super) recent_round_trips: Mutex<RoundTrips>,
     /// The number of times that the lead stream broke or could not be opened.
     pub(super) failures: AtomicU64,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
@@ -148,6 +151,7 @@ pub(super) async fn keep_up(inner: Arc<Inner>, node: Arc<PeerNode>) {
                     tokio::select! {
                         problem = read(&inner, &node, &conn, opened, true) => problem,
                         problem = measure(&inner, &node, client) => problem,
+                        never = round_trips::measure(&inner, &node, &conn) => match never {},
                     }
                 };
                 let problem = stop.or(reading).await.unwrap_or_else(|| "stopping".into());

@@ -29,6 +29,7 @@ mod outbox;
 mod pace;
 mod pieces;
 mod port;
+mod round_trips;
 mod serve;
 mod service;
 mod snapshot;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_cluster::{LocalReplicas, RecoveringReplicas, Space};
@@ -71,6 +72,10 @@ impl LocalReplicas for Registry {
             is_disk_silent: self.is_disk_silent(),
             do_flushes_fail: self.do_flushes_fail(),
         }
+    }
+
+    fn sync_time(&self) -> Option<Duration> {
+        self.sync_time()
     }
 
     fn journal_bytes(&self) -> (u64, u64) {

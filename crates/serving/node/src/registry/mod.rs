@@ -28,6 +28,7 @@ mod space;
 mod splits;
 mod store;
 mod survey;
+mod sync_time;
 mod totals;
 
 use std::collections::BTreeMap;

@@ -4,12 +4,14 @@
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_env::lock::Mutex;
 use holdfast_lsm::Engine;
 use holdfast_model::millis;
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::Room;
 
 use super::headroom::{Headroom, freeable_bytes};
+use super::sync_time::SyncTime;
 use super::{Registry, SpaceOptions};
 
 /// Time that a problem must last to count. Under load the journal is briefly out of room and a disk
@@ -65,6 +67,8 @@ pub(super) struct Space {
     probe_at_ms: AtomicU64,
     /// The disk has enough room.
     is_good: Lasting,
+    // Locked because the status reads it from any reactor.
+    sync_time: Mutex<SyncTime>,
 }
 
 /// The time since which a condition holds, in milliseconds of the monotonic clock; `u64::MAX` if it
@@ -167,6 +171,11 @@ impl Registry {
         millis(self.now()) < self.inner.space.flushes_fail_until_ms.load(Ordering::Relaxed)
     }
 
+    /// Returns the recent time of a journal sync; `None` in the first seconds.
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.inner.space.sync_time.lock().median()
+    }
+
     /// Monitors free space until the node stops.
     pub async fn watch_space(self, stop: Stop) {
         let interval = self.inner.options.space.check_interval;
@@ -202,6 +211,8 @@ impl Registry {
         let space = &self.inner.space;
         let journal = self.journal();
         let now = self.now();
+        let stats = journal.stats();
+        space.sync_time.lock().check(&stats, now);
         space.journal_refuses.note(journal.is_out_of_space(), now);
         space.logs_stand_still.note(self.inner.admission.is_waiting_for_room(), now);
         space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);

@@ -131,6 +131,7 @@ pub const METHODS: &[(&str, Needs, &str)] = &[
     ("holdfast.v1.Cluster/Map", User, "shows the keyspaces in which the caller may do something"),
     ("holdfast.v1.Cluster/MoveReplica", ADMIN, "the keyspace of the range"),
     ("holdfast.v1.Cluster/Moves", User, "as Map"),
+    ("holdfast.v1.Cluster/PreferLeaders", Cluster, ""),
     ("holdfast.v1.Cluster/ReleaseMarks", BACKUP, "the keyspaces"),
     ("holdfast.v1.Cluster/RemoveNode", Cluster, ""),
     ("holdfast.v1.Cluster/ReplaceKeyspace", ADMIN, "both keyspaces"),

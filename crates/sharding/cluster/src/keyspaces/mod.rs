@@ -273,7 +273,7 @@ impl Keyspaces {
         let existing = leader_preferences(&map);
         let mut keyspaces = keyspaces(&map);
         keyspaces.extend(ids.iter().map(|id| (*id, holdfast_model::KeyspaceId(keyspace.id))));
-        let able = self.fitness.able_to_lead();
+        let able = self.fitness.ranking().best_of_all();
         Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &able, next))
     }
 
@@ -288,7 +288,7 @@ impl Keyspaces {
         let silence = |node| self.transport.silence(node).unwrap_or_default();
         let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
         let existing = leader_preferences(&map);
-        let able = self.fitness.able_to_lead();
+        let able = self.fitness.ranking().best_of_all();
         Ok(first_placement::ranges(keyspace, &nodes, &existing, &able, next))
     }
 

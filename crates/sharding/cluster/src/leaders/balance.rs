@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
-use holdfast_model::{ClusterMap, NodeId, RangeId};
-use holdfast_placement::NodeState;
+use holdfast_model::{ClusterMap, NodeId, RangeId, Term};
+use holdfast_replica::Hosted;
 use holdfast_ring::{Placement, RingNode};
 
 use super::Transfers;
@@ -17,15 +17,18 @@ use crate::shared::Shared;
 use crate::shared::cut_pause::CutPause;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
-use crate::shared::preferences::{LeaderRule, SETTLED, leader_preferences, ring_nodes};
+use crate::shared::preferences::{LeaderRule, SETTLED, eligible, ring_nodes};
+use crate::shared::ranking::{Obstacle, Ranking};
 use crate::shared::rounds::Rounds;
+use crate::shared::voters::{all_voters, voters_of};
 use crate::system_range::layout::Records;
-use crate::system_range::{SystemRange, convert};
 
 /// A round moves one in this many misplaced leaders, so that it does not stop many ranges at once.
 const MISPLACED_PER_TRANSFER: usize = 16;
 /// Maximum number of leaders moved per round.
 const TRANSFERS_PER_ROUND_MAX: usize = 16;
+/// Time for which a new leader is left alone. After a manual transfer, its pin is on the way.
+const TENURE_MIN: Duration = Duration::from_secs(2);
 
 /// Transfers leaderships to the nodes that should have them.
 pub(crate) struct Balancer {
@@ -34,12 +37,13 @@ pub(crate) struct Balancer {
     map: Arc<MapCache>,
     balance_leaders: bool,
     own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
     rounds: Arc<Rounds>,
     cut_pause: Arc<CutPause>,
     fitness: Arc<Fitness>,
     transfers: Arc<Transfers>,
     targets: Targets,
+    /// The term of each range that is led here, and the time since which it is.
+    tenures: BTreeMap<RangeId, (Term, Duration)>,
 }
 
 impl Balancer {
@@ -50,48 +54,51 @@ impl Balancer {
             map: deps.map.clone(),
             balance_leaders: deps.balance_leaders,
             own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
             rounds: shared.rounds.clone(),
             cut_pause: shared.cut_pause.clone(),
             fitness: shared.fitness.clone(),
             transfers: transfers.clone(),
             targets: Targets::default(),
+            tenures: BTreeMap::new(),
         }
     }
 
     /// Hands led ranges to the nodes that should lead them, a few at a time.
     pub(crate) async fn balance(&mut self, records: &Records) {
-        let node = self.own.id();
-        if !self.balance_leaders && !is_draining(records, node) {
+        let ranking = self.fitness.ranking();
+        // The rule that the other nodes follow is not known before range 0 has been read.
+        if records.cluster.is_none()
+            || !self.balance_leaders && !ranking.may_be_strained(self.own.id())
+        {
             return;
         }
-        if records.cluster.is_none() {
-            // The rule that the other nodes follow is not known before range 0 has been read.
-            return;
-        }
-        let connected = self.fitness.answering();
-        let able = able_for_long(&self.system_range.peek(), self.fitness.able_to_lead());
-        let now = self.clock.monotonic();
+        let (now, hosted) = (self.clock.monotonic(), self.registry.hosted());
         self.targets.follow(LeaderRule::of(records), now);
-        let targets = self.targets.update(&self.map.load(), able, now);
-        let hosted = self.registry.hosted();
-        let misplaced = hosted.values().filter(|h| h.leads()).filter_map(|h| {
-            let target = *targets.get(&h.group.range)?;
-            (target != node).then_some((h, target))
-        });
+        self.targets.update(&self.map.load(), &ranking.agreed(), now);
+        let led: Vec<&Hosted> = hosted.values().map(Arc::as_ref).filter(|h| h.leads()).collect();
+        self.note_tenures(&led, now);
+        let misplaced = led.into_iter().filter_map(|h| Some((h, self.target(h, &ranking)?)));
         let misplaced: Vec<_> = misplaced.collect();
         if !misplaced.is_empty() {
             // Some have to wait until a replica has caught up, which no look shows.
             self.rounds.go_on();
         }
         let count = transfers_per_round(misplaced.len());
+        let connected = self.fitness.answering();
+        // The operator's wish does not wait for a third node that is down or behind.
+        let is_caught_up = |h: &Hosted, target: NodeId, is_wished: bool| {
+            h.is_fully_replicated(&connected)
+                || is_wished && !h.status(&connected).behind_node_ids.contains(&target.0)
+        };
         // A new leader would have to confirm the children of a split again.
         let may_go = misplaced
             .into_iter()
+            .filter(|(h, _)| self.tenures[&h.group.range].1 + TENURE_MIN <= now)
             .filter(|(h, _)| records.planned_child(h.group.range).is_none())
-            .filter(|(h, _)| !self.transfers.is_changing(h) && h.is_fully_replicated(&connected))
-            .filter(|(h, target)| !self.fitness.would_lose_quorum(h, *target))
-            .map(|(h, target)| (h.group.range, target));
+            .filter(|(h, _)| !self.transfers.is_changing(h))
+            .filter(|(h, (target, is_wished))| is_caught_up(h, *target, *is_wished))
+            .filter(|(h, (target, _))| !self.fitness.would_lose_quorum(h, *target))
+            .map(|(h, (target, _))| (h.group.range, target));
         let chosen: Vec<_> = may_go.take(count).collect();
         let ranges = chosen.iter().map(|(range, _)| *range).collect();
         let transfers = &self.transfers;
@@ -102,6 +109,28 @@ impl Balancer {
             }
         });
         self.cut_pause.transfer(ranges, join_all(handed)).await;
+    }
+
+    fn note_tenures(&mut self, led: &[&Hosted], now: Duration) {
+        let tenure = |hosted: &&Hosted| {
+            let (range, term) = (hosted.group.range, hosted.replica.leader().term);
+            let known = self.tenures.get(&range).filter(|(known, _)| *known == term);
+            (range, known.copied().unwrap_or((term, now)))
+        };
+        self.tenures = led.iter().map(tenure).collect();
+    }
+
+    /// Returns the node to which a led range should go, and whether the operator wishes that.
+    fn target(&self, hosted: &Hosted, ranking: &Ranking) -> Option<(NodeId, bool)> {
+        let own = self.own.id();
+        let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
+        let voters = all_voters(hosted);
+        let (here, there) = (ranking.strain(own, &voters), ranking.strain(target, &voters));
+        let obstacle = here.beyond(&there);
+        let stays = there > here
+            || !self.balance_leaders && obstacle.is_none()
+            || self.transfers.is_pinned(hosted) && obstacle < Some(Obstacle::Draining);
+        (!stays).then_some((target, obstacle.is_some()))
     }
 }
 
@@ -119,8 +148,8 @@ struct Targets {
     nodes: Vec<RingNode>,
     /// Time at which all three count as stable.
     settled_at: Duration,
-    /// The entry that set the members of each range.
-    memberships: BTreeMap<RangeId, (u64, u64)>,
+    /// The entry that set the members of each range, and those that should lead it.
+    memberships: BTreeMap<RangeId, ((u64, u64), BTreeSet<NodeId>)>,
     /// Ranges that came, went or got other members, and the time at which they count as stable.
     unsettled: BTreeMap<RangeId, Duration>,
     /// The placement that `targets` was computed from.
@@ -143,27 +172,32 @@ impl Targets {
     fn update(
         &mut self,
         map: &ClusterMap,
-        healthy: BTreeSet<NodeId>,
+        ranking: &Ranking,
         now: Duration,
     ) -> &BTreeMap<RangeId, NodeId> {
-        let nodes = ring_nodes(map);
+        let (healthy, nodes) = (ranking.best_of_all(), ring_nodes(map));
         if healthy != self.healthy || nodes != self.nodes {
             (self.healthy, self.nodes) = (healthy, nodes);
             self.settled_at = now + SETTLED;
             self.targets.clear();
         }
-        self.note_changes(map, now);
+        self.note_changes(map, ranking, now);
         let has_news = self.unsettled.values().any(|settled_at| *settled_at <= now);
         if now >= self.settled_at && (has_news || self.targets.is_empty()) {
             self.unsettled.retain(|_, settled_at| *settled_at > now);
-            self.compute(map);
+            self.compute(map, ranking);
         }
         &self.targets
     }
 
-    fn note_changes(&mut self, map: &ClusterMap, now: Duration) {
-        let ranges = map.ranges.values();
-        let memberships = ranges.map(|range| (range.id, range.membership_log)).collect();
+    fn note_changes(&mut self, map: &ClusterMap, ranking: &Ranking, now: Duration) {
+        // Thousands of ranges share a few sets of voters.
+        let mut best = BTreeMap::new();
+        let memberships = map.ranges.values().map(|range| {
+            let best = best.entry(voters_of(range)).or_insert_with_key(|set| ranking.best(set));
+            (range.id, (range.membership_log, best.clone()))
+        });
+        let memberships = memberships.collect();
         let before = std::mem::replace(&mut self.memberships, memberships);
         for range in before.keys().chain(self.memberships.keys()) {
             if before.get(range) != self.memberships.get(range) {
@@ -173,27 +207,15 @@ impl Targets {
         }
     }
 
-    fn compute(&mut self, map: &ClusterMap) {
-        let mut before = std::mem::replace(&mut self.placement, leader_preferences(map));
+    fn compute(&mut self, map: &ClusterMap, ranking: &Ranking) {
+        let mut before = std::mem::replace(&mut self.placement, eligible(map, ranking));
         for range in self.unsettled.keys() {
             self.placement.remove(range);
             self.placement.extend(before.remove_entry(range));
         }
-        self.targets = self.rule.leaders(map, &self.placement, &self.healthy);
+        self.targets = self.rule.leaders(map, &self.placement);
         self.targets.retain(|range, _| !self.unsettled.contains_key(range));
     }
-}
-
-fn is_draining(records: &Records, node: NodeId) -> bool {
-    let record = records.nodes.get(&node.0).map(|record| convert::node_state(&record.value));
-    record == Some(NodeState::Draining)
-}
-
-/// Returns those of the nodes `able` to lead that are not about to leave; all if there is no other.
-fn able_for_long(records: &Records, able: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let staying = able.iter().copied().filter(|node| !is_draining(records, *node));
-    let staying: BTreeSet<_> = staying.collect();
-    if staying.is_empty() { able } else { staying }
 }
 
 #[cfg(test)]
@@ -203,10 +225,9 @@ mod tests {
         ReplicaId, ReplicaRole, Revision, Span,
     };
     use holdfast_ring::Ring;
-    use holdfast_wire::system::v1::{NodeRecord, node_record};
 
     use super::*;
-    use crate::system_range::layout::Versioned;
+    use crate::shared::preferences::leader_preferences;
 
     fn map() -> ClusterMap {
         let mut map = ClusterMap::new(ClusterId(1), Revision(1));
@@ -230,8 +251,8 @@ mod tests {
         map
     }
 
-    fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
-        ids.iter().copied().map(NodeId).collect()
+    fn nodes(ids: &[u64]) -> Ranking {
+        Ranking::of(&ids.iter().map(|id| (*id, &[][..])).collect::<Vec<_>>())
     }
 
     #[test]
@@ -244,11 +265,11 @@ mod tests {
         let mut targets = Targets::default();
         let map = map();
         let second = Duration::from_secs(1);
-        assert!(targets.update(&map, nodes(&[1, 2, 3]), second).is_empty());
-        assert!(targets.update(&map, nodes(&[1, 2, 3]), 5 * second).is_empty());
-        assert_eq!(targets.update(&map, nodes(&[1, 2, 3]), 6 * second).len(), 8);
-        assert!(targets.update(&map, nodes(&[1, 2]), 7 * second).is_empty());
-        let wanted = targets.update(&map, nodes(&[1, 2]), 20 * second);
+        assert!(targets.update(&map, &nodes(&[1, 2, 3]), second).is_empty());
+        assert!(targets.update(&map, &nodes(&[1, 2, 3]), 5 * second).is_empty());
+        assert_eq!(targets.update(&map, &nodes(&[1, 2, 3]), 6 * second).len(), 8);
+        assert!(targets.update(&map, &nodes(&[1, 2]), 7 * second).is_empty());
+        let wanted = targets.update(&map, &nodes(&[1, 2]), 20 * second);
         assert!(wanted.values().all(|node| node.0 != 3), "{wanted:?}");
     }
 
@@ -256,8 +277,8 @@ mod tests {
     fn wanted_leaders_are_spread_within_one() {
         let mut targets = Targets::default();
         let map = map();
-        targets.update(&map, nodes(&[1, 2, 3]), Duration::ZERO);
-        let wanted = targets.update(&map, nodes(&[1, 2, 3]), Duration::from_secs(60));
+        targets.update(&map, &nodes(&[1, 2, 3]), Duration::ZERO);
+        let wanted = targets.update(&map, &nodes(&[1, 2, 3]), Duration::from_secs(60));
         let mut led = BTreeMap::new();
         for node in wanted.values() {
             *led.entry(*node).or_insert(0) += 1;
@@ -271,7 +292,7 @@ mod tests {
         let mut map = map();
         let mut wanted = |map: &ClusterMap, second| {
             let now = Duration::from_secs(second);
-            targets.update(map, nodes(&[1, 2, 3]), now).clone()
+            targets.update(map, &nodes(&[1, 2, 3]), now).clone()
         };
         wanted(&map, 0);
         let before = wanted(&map, 60);
@@ -313,17 +334,5 @@ mod tests {
             map.ranges.insert(range.id, range.clone());
             assert_eq!(leader_preferences(&map)[&range.id], order, "index {index}");
         }
-    }
-
-    #[test]
-    fn a_node_that_is_drained_leads_only_if_no_other_can() {
-        let mut records = Records::default();
-        for (id, state) in [(1, node_record::State::Draining), (2, node_record::State::Active)] {
-            let value = NodeRecord { state: state.into(), ..NodeRecord::default() };
-            records.nodes.insert(id, Versioned { value, revision: 1 });
-        }
-        let able = |ids: &[u64]| able_for_long(&records, ids.iter().copied().map(NodeId).collect());
-        assert_eq!(able(&[1, 2, 3]), [2, 3].map(NodeId).into());
-        assert_eq!(able(&[1]), [NodeId(1)].into());
     }
 }

@@ -5,10 +5,12 @@
 mod balance;
 mod evacuation;
 mod transfer;
+mod wishes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use holdfast_env::lock::Mutex;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
@@ -18,7 +20,8 @@ use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
-use crate::shared::voters::other_voters;
+use crate::shared::ranking::{Obstacle, Ranking};
+use crate::shared::voters::{all_voters, other_voters};
 use crate::system_range::layout::Records;
 use crate::system_range::{SystemRange, convert};
 
@@ -33,6 +36,8 @@ pub struct Transfers {
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     fitness: Arc<Fitness>,
+    // Locked because requests arrive on any reactor.
+    pins: Mutex<BTreeMap<RangeId, wishes::Pin>>,
 }
 
 impl Transfers {
@@ -44,11 +49,12 @@ impl Transfers {
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
             fitness: shared.fitness.clone(),
+            pins: Mutex::default(),
         }
     }
 
     /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
-    /// unless its members change, or `to` is poorly connected or has a worse disk.
+    /// unless its members change, or `to` has a fault for which it would hand the range back.
     pub(crate) async fn hand_over(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         if let Some(hosted) = self.registry.hosted().get(&range) {
             let refused = |why| Err(ApiError::FailedPrecondition(why));
@@ -60,22 +66,16 @@ impl Transfers {
             if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
                 return refused(format!("node {} has no replica of range {}", to.0, range.0));
             }
-            let is_worse = || self.fitness.strain(to) > self.fitness.strain(self.own.id());
-            if self.fitness.is_poorly_connected(to) && is_worse() {
-                return refused(format!("node {} has lost its connection to other nodes", to.0));
-            }
-            if self.fitness.has_less_room(to) {
-                return refused(format!("node {} is low on disk space", to.0));
-            }
-            if self.fitness.do_flushes_fail(to) && is_worse() {
-                return refused(format!("node {} cannot flush to its disk; see its log", to.0));
+            let fault = self.fitness.ranking().fault(to, self.own.id(), &all_voters(hosted));
+            if let Some(fault) = fault.filter(|_| to.0 != 0) {
+                return refused(format!("node {} {}", to.0, fault.text()));
             }
         }
         self.give_away(range, to).await
     }
 
-    /// Hands a range led here to node `to` (0: any), whether or not its members change, and however
-    /// little room `to` has.
+    /// Hands a range led here to node `to` (0: any), whether or not its members change, and
+    /// whatever faults `to` has.
     pub(crate) async fn give_away(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let hosted = self.registry.hosted().get(&range).cloned();
         let hosted = hosted.ok_or_else(|| {
@@ -119,7 +119,8 @@ impl Transfers {
     /// Whether a range that is led here can go to a node with a better disk.
     pub fn is_leaving_for_room(&self, range: RangeId) -> bool {
         let hosted = self.registry.hosted().get(&range).cloned();
-        hosted.is_some_and(|hosted| self.better_voter(&hosted).is_some())
+        hosted
+            .is_some_and(|hosted| !self.better_voters(&hosted, &self.fitness.ranking()).is_empty())
     }
 
     /// Returns the nodes of the other voters, without those that the range is about to lose.
@@ -128,37 +129,43 @@ impl Transfers {
         staying(&hosted.replica.membership(), hosted.group.replica, &going)
     }
 
-    /// Returns the voter with the best disk, if that is better than the one of this node. Used for
-    /// ranges without a voter among the best nodes.
-    fn better_voter(&self, hosted: &Hosted) -> Option<NodeId> {
-        let answering = self.fitness.answering();
-        let others = self.staying_voters(hosted).into_iter();
-        let others = others.filter(|node| !self.fitness.would_lose_quorum(hosted, *node));
-        let best =
-            others.filter(|node| answering.contains(node)).min_by_key(|n| self.fitness.strain(*n));
-        best.filter(|node| self.fitness.strain(*node) < self.fitness.strain(self.own.id()))
+    /// Returns the voters that lack a fault of this node, each with that fault, the best first.
+    fn better_voters(&self, hosted: &Hosted, ranking: &Ranking) -> Vec<(NodeId, Obstacle)> {
+        let voters = all_voters(hosted);
+        let own = ranking.strain(self.own.id(), &voters);
+        let better = ranking.ranked(&voters).into_iter().filter_map(|(strain, node)| {
+            Some((node, own.beyond(&strain).filter(|obstacle| obstacle.is_fault())?))
+        });
+        let can_lead = |node: NodeId| {
+            self.staying_voters(hosted).contains(&node)
+                && !self.fitness.would_lose_quorum(hosted, node)
+        };
+        better.filter(|(node, _)| can_lead(*node)).collect()
     }
 
-    /// Returns the nodes to hand a range to, in the order in which they are asked; `None` stands
-    /// for the most up-to-date replica. Without a requested node (`to`) the range chooses, unless
-    /// the disks of voters differ: then a node with a worse one than this node is asked only if all
-    /// others have worse ones. Nor does the range choose if a voter could not win an election.
+    /// Returns the nodes to hand a range to, in the order in which they are asked. Without a
+    /// requested node (`to`), and if any voter would do, the range chooses the most up-to-date
+    /// one (`None`). A node that is worse than this one is asked only if all others are.
     fn successors(&self, hosted: &Hosted, to: Option<NodeId>) -> Vec<Option<NodeId>> {
         if to.is_some() {
             return vec![to];
         }
-        let staying = self.staying_voters(hosted);
-        let others = staying.iter().map(|node| (self.fitness.strain(*node), *node)).collect();
-        let mut asked = by_room(self.fitness.strain(self.own.id()), others);
-        // The most up-to-date replica may be one that goes.
-        asked.retain(|to| to.is_some() || staying == other_voters(hosted));
+        let (ranking, voters) = (self.fitness.ranking(), all_voters(hosted));
+        let (own, staying) = (ranking.strain(self.own.id(), &voters), self.staying_voters(hosted));
+        let mut others = ranking.ranked(&voters);
+        others.retain(|(_, node)| staying.contains(node));
+        let Some((best, _)) = others.first().cloned() else {
+            return if staying == other_voters(hosted) { vec![None] } else { Vec::new() };
+        };
         // A voter that can be reached may be up to date even if it reaches no other node.
-        let mut reachable = Vec::from_iter(&staying & &self.fitness.answering());
-        if asked == [None] && reachable.iter().any(|n| self.fitness.would_lose_quorum(hosted, *n)) {
-            reachable.sort_by_key(|node| self.fitness.strain(*node));
-            return reachable.into_iter().map(Some).collect();
+        let would_do = |(strain, node): &(_, NodeId)| {
+            *strain == best && !self.fitness.would_lose_quorum(hosted, *node)
+        };
+        if staying == other_voters(hosted) && others.iter().all(would_do) {
+            return vec![None];
         }
-        asked
+        others.retain(|(strain, _)| *strain <= own || best > own);
+        others.into_iter().map(|(_, node)| Some(node)).collect()
     }
 }
 
@@ -209,25 +216,11 @@ fn staying(
     staying.filter_map(|id| membership.members.get(id).copied()).collect()
 }
 
-/// Returns the nodes to ask, in order, to take a range from a node with room `own`; `None` stands
-/// for any node.
-fn by_room<R: Copy + Ord>(own: R, mut others: Vec<(R, NodeId)>) -> Vec<Option<NodeId>> {
-    others.sort_unstable();
-    if others.iter().all(|(room, _)| *room == own) {
-        return vec![None];
-    }
-    let has_better = others.iter().any(|(room, _)| *room < own);
-    others.retain(|(room, _)| *room < own || !has_better && *room == own);
-    if others.is_empty() { vec![None] } else { others.into_iter().map(|o| Some(o.1)).collect() }
-}
-
 #[cfg(test)]
 mod tests {
-    use holdfast_wire::peer::v1::Room;
     use holdfast_wire::system::v1::{DivergenceRecord, MoveRecord};
 
     use super::*;
-    use crate::shared::fitness::roomiest;
     use crate::system_range::layout::Versioned;
 
     #[test]
@@ -265,19 +258,6 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hangs_is_left_for_any_that_does_not_and_gets_nothing_back() {
-        let (hangs, [one, two]) = ((true, Room::Scarce), [1, 2].map(NodeId));
-        for room in [Room::Unspecified, Room::Scarce, Room::None] {
-            let writes = (false, room);
-            assert_eq!(roomiest(vec![(hangs, one), (writes, two)]), [two].into(), "{room:?}");
-            assert_eq!(by_room(hangs, vec![(writes, two)]), [Some(two)], "{room:?}");
-            let asked = by_room(writes, vec![(hangs, one), (writes, two)]);
-            assert_eq!(asked, [Some(two)], "{room:?}");
-        }
-        assert_eq!(by_room(hangs, vec![(hangs, two)]), [None]);
-    }
-
-    #[test]
     fn a_range_never_leaves_a_full_disk_for_a_replica_that_goes() {
         let set = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
@@ -301,16 +281,5 @@ mod tests {
         let value = MoveRecord { remove_replica_ids: vec![3], ..MoveRecord::default() };
         records.moves.insert(range, Versioned { value, revision: 2 });
         assert_eq!(going(&records, range), [2, 3].map(ReplicaId).into());
-    }
-
-    #[test]
-    fn a_range_leaves_a_full_disk_for_whoever_has_more_room_the_best_first() {
-        let [two, three] = [2, 3].map(NodeId);
-        let asked =
-            |own, rooms: [Room; 2]| by_room(own, rooms.into_iter().zip([two, three]).collect());
-        assert_eq!(asked(Room::None, [Room::Scarce, Room::Unspecified]), [Some(three), Some(two)]);
-        assert_eq!(asked(Room::None, [Room::None, Room::Scarce]), [Some(three)]);
-        assert_eq!(asked(Room::Scarce, [Room::None, Room::Scarce]), [Some(three)]);
-        assert_eq!(asked(Room::None, [Room::None; 2]), [None]);
     }
 }

@@ -14,6 +14,7 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::{Error, Hosted, LeaderInfo, ReadError, ReadLevel, ReadRequest, Role};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
+use holdfast_wire::v1::TransferLeaderResponse;
 
 use super::{Transfers, is_not_leader, untaken};
 
@@ -27,6 +28,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(750);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which it looks.
 const SUCCESSOR_POLL: Duration = Duration::from_millis(10);
+/// Longest wait for a new leader to pin its leadership.
+const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The answer of a leader of the first release that is asked to hand over to itself.
 const LEADS_ALREADY: &str = "membership change refused: there is no other voter to hand over to";
 
@@ -40,12 +43,61 @@ enum Answer {
 }
 
 impl Transfers {
+    /// Transfers the leadership of a range, and has the new leader pin it if `to` names it.
+    pub(crate) async fn transfer_and_pin(
+        &self,
+        range: RangeId,
+        to: NodeId,
+        deadline: Deadline,
+    ) -> Result<TransferLeaderResponse, ApiError> {
+        let leader = deadline.limit(self.transfer(range, to)).await.map_err(|_| {
+            let reason = "the leadership transfer timed out".into();
+            ApiError::OutcomeUnknown { reason, deadline: true }
+        })??;
+        let unpinned_reason = if to.0 == 0 {
+            "the request did not name a node".into()
+        } else {
+            let limit = PIN_TIMEOUT.min(deadline.remaining() / 2);
+            let reason = holdfast_runtime::timeout(limit, self.ask_to_pin(range, to)).await;
+            reason.ok().flatten().unwrap_or_else(|| {
+                format!("node {} did not confirm it in time, or runs a version before 0.4.0", to.0)
+            })
+        };
+        let pinned = unpinned_reason.is_empty();
+        if !pinned && to.0 != 0 {
+            // The response of the etcd API has no place for it.
+            tracing::warn!(%range, reason = unpinned_reason, "the transfer may not last");
+        }
+        Ok(TransferLeaderResponse { leader_node_id: leader.0, pinned, unpinned_reason })
+    }
+
+    /// Returns why `leader` has not pinned its leadership: empty if it has, `None` if unknown.
+    async fn ask_to_pin(&self, range: RangeId, leader: NodeId) -> Option<String> {
+        if leader == self.own.id() {
+            return self.pin_if_named(range, leader);
+        }
+        let call = self.transport.transfer_leadership(leader, self.request(range, leader));
+        call.ok()?.await.ok()?.unpinned_reason
+    }
+
+    /// Pins the leadership of a range if `to` is this node and leads it; see [`Self::ask_to_pin`].
+    fn pin_if_named(&self, range: RangeId, to: NodeId) -> Option<String> {
+        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = hosted.filter(|hosted| to == self.own.id() && hosted.leads())?;
+        Some(self.pin(&hosted).err().unwrap_or_default())
+    }
+
+    fn request(&self, range: RangeId, to: NodeId) -> wire::TransferLeadershipRequest {
+        let cluster_id = self.own.cluster().to_bytes().to_vec().into();
+        wire::TransferLeadershipRequest { cluster_id, range_id: range.0, to_node_id: to.0 }
+    }
+
     /// Hands the leadership of a range to node `to` (0: any other).
     ///
     /// A leader that is asked to hand over twice at once, as by a user and to balance leaders,
     /// obeys one of the requests. The other one then goes on to the new leader, as does one that
     /// comes just after the handover.
-    pub(crate) async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+    async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let mut leader = self.leader_of(range)?;
         for _ in 0..LEADERS_ASKED_MAX {
             leader = match self.ask_to_hand_over(leader, range, to).await {
@@ -88,12 +140,7 @@ impl Transfers {
                 ended => ended.map(Answer::Leads),
             };
         }
-        let request = wire::TransferLeadershipRequest {
-            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
-            range_id: range.0,
-            to_node_id: to.0,
-        };
-        let call = self.transport.transfer_leadership(leader, request);
+        let call = self.transport.transfer_leadership(leader, self.request(range, to));
         let call = call.map_err(ApiError::NotReady)?;
         let answer = holdfast_runtime::timeout(TRANSFER_TIMEOUT, call).await;
         let unanswered = |reason: String, deadline| match leader == to {
@@ -110,15 +157,16 @@ impl Transfers {
         &self,
         request: wire::TransferLeadershipRequest,
     ) -> wire::TransferLeadershipResponse {
-        let range = RangeId(request.range_id);
-        match self.obey(range, NodeId(request.to_node_id)).await {
-            Ok(node) => wire::TransferLeadershipResponse { leader_node_id: node.0, error: None },
+        let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
+        let unpinned_reason = self.pin_if_named(range, to);
+        let (leader, error) = match self.obey(range, to).await {
+            Ok(leader) => (leader, None),
             // With the error: the first release takes any answer without one for a success.
-            Err(error) => wire::TransferLeadershipResponse {
-                leader_node_id: self.referral(range, &error).await.unwrap_or_default().0,
-                error: Some(error.info()),
-            },
-        }
+            Err(error) => {
+                (self.referral(range, &error).await.unwrap_or_default(), Some(error.info()))
+            }
+        };
+        wire::TransferLeadershipResponse { leader_node_id: leader.0, error, unpinned_reason }
     }
 
     /// Hands a range over to `to` at the request of a user. If that is this node, it has a quorum
@@ -237,7 +285,8 @@ mod tests {
     /// Decodes a refusal of node 1.
     fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, ApiError> {
         let error = Some(ApiError::FailedPrecondition(why.into()).info());
-        decode(wire::TransferLeadershipResponse { leader_node_id, error }, NodeId(1), NodeId(to))
+        let answer = wire::TransferLeadershipResponse { leader_node_id, error, ..<_>::default() };
+        decode(answer, NodeId(1), NodeId(to))
     }
 
     #[test]

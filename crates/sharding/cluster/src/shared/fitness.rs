@@ -2,59 +2,74 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, defect};
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_health::{Availability, View};
 use holdfast_model::{NodeId, RangeId};
+use holdfast_placement::NodeState;
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Room;
+use holdfast_wire::v1::NodeLatencies;
 
+use super::delays::{Delays, OwnDelays};
 use super::links::Links;
 use super::own_node::OwnNode;
+use super::ranking::{Obstacle, Ranking, Strain};
 use super::voters::{other_voters, voter_nodes};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-
-/// The obstacles that keep a node from leading, the worst first. Less is better: a disk that is
-/// almost full still writes everything, a node that cannot flush does so until its journal is full,
-/// a poorly connected node serves some clients, a full disk writes only removals, and one that
-/// hangs writes nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Strain {
-    does_disk_hang: bool,
-    is_disk_full: bool,
-    is_poorly_connected: bool,
-    do_flushes_fail: bool,
-    room: Room,
-}
-
-impl Strain {
-    fn new(does_disk_hang: bool, is_poorly_connected: bool, room: Room) -> Self {
-        let is_disk_full = room == Room::None;
-        Self { does_disk_hang, is_disk_full, is_poorly_connected, do_flushes_fail: false, room }
-    }
-}
+use crate::system_range::{SystemRange, convert};
 
 /// The state of the disks and connections of all nodes, as far as this node knows it.
 pub struct Fitness {
-    pub(super) clock: Arc<dyn Clock>,
+    clock: Arc<dyn Clock>,
     pub(super) transport: Arc<dyn OtherNodes>,
     registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
-    /// The broken links between nodes. Locked because the transport asks from any reactor.
+    // These are locked because the transport asks from any reactor.
     pub(super) links: Mutex<Links>,
+    delays: Mutex<(OwnDelays, Delays)>,
 }
 
 impl Fitness {
-    pub(crate) fn new(deps: &SystemDeps, own: &Arc<OwnNode>) -> Self {
+    pub(crate) fn new(deps: &SystemDeps, own: &Arc<OwnNode>, records: &Arc<SystemRange>) -> Self {
         Self {
             clock: deps.clock.clone(),
             transport: deps.transport.clone(),
             registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            system_range: records.clone(),
             own: own.clone(),
             links: Mutex::default(),
+            delays: Mutex::new((OwnDelays::default(), Delays::new(deps.clock.monotonic()))),
         }
+    }
+
+    /// Publishes the delays of this node, and updates what it knows of the other nodes.
+    pub(super) fn look(&self) {
+        let (own, now) = (self.own.id(), self.clock.monotonic());
+        let sync = self.registry.sync_time().unwrap_or_default();
+        let (round_trips, reach) = (self.transport.round_trips(), self.transport.reach());
+        let mut published = self.transport.delays();
+        let (own_delays, delays) = &mut *self.delays.lock();
+        let own_delays = own_delays.update(sync, &round_trips, now);
+        self.transport.publish_delays(own_delays.clone());
+        published.insert(own, own_delays);
+        delays.update(published, now);
+        self.links.lock().update(own, &reach, delays, now);
+    }
+
+    /// Returns the current measurements of this node.
+    pub(crate) fn latencies(&self) -> NodeLatencies {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
+        let mut round_trips = self.transport.round_trips();
+        round_trips.retain(|trip| self.transport.is_connected(NodeId(trip.node_id)));
+        NodeLatencies { sync_us: self.registry.sync_time().map_or(0, micros), round_trips }
     }
 
     /// Returns the room on the disk of `node`, as far as this node knows.
@@ -62,33 +77,63 @@ impl Fitness {
         if node == self.own.id() { self.registry.room() } else { self.transport.room(node) }
     }
 
-    /// Returns the obstacles that keep `node` from leading, as far as this node knows.
-    pub(crate) fn strain(&self, node: NodeId) -> Strain {
-        let hangs = match node == self.own.id() {
-            true => self.registry.space().does_disk_hang,
-            false => self.transport.does_disk_hang(node),
+    /// Returns the faults of `node` that concern all of its ranges, as far as this node knows.
+    fn faults(&self, node: NodeId) -> Strain {
+        let (hangs, do_flushes_fail) = if node == self.own.id() {
+            let space = self.registry.space();
+            // As the other nodes are told, so that all rank this node alike.
+            (space.does_disk_hang || space.do_logs_stand_still, space.do_flushes_fail)
+        } else {
+            (self.transport.does_disk_hang(node), self.transport.do_flushes_fail(node))
         };
-        let strain = Strain::new(hangs, self.is_poorly_connected(node), self.room(node));
-        Strain { do_flushes_fail: self.do_flushes_fail(node), ..strain }
+        Strain::default()
+            .with(Obstacle::HungDisk, hangs)
+            .with(Obstacle::FullDisk, self.room(node) == Room::None)
+            .with(Obstacle::PoorConnection, self.is_poorly_connected(node))
+            .with(Obstacle::FailingFlushes, do_flushes_fail)
+            .with(Obstacle::LowSpace, self.room(node) == Room::Scarce)
     }
 
-    /// Whether `node` cannot flush its memtables, as far as this node knows.
-    pub(crate) fn do_flushes_fail(&self, node: NodeId) -> bool {
-        match node == self.own.id() {
-            true => self.registry.space().do_flushes_fail,
-            false => self.transport.do_flushes_fail(node),
+    /// Ranks the nodes that answer as leaders. Cost: a look at each node.
+    pub(crate) fn ranking(&self) -> Ranking {
+        let (map, records) = (self.map.load(), self.system_range.load());
+        let preferences = records.leader_preferences();
+        let wanted = map.nodes.values().filter(|node| node.zone == preferences.zone);
+        let wanted: BTreeSet<NodeId> =
+            wanted.filter(|node| !node.zone.is_empty()).map(|node| node.id).collect();
+        let strain = |node: NodeId| {
+            let state = records.nodes.get(&node.0).map(|known| convert::node_state(&known.value));
+            self.faults(node)
+                .with(Obstacle::Draining, state == Some(NodeState::Draining))
+                .with(Obstacle::Avoided, preferences.avoided_node_ids.contains(&node.0))
+                .with(Obstacle::OutsideZone, !wanted.is_empty() && !wanted.contains(&node))
+        };
+        let (answering, published) = (self.answering(), self.transport.delays());
+        let delays = Some(self.delays.lock().1.clone());
+        Ranking {
+            strains: answering.iter().map(|node| (*node, strain(*node))).collect(),
+            delays: delays.filter(|delays| delays.exist() && !defect!(SLOW_NODE_LEADS)),
+            nodes: map.nodes.keys().chain(&answering).copied().collect(),
+            is_mixed: answering.iter().any(|n| *n != self.own.id() && !published.contains_key(n)),
+            wanted,
         }
+    }
+
+    /// Whether this node has to refuse leaderships: it would give them up again, for a fault that
+    /// a node of an older version cannot see.
+    pub(crate) fn repels_leaderships(&self) -> bool {
+        let ranking = self.ranking();
+        let strain = ranking.strain(self.own.id(), &ranking.nodes);
+        let is_before_0_3 = || self.transport.reach().reported.values().any(Option::is_none);
+        let is_unseen = strain.has(Obstacle::Slow)
+            || (strain.has(Obstacle::PoorConnection) || strain.has(Obstacle::FailingFlushes))
+                && is_before_0_3();
+        ranking.is_mixed && is_unseen && !ranking.best_of_all().contains(&self.own.id())
     }
 
     /// Whether growth is refused because the disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.registry.room() == Room::None
-    }
-
-    /// Returns the nodes that may be given ranges to lead: of those that answer, the ones with the
-    /// least [`Strain`].
-    pub(crate) fn able_to_lead(&self) -> BTreeSet<NodeId> {
-        roomiest(self.answering().into_iter().map(|node| (self.strain(node), node)).collect())
     }
 
     /// Returns the nodes that answer, this one included.
@@ -142,15 +187,19 @@ impl Fitness {
     /// reports scarce room as well, whatever it has.
     pub(crate) fn voter_short_of_space(&self, hosted: &Hosted) -> Option<NodeId> {
         let mut voters = other_voters(hosted).into_iter().chain([self.own.id()]);
-        voters.find(|node| match self.strain(*node) {
-            Strain { room: Room::Scarce, does_disk_hang, .. } => !does_disk_hang,
-            strain => strain.is_disk_full,
+        let hangs = |node| match node == self.own.id() {
+            true => self.registry.space().does_disk_hang,
+            false => self.transport.does_disk_hang(node),
+        };
+        voters.find(|node| match self.room(*node) {
+            Room::Scarce => !hangs(*node),
+            room => room == Room::None,
         })
     }
 
     /// Whether `node` has less room than this node, so that a range is better led here.
     pub(crate) fn has_less_room(&self, node: NodeId) -> bool {
-        self.room(node) > self.registry.room() && self.strain(node) > self.strain(self.own.id())
+        self.room(node) > self.registry.room() && self.faults(node) > self.faults(self.own.id())
     }
 
     pub(crate) fn has_room_for(&self, hosted: &Hosted) -> bool {
@@ -177,34 +226,9 @@ fn has_majority_with_room(voters: &[(Room, bool)]) -> bool {
     has_majority(here.filter(|(room, _)| *room != Room::None).count())
 }
 
-/// Returns the nodes with the most room.
-pub(crate) fn roomiest<R: Copy + Ord>(nodes: Vec<(R, NodeId)>) -> BTreeSet<NodeId> {
-    let best = nodes.iter().map(|(room, _)| *room).min();
-    nodes.into_iter().filter(|(room, _)| Some(*room) == best).map(|(_, node)| node).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_full_disk_is_left_for_a_scarce_one_where_none_is_better() {
-        let led_by = |rooms: [Room; 3]| {
-            let nodes = rooms.into_iter().zip([1, 2, 3].map(NodeId)).collect();
-            roomiest(nodes).into_iter().map(|node| node.0).collect::<Vec<_>>()
-        };
-        assert_eq!(led_by([Room::Unspecified, Room::Scarce, Room::None]), [1]);
-        assert_eq!(led_by([Room::Scarce, Room::Scarce, Room::None]), [1, 2]);
-        assert_eq!(led_by([Room::None; 3]), [1, 2, 3]);
-    }
-
-    #[test]
-    fn a_poorly_connected_node_leads_only_if_the_disks_of_the_others_are_full_or_hang() {
-        let poor = Strain::new(false, true, Room::Unspecified);
-        assert!(Strain::new(false, false, Room::Scarce) < poor);
-        assert!(poor < Strain::new(false, false, Room::None));
-        assert!(poor < Strain::new(true, false, Room::Scarce));
-    }
 
     #[test]
     fn growth_is_refused_where_the_quorum_needs_a_full_disk() {

@@ -19,9 +19,7 @@
 //! first moment until [`REMEMBERED`] after its repair.
 //!
 //! A node of an older version reports no links, and is assumed to reach the same nodes as this one.
-//! A leader that only such nodes cannot reach keeps its leaderships. They would also transfer
-//! leaderships back. So until they are upgraded, a node that is poorly connected or cannot flush
-//! rejects all transfers while any node is better, even one without a replica of the range.
+//! A leader that only such nodes cannot reach keeps its leaderships.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +27,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_model::NodeId;
 
+use super::delays::Delays;
 use super::fitness::Fitness;
 use crate::deps::Reach;
 
@@ -36,6 +35,10 @@ use crate::deps::Reach;
 const BROKEN_MIN: Duration = Duration::from_millis(1_500);
 /// Time for which a repaired link still keeps its ends from counting as better connected.
 const REMEMBERED: Duration = Duration::from_secs(5);
+/// A lossy link is often interrupted, and repairs itself. It gets this many times its jitter …
+const PATIENCE_PER_JITTER: u32 = 25;
+/// … or this much time, before [`BROKEN_MIN`] begins.
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The two ends of a link, the lower id first.
 type Link = [NodeId; 2];
@@ -53,11 +56,12 @@ pub(super) struct Links {
 
 impl Links {
     /// Updates the links from what node `own` sees at `now`.
-    fn update(&mut self, own: NodeId, reach: &Reach, now: Duration) {
+    pub(super) fn update(&mut self, own: NodeId, reach: &Reach, delays: &Delays, now: Duration) {
         let before = std::mem::replace(&mut self.now, now);
         for link in broken_links(own, reach) {
             let continued = self.broken.get(&link).filter(|(_, last)| *last == before);
-            let first = continued.map_or(now, |(first, _)| *first);
+            let patience = (delays.jitter(link) * PATIENCE_PER_JITTER).min(PATIENCE_MAX);
+            let first = continued.map_or(now + patience, |(first, _)| *first);
             self.broken.insert(link, (first, now));
         }
         self.broken.retain(|_, (_, last)| now.saturating_sub(*last) < REMEMBERED);
@@ -95,25 +99,9 @@ fn broken_links(own: NodeId, reach: &Reach) -> BTreeSet<Link> {
 }
 
 impl Fitness {
-    /// Updates what this node knows of the links between nodes.
-    pub(super) fn look_at_links(&self) {
-        let (node, reach) = (self.own.id(), self.transport.reach());
-        self.links.lock().update(node, &reach, self.clock.monotonic());
-    }
-
     /// Whether `node` has lost more links than another node that could lead its ranges.
     pub(crate) fn is_poorly_connected(&self, node: NodeId) -> bool {
         self.links.lock().poor.contains(&node) && !defect!(UNREACHABLE_LEADER_STAYS)
-    }
-
-    /// Whether this node has to refuse leaderships: it is poorly connected or cannot flush, and a
-    /// node of an earlier release, which does not know that, would transfer them back to it.
-    /// It accepts them if no other node is better.
-    pub(crate) fn repels_leaderships(&self) -> bool {
-        let own = self.own.id();
-        (self.is_poorly_connected(own) || self.do_flushes_fail(own))
-            && self.transport.reach().reported.values().any(Option::is_none)
-            && !self.able_to_lead().contains(&own)
     }
 
     /// Describes the broken links of this node if it is poorly connected.
@@ -167,9 +155,9 @@ mod tests {
                 .filter(|node| *node != self.own && !unreachable.contains(&NodeId(*node)));
             let reported = reached.map(|n| (NodeId(n), (n != self.earlier).then(|| of(n))));
             let reach = Reach { reported: reported.collect(), unreachable };
-            let mut poor = BTreeSet::new();
+            let (mut poor, delays) = (BTreeSet::new(), Delays::new(Duration::ZERO));
             for _ in 0..ms / STEP.as_millis() {
-                self.links.update(NodeId(self.own), &reach, self.links.now + STEP);
+                self.links.update(NodeId(self.own), &reach, &delays, self.links.now + STEP);
                 poor.extend(self.links.poor.iter().map(|node| node.0));
             }
             poor.into_iter().collect()

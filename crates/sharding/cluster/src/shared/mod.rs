@@ -2,11 +2,13 @@
 
 pub(crate) mod cluster_view;
 pub(crate) mod cut_pause;
+mod delays;
 pub(crate) mod first_placement;
 pub(crate) mod fitness;
 mod links;
 pub(crate) mod own_node;
 pub(crate) mod preferences;
+pub(crate) mod ranking;
 pub(crate) mod reports;
 mod rewrites;
 pub(crate) mod rounds;
@@ -49,7 +51,7 @@ impl Shared {
             follower: Arc::new(Follower::new(deps, &own, &system_range, &roles)),
             rounds: Arc::new(Rounds::new(deps.clock.clone())),
             cut_pause: Arc::default(),
-            fitness: Arc::new(Fitness::new(deps, &own)),
+            fitness: Arc::new(Fitness::new(deps, &own, &system_range)),
             reporter: Arc::new(Reporter::new(deps, &own)),
             own,
             system_range,

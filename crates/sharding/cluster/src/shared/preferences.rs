@@ -9,6 +9,7 @@ use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, RangeI
 use holdfast_placement::Traffic;
 use holdfast_ring::{Keyspaces, Placement, Ring, RingNode, leaders, leaders_by_keyspace};
 
+use super::ranking::Ranking;
 use crate::system_range::layout::Records;
 
 /// Leaders are moved only after the healthy nodes and the members of the range have not changed for
@@ -30,18 +31,28 @@ impl LeaderRule {
         if records.allows_spreading() { Self::Spread(records.traffic()) } else { Self::Totals }
     }
 
-    /// Returns the wanted leaders of the ranges in `placement` that have a `healthy` node.
+    /// Returns the wanted leaders, given the [`eligible`] voters of each range.
     pub(crate) fn leaders(
         &self,
         map: &ClusterMap,
         placement: &Placement,
-        healthy: &BTreeSet<NodeId>,
     ) -> BTreeMap<RangeId, NodeId> {
+        let healthy: &BTreeSet<NodeId> = &placement.values().flatten().copied().collect();
         let Self::Spread(traffic) = self else { return leaders(placement, healthy) };
         let mut leaders = leaders_by_keyspace(placement, &keyspaces(map), healthy);
         traffic.relieve(&mut leaders, placement, healthy);
         leaders
     }
+}
+
+/// Returns the voters that should lead each range, most preferred first.
+pub(crate) fn eligible(map: &ClusterMap, ranking: &Ranking) -> Placement {
+    let mut placement = leader_preferences(map);
+    for voters in placement.values_mut() {
+        let best = ranking.best(&voters.iter().copied().collect());
+        voters.retain(|node| best.contains(node));
+    }
+    placement
 }
 
 pub(crate) fn keyspaces(map: &ClusterMap) -> Keyspaces {

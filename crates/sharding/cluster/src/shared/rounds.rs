@@ -25,9 +25,10 @@ use holdfast_wire::peer::v1::RangeSize;
 use tokio::sync::watch;
 
 use super::Shared;
-use super::fitness::{Fitness, Strain};
+use super::fitness::Fitness;
 use super::own_node::{OwnNode, Phase};
 use super::preferences::SETTLED;
+use super::ranking::Strain;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::system_range::SystemRange;
 use crate::versions::Versions;
@@ -113,7 +114,7 @@ struct Sight {
     map: Revision,
     apply_version: u32,
     /// The nodes that answer, this one included, with the state of their disks and links.
-    nodes: Vec<(NodeId, Strain)>,
+    nodes: Vec<(Strain, NodeId)>,
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
     sizes: BTreeMap<RangeId, RangeSize>,
 }
@@ -223,7 +224,7 @@ impl RoundTimer {
         while stop.or(self.rounds.rest(LOOK)).await.is_some() {
             // Cleared before the look, so that work left over afterwards counts for the next one.
             let goes_on = self.rounds.goes_on.swap(false, Ordering::AcqRel);
-            self.fitness.look_at_links();
+            self.fitness.look();
             let has_changed = self.look_at_replicas(&mut standings);
             if pace.is_due(self.sight(), goes_on || has_changed) {
                 self.rounds.due.send_replace(());
@@ -239,13 +240,12 @@ impl RoundTimer {
     }
 
     fn sight(&self) -> Sight {
-        let answering = self.fitness.answering();
         Sight {
             state: self.own.phase(),
             revision: self.system_range.peek().revision,
             map: self.map.peek().revision,
             apply_version: self.versions.apply_version(),
-            nodes: answering.into_iter().map(|node| (node, self.fitness.strain(node))).collect(),
+            nodes: self.fitness.ranking().all(),
             sizes: self.transport.sizes(),
         }
     }
@@ -277,7 +277,7 @@ mod tests {
             revision,
             map: Revision(7),
             apply_version: 2,
-            nodes: vec![(NodeId(1), Strain::default())],
+            nodes: vec![(Strain::default(), NodeId(1))],
             sizes: BTreeMap::new(),
         }
     }

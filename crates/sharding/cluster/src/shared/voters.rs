@@ -3,12 +3,23 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_model::{NodeId, ReplicaId, ReplicaRole};
+use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, ReplicaRole};
 use holdfast_replica::{Hosted, MembershipInfo};
 
 /// Returns the nodes of the other voters of a range.
 pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
     others(&hosted.replica.membership(), hosted.group.replica)
+}
+
+/// Returns the nodes of all voters of a range; while its members change, those that it will have.
+pub(crate) fn all_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
+    voter_nodes(hosted).pop().unwrap_or_default()
+}
+
+/// Returns the nodes of the voters in the map's copy of a range.
+pub(crate) fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
+    let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
+    voters.map(|replica| replica.node).collect()
 }
 
 /// Returns the nodes of each set of voters of a range.

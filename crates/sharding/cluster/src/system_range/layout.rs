@@ -5,6 +5,7 @@
 //!  sys/version            ClusterVersion: what every node may write; absent = 1
 //!  sys/lineage            Lineage: the number of recoveries; absent = no recovery or restore
 //!  sys/traffic            TrafficRecord: the request rates that placement follows
+//!  sys/leaders            LeaderPreferences: the preferred zone and the avoided nodes
 //!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
@@ -59,6 +60,8 @@ pub(crate) const VERSION: &[u8] = b"sys/version";
 pub(crate) const LINEAGE: &[u8] = b"sys/lineage";
 /// The record of the request rates that placement follows.
 pub(crate) const TRAFFIC: &[u8] = b"sys/traffic";
+/// The record of the operator's preferences for leaders.
+pub(crate) const LEADERS: &[u8] = b"sys/leaders";
 /// The record with the users and roles of the cluster, or their head.
 pub(crate) const AUTH: &[u8] = b"sys/auth";
 /// The record of the last replica that was replaced because it differed from the others. Only who
@@ -144,6 +147,7 @@ pub(crate) struct Records {
     pub(crate) version: Option<Versioned<ClusterVersion>>,
     pub(crate) lineage: Option<Versioned<Lineage>>,
     pub(crate) traffic: Option<Versioned<Arc<placement::Traffic>>>,
+    pub(crate) leaders: Option<Versioned<v1::LeaderPreferences>>,
     pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
     pub(crate) user_records: UserRecords,
     pub(crate) backups: BTreeMap<String, Versioned<BackupScheduleRecord>>,
@@ -171,6 +175,7 @@ enum Name<'a> {
     Version,
     Lineage,
     Traffic,
+    Leaders,
     Auth,
     User(&'a str),
     Role(&'a str),
@@ -203,6 +208,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if key.as_bytes() == TRAFFIC {
         return Some(Name::Traffic);
+    }
+    if key.as_bytes() == LEADERS {
+        return Some(Name::Leaders);
     }
     if key.as_bytes() == AUTH {
         return Some(Name::Auth);
@@ -257,6 +265,14 @@ fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, Unreadabl
     M::decode(value).map_err(|_| Unreadable(String::from_utf8_lossy(key).into_owned()))
 }
 
+fn versioned<M: Message + Default>(
+    key: &[u8],
+    value: &[u8],
+    revision: u64,
+) -> Result<Versioned<M>, Unreadable> {
+    Ok(Versioned { value: decode(key, value)?, revision })
+}
+
 impl Records {
     /// Applies the change of one key; `value` is `None` if the key was deleted.
     pub(crate) fn set(
@@ -272,19 +288,14 @@ impl Records {
             return Ok(());
         };
         match name {
-            Name::Cluster => {
-                self.cluster = Some(Versioned { value: decode(key, value)?, revision });
-            }
-            Name::Version => {
-                self.version = Some(Versioned { value: decode(key, value)?, revision });
-            }
-            Name::Lineage => {
-                self.lineage = Some(Versioned { value: decode(key, value)?, revision });
-            }
+            Name::Cluster => self.cluster = Some(versioned(key, value, revision)?),
+            Name::Version => self.version = Some(versioned(key, value, revision)?),
+            Name::Lineage => self.lineage = Some(versioned(key, value, revision)?),
             Name::Traffic => {
                 let value = Arc::new(convert::traffic(&[&decode::<TrafficRecord>(key, value)?]));
                 self.traffic = Some(Versioned { value, revision });
             }
+            Name::Leaders => self.leaders = Some(versioned(key, value, revision)?),
             Name::Auth => {
                 self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
             }
@@ -348,6 +359,7 @@ impl Records {
             Name::Version => self.version = None,
             Name::Lineage => self.lineage = None,
             Name::Traffic => self.traffic = None,
+            Name::Leaders => self.leaders = None,
             Name::Auth => self.auth = None,
             Name::User(name) => self.user_records.set_user(name, None),
             Name::Role(name) => self.user_records.set_role(name, None),
@@ -451,6 +463,11 @@ impl Records {
     /// Whether placement spreads each keyspace and follows requests.
     pub(crate) fn allows_spreading(&self) -> bool {
         self.cluster_version() >= versions::SPREADING
+    }
+
+    /// Returns the operator's preferences for leaders.
+    pub(crate) fn leader_preferences(&self) -> v1::LeaderPreferences {
+        self.leaders.as_ref().map(|record| record.value.clone()).unwrap_or_default()
     }
 
     /// Returns the recorded request rates.

@@ -13,6 +13,8 @@ pub(crate) enum Scope<'a> {
     /// The cluster that is being bootstrapped. The node does not accept other requests yet.
     NewCluster,
     Cluster,
+    /// The cluster's preferences for leaders.
+    Preferences(&'a holdfast_wire::v1::PreferLeadersRequest),
     Node(u64),
     /// Nodes that are permanently lost. Range 0 may be unavailable.
     LostNodes(&'a [u64]),
@@ -46,7 +48,9 @@ impl AdminService {
         }
         self.exclude_tenants(call, scope)?;
         match scope {
-            Scope::NewCluster | Scope::Cluster => self.authorizer.administer(call)?,
+            Scope::NewCluster | Scope::Cluster | Scope::Preferences(_) => {
+                self.authorizer.administer(call)?
+            }
             Scope::Node(id) => {
                 self.authorizer.administer(call)?;
                 node_id(id)?;
@@ -91,7 +95,11 @@ impl AdminService {
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => exclude(name),
             Scope::Replacement { name, with } => exclude(name).and_then(|()| exclude(with)),
             // These need an administrator of the cluster anyway.
-            Scope::NewCluster | Scope::Cluster | Scope::Node(_) | Scope::LostNodes(_) => Ok(()),
+            Scope::NewCluster
+            | Scope::Cluster
+            | Scope::Preferences(_)
+            | Scope::Node(_)
+            | Scope::LostNodes(_) => Ok(()),
         }
     }
 

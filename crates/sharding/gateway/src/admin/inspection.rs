@@ -118,6 +118,10 @@ impl AdminService {
                 .keyspace_of_range(RangeId(wait.range_id))
                 .is_none_or(|name| self.authorizer.sees(who, &name))
         });
+        if let Some(leadership) = &mut status.leadership {
+            let is_shown = |id: &u64| status.replicas.iter().any(|shown| shown.range_id == *id);
+            leadership.pinned_range_ids.retain(is_shown);
+        }
         for port in &mut status.etcd_ports {
             if !self.authorizer.sees(who, &port.keyspace) {
                 port.keyspace.clear();

@@ -9,6 +9,8 @@ use crate::validation::keyspace_name;
 
 /// Maximum number of nodes a cluster is founded with.
 const FOUNDING_NODES_MAX: usize = 64;
+/// Maximum number of nodes in one change of the leader preferences.
+pub(crate) const PREFERENCE_NODES_MAX: usize = 256;
 /// Maximum number of nodes that one recovery declares lost.
 pub(crate) const LOST_NODES_MAX: usize = 256;
 /// Maximum number of ranges that one recovery creates for keyspaces that only a backup has.
@@ -159,6 +161,20 @@ fn lost_nodes(ids: &[u64]) -> Result<(), ApiError> {
     }
     at_most("number of lost nodes", LOST_NODES_MAX, ids.len())?;
     ids.iter().copied().try_for_each(node_id)
+}
+
+/// Checks that a change of the leader preferences is neither empty nor contradictory.
+pub(crate) fn prefer_leaders(request: &v1::PreferLeadersRequest) -> Result<(), ApiError> {
+    let (avoided, allowed) = (&request.avoid_node_ids, &request.allow_node_ids);
+    if *request == v1::PreferLeadersRequest::default() {
+        return Err(ApiError::Invalid("specify a zone, nodes to avoid or allow, or clear".into()));
+    }
+    at_most("zone", limits::ZONE_BYTES_MAX, request.zone.as_ref().map_or(0, String::len))?;
+    at_most("number of nodes", PREFERENCE_NODES_MAX, avoided.len() + allowed.len())?;
+    if let Some(id) = avoided.iter().find(|id| allowed.contains(id)) {
+        return Err(ApiError::Invalid(format!("node {id} cannot be both avoided and allowed")));
+    }
+    avoided.iter().chain(allowed).copied().try_for_each(node_id)
 }
 
 /// Checks that a move names the node that the replica leaves.

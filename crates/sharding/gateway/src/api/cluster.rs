@@ -181,6 +181,13 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::RecoverRequest,
     ) -> Reply<'a, v1::RecoverResponse>;
 
+    /// Changes the preferences for leaders.
+    fn prefer_leaders<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::PreferLeadersRequest,
+    ) -> Reply<'a, v1::PreferLeadersResponse>;
+
     /// Keeps a silent node from being replaced for some time.
     fn maintain_node<'a>(
         &'a self,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_model::limits::ZONE_BYTES_MAX;
 use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1;
 
@@ -47,6 +48,8 @@ changes! {
         |request| Scope::Keyspace(&request.name), validation::drop_keyspace;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:
         |request| Scope::Leader(request.range_id), |_| Ok(());
+    prefer_leaders(PreferLeadersRequest) -> PreferLeadersResponse:
+        |request| Scope::Preferences(request), validation::prefer_leaders;
     move_replica(MoveReplicaRequest) -> MoveReplicaResponse:
         |request| Scope::Range(request.range_id), validation::move_replica;
     split_range(SplitRangeRequest) -> SplitRangeResponse:
@@ -93,6 +96,7 @@ impl Gateway {
         let auditor = &self.shared.auditor;
         let noted = match scope(&request) {
             Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
+            Scope::Preferences(request) => auditor.note_cluster(call, method, changes_of(request)),
             Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
             Scope::LostNodes(ids) => {
                 let ids = ids.get(..validation::LOST_NODES_MAX).unwrap_or(ids);
@@ -281,4 +285,19 @@ impl Gateway {
         let noted = self.shared.auditor.note_change(call, || steps_of(request.change.as_ref()));
         self.services.admin.change_users(call, request).recorded(noted, done)
     }
+}
+
+/// Describes a change of the leader preferences for the audit log, before it has been checked.
+fn changes_of(request: &v1::PreferLeadersRequest) -> String {
+    let nodes = |verb, ids: &[u64]| {
+        let ids = ids.get(..validation::PREFERENCE_NODES_MAX).unwrap_or(ids);
+        (!ids.is_empty()).then(|| format!("{verb} nodes {ids:?}"))
+    };
+    let changes = [
+        request.clear.then(|| "clear".to_owned()),
+        request.zone.as_ref().map(|zone| format!("zone {zone:.ZONE_BYTES_MAX$}")),
+        nodes("avoid", &request.avoid_node_ids),
+        nodes("allow", &request.allow_node_ids),
+    ];
+    changes.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

@@ -178,6 +178,7 @@ impl ClusterAdmin for SystemRange {
         update_schedule: UpdateScheduleRequest -> UpdateScheduleResponse,
         forget_schedule: ForgetScheduleRequest -> ForgetScheduleResponse,
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
+        prefer_leaders: PreferLeadersRequest -> PreferLeadersResponse,
         create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,
         alter_keyspace: AlterKeyspaceRequest -> AlterKeyspaceResponse,
         replace_keyspace: ReplaceKeyspaceRequest -> ReplaceKeyspaceResponse,

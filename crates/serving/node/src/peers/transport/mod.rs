@@ -39,6 +39,7 @@ use super::introduce::{self, PeerVerdict};
 use super::lanes::Lanes;
 use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
+use super::round_trips;
 use super::snapshot::Sending;
 use super::walls::PeerWall;
 use crate::identity::Identity;
@@ -117,7 +118,7 @@ pub(super) struct Inner {
     pub(super) net: Arc<dyn Net>,
     pub(super) clock: Arc<dyn Clock>,
     cluster_clock: Arc<ClusterClock>,
-    pings: Cadence,
+    pub(super) pings: Cadence,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) identity: Arc<Identity>,
     pub(super) description: Node,
@@ -131,6 +132,8 @@ pub(super) struct Inner {
     pub(super) ports: OnceLock<Vec<wire::KeyspacePort>>,
     /// The sizes of the ranges led here, of keyspaces with a quota.
     pub(super) sizes: Mutex<Vec<wire::RangeSize>>,
+    /// The delays that this node publishes.
+    pub(super) delays: ArcSwap<wire::Delays>,
     pub(super) sending: Sending,
     /// Nothing is exchanged with any node before this is [`PeerVerdict::Accepted`].
     pub(super) verdict: watch::Sender<PeerVerdict>,
@@ -240,11 +243,12 @@ impl Inner {
         }
     }
 
-    /// Returns the nodes that this one cannot reach, for the other nodes.
+    /// Returns the nodes that this one cannot reach, and its delays, for the other nodes.
     pub(super) fn own_reach(&self) -> wire::Reach {
         let nodes = self.nodes.load();
         let absent = nodes.values().filter(|node| !node.is_present.load(Ordering::Acquire));
-        wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect() }
+        let delays = Some(wire::Delays::clone(&self.delays.load()));
+        wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect(), delays }
     }
 
     /// Returns the place for the time at which something last arrived from `node`, and sets it.
@@ -290,6 +294,7 @@ impl Transport {
             started_at_ms: millis(clock.monotonic()),
             arrivals: Mutex::default(),
             pings: Cadence::new(options.ping),
+            delays: ArcSwap::default(),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
             net,
@@ -411,6 +416,7 @@ impl Transport {
             reset: Notify::new(),
             wall: PeerWall::default(),
             round_trips: Histogram::new(&link::ROUND_TRIP_BOUNDS),
+            recent_round_trips: Mutex::default(),
             failures: AtomicU64::default(),
             introduced: Notify::new(),
             tasks: self.inner.tasks.child(),
@@ -532,6 +538,19 @@ impl Transport {
             reach.reported.insert(*id, node.reach.lock().as_ref().map(ids));
         }
         reach
+    }
+
+    /// Returns the recent round trips to the other nodes, including those that do not answer now.
+    pub fn round_trips(&self) -> Vec<holdfast_wire::v1::RoundTrip> {
+        let summary = |n: &Arc<PeerNode>| round_trips::summary(n.id, &n.recent_round_trips.lock());
+        self.inner.nodes.load().values().filter_map(summary).collect()
+    }
+
+    /// Returns the delays that the other nodes have last published.
+    pub fn delays(&self) -> BTreeMap<NodeId, wire::Delays> {
+        let of =
+            |node: &Arc<PeerNode>| Some((node.id, node.reach.lock().as_ref()?.delays.clone()?));
+        self.inner.nodes.load().values().filter_map(of).collect()
     }
 
     /// Creates a client for the node at `address`, for calls of founding and administration. Its

@@ -1,0 +1,53 @@
+//! Measures the round trips to a node on its lead stream.
+//!
+//! The probe is a shared heartbeat for no range, which a node answers without its disk. It takes
+//! the place of the stream's ping. TCP hides a lost packet behind a retransmission of 200 ms or
+//! more, so a high percentile shows packet loss although most round trips are fast.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_replica::PeerAddress;
+use holdfast_wire::peer::v1::SharedHeartbeat;
+use holdfast_wire::peer::v1::message::Body;
+use holdfast_wire::v1::RoundTrip;
+
+use super::conn::{Conn, Urgency};
+use super::link::PeerNode;
+use super::transport::Inner;
+use crate::recent::Recent;
+
+/// Interval between two probes.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Longest wait for an answer. Nodes before version 0.3.0 send none.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Samples of 15 seconds.
+const SAMPLES: usize = 30;
+/// Samples above the 80th percentile.
+const OUTLIERS: usize = SAMPLES / 5;
+
+/// The round trips to one node. They outlast a connection, since a lossy link loses many.
+pub(super) type RoundTrips = Recent<SAMPLES>;
+
+/// Sends one probe at a time, so that a pause of either node yields only one long sample.
+pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) -> Infallible {
+    let (from, to) = (ReplicaId(0), ReplicaId(0));
+    let to = PeerAddress { cluster: inner.cluster(), range: RangeId(0), from, to, node: node.id };
+    loop {
+        inner.pings.every(INTERVAL).tick().await;
+        let began = inner.clock.monotonic();
+        let probe = Body::SharedHeartbeat(SharedHeartbeat::default());
+        if conn.call(&to, probe, Urgency::Now, ANSWER_MAX).await.is_ok() {
+            node.recent_round_trips.lock().push(inner.clock.monotonic().saturating_sub(began));
+        }
+    }
+}
+
+/// Summarizes the round trips to `node`; `None` while there are too few.
+pub(super) fn summary(node: NodeId, samples: &RoundTrips) -> Option<RoundTrip> {
+    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    let time_us = micros(samples.max_without(OUTLIERS)?);
+    Some(RoundTrip { node_id: node.0, time_us, min_us: micros(samples.min()?) })
+}

@@ -1,0 +1,121 @@
+//! The operator's wishes for leaders: the preferences of the cluster, and pins.
+//!
+//! Preferences are a record of range 0. A *pin* keeps the balancer from undoing a manual transfer.
+//! Only a leader moves its range, so the pin is in its memory, and expires with its term or with
+//! the next change of the preferences.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::{ClusterMap, NodeId, Term};
+use holdfast_replica::Hosted;
+use holdfast_runtime::Deadline;
+use holdfast_wire::v1::{LeaderPreferences, NodeLeadership, PreferLeadersRequest};
+
+use super::Transfers;
+use crate::shared::ranking::Obstacle;
+use crate::shared::voters::{all_voters, voters_of};
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, layout};
+use crate::versions::{LEADER_PREFERENCES, OLD_VERSION};
+
+/// The term of a pinned leader, and the revision of the preferences at that time.
+pub(super) type Pin = (Term, u64);
+
+impl Transfers {
+    /// Changes the preferences, and returns them. Repeating this has no further effect.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: an unknown node or zone, or an old cluster version.
+    pub(crate) async fn prefer(
+        &self,
+        request: &PreferLeadersRequest,
+        deadline: Deadline,
+    ) -> Result<LeaderPreferences, ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.system_range.current_records(true, deadline).await?;
+            if records.cluster_version() < LEADER_PREFERENCES {
+                return Err(ApiError::FailedPrecondition(format!(
+                    "leader preferences require cluster version {LEADER_PREFERENCES}: {OLD_VERSION}"
+                )));
+            }
+            let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
+            let next = changed(records.leader_preferences(), request, &map)
+                .map_err(ApiError::FailedPrecondition)?;
+            let mut transaction = Transaction::new(&records);
+            let key = Bytes::from_static(layout::LEADERS);
+            transaction.put(key, revision_of(records.leaders.as_ref()), &next);
+            if self.system_range.commit(&records, transaction, deadline).await? {
+                return Ok(next);
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    /// Pins a leadership of this node, or returns why that would not last.
+    pub(super) fn pin(&self, hosted: &Hosted) -> Result<(), String> {
+        let own = self.own.id();
+        let obstacle = self.fitness.ranking().obstacle(own, &all_voters(hosted));
+        if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle >= Obstacle::Draining) {
+            return Err(format!("node {} {}", own.0, obstacle.text()));
+        }
+        if self.system_range.peek().cluster.is_none() {
+            return Err(format!("node {} has not read the system range yet", own.0));
+        }
+        let (pin, replicas) = (self.current_pin(hosted), self.registry.hosted());
+        let mut pins = self.pins.lock();
+        pins.retain(|range, _| replicas.contains_key(range));
+        pins.insert(hosted.group.range, pin);
+        Ok(())
+    }
+
+    /// Whether the operator has transferred this leadership here.
+    pub(super) fn is_pinned(&self, hosted: &Hosted) -> bool {
+        let pin = self.pins.lock().get(&hosted.group.range).copied();
+        pin.is_some_and(|pin| hosted.leads() && pin == self.current_pin(hosted))
+    }
+
+    fn current_pin(&self, hosted: &Hosted) -> Pin {
+        (hosted.replica.leader().term, revision_of(self.system_range.peek().leaders.as_ref()))
+    }
+
+    /// Describes the conditions that decide which ranges this node leads.
+    pub(crate) fn leadership(&self) -> NodeLeadership {
+        let (own, ranking, hosted) =
+            (self.own.id(), self.fitness.ranking(), self.registry.hosted());
+        let sets: BTreeSet<_> = self.map.load().ranges.values().map(voters_of).collect();
+        let sets = sets.iter().filter(|voters| voters.contains(&own));
+        let obstacle = sets.filter_map(|voters| ranking.obstacle(own, voters)).max();
+        let pinned = hosted.iter().filter(|(_, hosted)| self.is_pinned(hosted));
+        NodeLeadership {
+            obstacle: obstacle.map(Obstacle::text).unwrap_or_default().into(),
+            pinned_range_ids: pinned.map(|(range, _)| range.0).collect(),
+            preferences: Some(self.system_range.peek().leader_preferences()),
+        }
+    }
+}
+
+/// Applies a request to the preferences. Nodes that have left the cluster are dropped from them.
+fn changed(
+    before: LeaderPreferences,
+    request: &PreferLeadersRequest,
+    map: &ClusterMap,
+) -> Result<LeaderPreferences, String> {
+    let is_member = |id: &u64| map.nodes.contains_key(&NodeId(*id));
+    let allowed = request.allow_node_ids.iter().filter(|id| !before.avoided_node_ids.contains(id));
+    if let Some(id) = request.avoid_node_ids.iter().chain(allowed).find(|id| !is_member(id)) {
+        return Err(format!("the cluster has no node {id}; see `holdfast cluster nodes`"));
+    }
+    let has_node = |zone: &String| map.nodes.values().any(|node| node.zone == *zone);
+    if let Some(zone) = request.zone.as_ref().filter(|zone| !zone.is_empty() && !has_node(zone)) {
+        return Err(format!("no node is in zone {zone:?}; see `holdfast cluster nodes`"));
+    }
+    let before = if request.clear { LeaderPreferences::default() } else { before };
+    let avoided = before.avoided_node_ids.iter().chain(&request.avoid_node_ids).copied();
+    let avoided = avoided.filter(|id| is_member(id) && !request.allow_node_ids.contains(id));
+    Ok(LeaderPreferences {
+        zone: request.zone.clone().unwrap_or(before.zone),
+        avoided_node_ids: avoided.collect::<BTreeSet<_>>().into_iter().collect(),
+    })
+}

@@ -1,0 +1,189 @@
+//! Ranks the voters of a range as its leader: those with the least [`Strain`] should lead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_model::NodeId;
+
+use super::delays::Delays;
+
+/// A reason to prefer another leader, the mildest first.
+///
+/// A disk that is almost full still writes everything, a node that cannot flush does so until its
+/// journal is full, a poorly connected node serves some clients, a full disk writes only removals,
+/// and one that hangs writes nothing. The operator's wishes yield to all of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Obstacle {
+    OutsideZone,
+    Avoided,
+    Draining,
+    LowSpace,
+    Slow,
+    FailingFlushes,
+    PoorConnection,
+    FullDisk,
+    HungDisk,
+}
+
+impl Obstacle {
+    /// Whether it is a fault of the node, and not a wish of the operator.
+    pub(crate) fn is_fault(self) -> bool {
+        self >= Self::LowSpace
+    }
+
+    /// Returns the predicate of a sentence about the node.
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::OutsideZone => "is outside the preferred zone",
+            Self::Avoided => "is avoided by the leader preferences",
+            Self::Draining => "is being drained",
+            Self::LowSpace | Self::FullDisk => "is low on disk space",
+            Self::Slow => "would commit much more slowly than another node",
+            Self::FailingFlushes => "cannot flush to its disk; see its log",
+            Self::PoorConnection => "has lost its connection to other nodes",
+            Self::HungDisk => "has a disk that is not responding",
+        }
+    }
+}
+
+/// The obstacles of a node, the worst first. Less is better.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Strain(Vec<Obstacle>);
+
+impl Strain {
+    pub(super) fn with(mut self, obstacle: Obstacle, applies: bool) -> Self {
+        if applies {
+            self.0.insert(self.0.partition_point(|other| *other > obstacle), obstacle);
+        }
+        self
+    }
+
+    pub(crate) fn has(&self, obstacle: Obstacle) -> bool {
+        self.0.contains(&obstacle)
+    }
+
+    /// Returns the obstacle that makes this strain worse than `other`; `None` if it is not.
+    pub(crate) fn beyond(&self, other: &Self) -> Option<Obstacle> {
+        self.0.iter().copied().find(|obstacle| !other.has(*obstacle)).filter(|_| self > other)
+    }
+}
+
+/// The strain of the nodes that answer, at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Ranking {
+    /// Without [`Obstacle::Slow`], which depends on the range.
+    pub(super) strains: BTreeMap<NodeId, Strain>,
+    /// `None` if no node can be slow.
+    pub(super) delays: Option<Delays>,
+    /// All nodes of the cluster.
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// The nodes in the preferred zone.
+    pub(super) wanted: BTreeSet<NodeId>,
+    /// Whether a node of an older version knows no delays. A slow node must then refuse all of
+    /// its transfers, so it is slow in all ranges or in none.
+    pub(super) is_mixed: bool,
+}
+
+impl Ranking {
+    /// Returns the strain of `node` as the leader of `voters`; none if it does not answer.
+    pub(crate) fn strain(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Strain {
+        let voters = if self.is_mixed { &self.nodes } else { voters };
+        let is_slow = |delays: &Delays| delays.is_slow(node, voters, self.wanted.contains(&node));
+        let strain = self.strains.get(&node).cloned().unwrap_or_default();
+        strain.with(Obstacle::Slow, self.delays.as_ref().is_some_and(is_slow))
+    }
+
+    /// Returns the fault that makes `node` a worse leader of `voters` than `other`.
+    pub(crate) fn fault(
+        &self,
+        node: NodeId,
+        other: NodeId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<Obstacle> {
+        self.strain(node, voters).beyond(&self.strain(other, voters)).filter(|o| o.is_fault())
+    }
+
+    /// Returns the obstacle that makes `node` a worse leader than the best of `voters`.
+    pub(crate) fn obstacle(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<Obstacle> {
+        let best = self.best(voters).into_iter().next()?;
+        self.strain(node, voters).beyond(&self.strain(best, voters))
+    }
+
+    /// Whether `node` has an obstacle, or may have one in some range.
+    pub(crate) fn may_be_strained(&self, node: NodeId) -> bool {
+        self.delays.is_some() || self.strains.get(&node).is_some_and(|strain| !strain.0.is_empty())
+    }
+
+    /// Returns those of `voters` that answer, with their strain, the best first.
+    pub(crate) fn ranked(&self, voters: &BTreeSet<NodeId>) -> Vec<(Strain, NodeId)> {
+        let answering = voters.iter().copied().filter(|node| self.strains.contains_key(node));
+        let mut ranked: Vec<_> = answering.map(|node| (self.strain(node, voters), node)).collect();
+        ranked.sort_unstable();
+        ranked
+    }
+
+    /// Returns the same for a range with a voter on every node.
+    pub(super) fn all(&self) -> Vec<(Strain, NodeId)> {
+        self.ranked(&self.nodes)
+    }
+
+    /// Returns those of `voters` that should lead.
+    pub(crate) fn best(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let ranked = self.ranked(voters);
+        let best = ranked.iter().take_while(|(strain, _)| *strain == ranked[0].0);
+        best.map(|(_, node)| *node).collect()
+    }
+
+    /// Returns the nodes that should lead a range with a voter on every node.
+    pub(crate) fn best_of_all(&self) -> BTreeSet<NodeId> {
+        self.best(&self.nodes)
+    }
+
+    /// Returns the ranking that all nodes share. By any other, balancing would never finish.
+    pub(crate) fn agreed(&self) -> Self {
+        Self { delays: self.delays.clone().filter(|_| !self.is_mixed), ..self.clone() }
+    }
+
+    /// Creates the ranking of nodes without delays.
+    #[cfg(test)]
+    pub(crate) fn of(nodes: &[(u64, &[Obstacle])]) -> Self {
+        let strain = |of: &[_]| of.iter().fold(Strain::default(), |all, one| all.with(*one, true));
+        let strains: BTreeMap<_, _> = nodes.iter().map(|n| (NodeId(n.0), strain(n.1))).collect();
+        let nodes = strains.keys().copied().collect();
+        Self { strains, delays: None, nodes, wanted: BTreeSet::new(), is_mixed: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Obstacle::{Avoided, Draining, FullDisk, HungDisk, LowSpace, OutsideZone};
+    use super::*;
+
+    fn best(nodes: [&[Obstacle]; 3], voters: &[u64]) -> Vec<u64> {
+        let ranking = Ranking::of(&(1..).zip(nodes).collect::<Vec<_>>());
+        ranking.best(&voters.iter().copied().map(NodeId).collect()).iter().map(|n| n.0).collect()
+    }
+
+    #[test]
+    fn the_voters_with_the_mildest_obstacles_lead() {
+        assert_eq!(best([&[], &[LowSpace], &[FullDisk]], &[1, 2, 3]), [1]);
+        assert_eq!(best([&[], &[LowSpace], &[FullDisk]], &[2, 3]), [2]);
+        assert_eq!(best([&[LowSpace, HungDisk], &[FullDisk], &[FullDisk]], &[1, 2, 3]), [2, 3]);
+        assert_eq!(best([&[Draining], &[], &[]], &[1, 2, 3]), [2, 3]);
+    }
+
+    #[test]
+    fn a_preference_yields_to_any_fault_and_to_absence() {
+        assert_eq!(best([&[LowSpace], &[OutsideZone], &[Avoided]], &[1, 2, 3]), [2]);
+        assert_eq!(best([&[LowSpace], &[], &[Avoided, OutsideZone]], &[1, 3, 4]), [3]);
+    }
+
+    #[test]
+    fn the_reason_is_the_obstacle_that_the_other_node_lacks() {
+        let ranking = Ranking::of(&[(1, &[LowSpace]), (2, &[Avoided, LowSpace]), (3, &[FullDisk])]);
+        let [one, two, three] = [1, 2, 3].map(NodeId);
+        let all = &ranking.nodes;
+        assert_eq!([one, two].map(|node| ranking.obstacle(node, all)), [None, Some(Avoided)]);
+        assert_eq!([two, three].map(|node| ranking.fault(node, one, all)), [None, Some(FullDisk)]);
+        assert_eq!(ranking.fault(one, three, all), None);
+    }
+}
