@@ -1,7 +1,12 @@
 """A lock is valid only for its TTL after a renewal was sent. The tests move the clock."""
 
 import asyncio
+import gc
 import threading
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 from cluster import until
@@ -10,6 +15,9 @@ from fake import lose_response, refuse
 import holdfast
 from holdfast import _clock
 from holdfast.v1 import session_pb2 as pb
+
+# Several times as long as the release of an unreachable grant takes.
+RELEASE_TIME = 1.0
 
 
 @pytest.fixture
@@ -65,6 +73,7 @@ def test_repeated_release_is_not_mistaken_for_a_loss(fake, client):
     assert len(fake.requests["Lock/Release"]) == 2
 
 
+@pytest.mark.parametrize("flavor", ["aio"])
 def test_unreachable_lock_is_released_with_a_warning(fake, client):
     fake.faults["Lock/Acquire"].append(lose_response())
     lost = client.lock("a").lost
@@ -72,6 +81,74 @@ def test_unreachable_lock_is_released_with_a_warning(fake, client):
     with pytest.warns(ResourceWarning, match="lock 'a'"):
         del lost
         until(lambda: fake.requests["Lock/Release"])
+
+
+def acquisitions(db: Any, name: str) -> list[Callable[[], Any]]:
+    """Returns a way to acquire each kind of grant, which raises `LockHeld` while it is held."""
+    return [
+        lambda: db.lock(name, wait=0),
+        lambda: db.election(name).campaign("me", wait=0),
+        lambda: db.semaphore(name, 1).acquire(wait=0),
+    ]
+
+
+def assert_held(db: holdfast.Client, names: Iterable[str]) -> None:
+    gc.collect()
+    time.sleep(RELEASE_TIME)
+    for name in names:
+        for acquire in acquisitions(db, name):
+            with pytest.raises(holdfast.LockHeld):
+                acquire()
+
+
+def test_grant_stays_held_once_its_token_or_guard_was_read(
+    either: Any, db: holdfast.Client, name: str
+) -> None:
+    for attribute in ("token", "guard"):
+        for acquire in acquisitions(either, name + attribute):
+            getattr(acquire(), attribute)
+    assert either.semaphore(name, 1).acquire().slot == 0
+    assert_held(db, [name + "token", name + "guard"])
+    assert db.semaphore(name, 1).try_acquire() is None
+
+
+def test_grant_that_the_program_has_received_needs_no_reference(
+    db: holdfast.Client, name: str
+) -> None:
+    def discard(acquire: Callable[[], object]) -> None:
+        acquire()
+
+    with ThreadPoolExecutor(1) as pool:
+        ways: dict[str, Callable[[Callable[[], object]], object]] = {
+            f"{name}-bare": discard,
+            f"{name}-within-a-job": lambda acquire: pool.submit(discard, acquire),
+            f"{name}-result": lambda acquire: pool.submit(acquire).result(),
+            f"{name}-awaited": lambda acquire: asyncio.run(asyncio.to_thread(acquire)),
+        }
+        for key, way in ways.items():
+            for acquire in acquisitions(db, key):
+                way(acquire)
+    assert_held(db, ways)
+
+
+def test_grant_whose_wait_on_another_thread_was_abandoned_is_released(
+    db: holdfast.Client, name: str
+) -> None:
+    async def give_up(holder: holdfast.Lock) -> None:
+        wait = asyncio.ensure_future(asyncio.to_thread(db.lock, name, ttl=600))
+        await asyncio.to_thread(until, lambda: db.inspect_lock(name).waiters)
+        wait.cancel()
+        await asyncio.wait([wait])
+        holder.release()
+
+    with pytest.warns(ResourceWarning, match=name) as caught:
+        asyncio.run(give_up(db.lock(name)))
+        with ThreadPoolExecutor(1) as pool:
+            for acquire in acquisitions(db, f"{name}-unasked"):
+                pool.submit(acquire)
+        until(lambda: len(caught) == 4)
+    db.lock(name, wait=30).release()
+    until(lambda: db.election(f"{name}-unasked").leader() is None)
 
 
 def test_loss_is_logged_without_the_value(fake, client, skip_time, caplog):

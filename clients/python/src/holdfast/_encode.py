@@ -77,7 +77,8 @@ def guard_of(given: Guard | Fenced | None) -> Guard | None:
     if given is None or isinstance(given, Guard):
         return given
     if isinstance(given, Fenced):
-        return given.guard
+        # Unlike a guard that the program has read, this one does not outlive the write.
+        return given._guard
     raise Invalid(
         "guard must be a Guard, lock, leadership or permit, "
         f"got {type(given).__name__}; Guard.parse reads the text form"

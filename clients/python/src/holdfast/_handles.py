@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from . import _transact
+from . import _executors, _transact
 from ._election import LeaderFeed, Queue
 from ._feed import Reader
 from ._follow import FollowFeed
@@ -120,6 +120,9 @@ class _Fenced(_Held, Fenced):
     def __init__(self, tenure: Tenure, guard: Guard) -> None:
         super().__init__(tenure)
         self._guard = guard
+        # A program can rely on mutual exclusion without ever looking at the grant.
+        tenure.may_be_abandoned = False
+        _executors.observe_current_job()
 
 
 class Lease(_Held, BaseLease):

@@ -5,7 +5,7 @@ from ._tenure import Tenure
 
 
 class Held:
-    """A grant that is renewed in the background, for as long as it or its `lost` is reachable."""
+    """A grant that is renewed in the background, until it is released, lost or abandoned."""
 
     _tenure: Tenure
 
@@ -39,11 +39,12 @@ class Fenced(Held):
     @property
     def token(self) -> int:
         """The fencing token, which is greater than that of every earlier grant of this name."""
-        return self._guard.token
+        return self.guard.token
 
     @property
     def guard(self) -> Guard:
         """The value for `guard=`, with which a write is applied only while this grant holds."""
+        self._tenure.is_shared = True
         return self._guard
 
 
@@ -53,4 +54,4 @@ class BasePermit(Fenced):
     @property
     def slot(self) -> int:
         """A number below that of the permits, which no other holder has at the same time."""
-        return int(self._guard.name.rpartition(b"/")[2])
+        return int(self.guard.name.rpartition(b"/")[2])

@@ -193,10 +193,12 @@ class Tenure:
     def __init__(self, keeper: Keeper) -> None:
         self.keeper = keeper
         self.is_shared = False
-        """Whether the program can use the grant without this reference, as a lease by its ID."""
+        """Whether the program can use the grant without this reference, by its ID or token."""
+        self.may_be_abandoned = True
+        """Whether it can become unreachable because its caller was canceled or gave up."""
 
     def __del__(self) -> None:
-        if not self.is_shared and self.keeper.remaining():
+        if self.may_be_abandoned and not self.is_shared and self.keeper.remaining():
             self.keeper.is_dropped = True
             text = f"{self.keeper.grant.label} became unreachable while it was held"
             warnings.warn(text, ResourceWarning, stacklevel=2)
