@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use holdfast_client::{Client, Event, EventKind, RangeId, Revision, Watch};
-use holdfast_tests::{Options, WAIT_MAX, scenario};
+use holdfast_client::{Client, Error, Event, EventKind, RangeId, Revision, Watch};
+use holdfast_tests::{Options, WAIT_MAX, http_get, scenario};
 
 use crate::support::{key_in_each_range, put_batch};
 
@@ -217,6 +217,75 @@ fn a_watch_goes_on_across_the_death_of_leaders_without_a_gap_or_a_duplicate() {
         let missing: Vec<_> = written.iter().filter(|change| !unique.contains(change)).collect();
         ensure!(missing.is_empty(), "{} changes were not told: {missing:?}", missing.len());
         ensure!(told.len() == written.len() + count, "{} of {}", told.len(), written.len());
+        Ok(())
+    });
+}
+
+/// Creates a keyspace with eight fixed ranges, and writes `key` ten times, so that its range is
+/// ahead of the others. Returns the revision after the last write.
+async fn one_range_ahead(admin: &Client, keyspace: &str, key: &'static str) -> Result<Revision> {
+    let created = admin.cluster().create_keyspace(keyspace, 8, 0, None).await?;
+    ensure!(!created.splits.may_split(), "{created:?}");
+    let mut last = 0;
+    for _ in 0..10 {
+        last = admin.keyspace(keyspace).put(key, "before").await?.revision.0;
+    }
+    Ok(Revision(last + 1))
+}
+
+#[test]
+fn watch_from_a_revision_that_would_skip_events_of_fixed_ranges_fails_in_every_api() {
+    scenario(Options::nodes(1), async |cluster| {
+        let admin = cluster.client().await?;
+        // With `emptied`, the skipped events are deletions, so the other ranges have no key left.
+        for (keyspace, key, is_emptied) in
+            [("listed", "cfg/a", false), ("emptied", "cfg/a", true), ("shadowed", "cfg/", false)]
+        {
+            let from = one_range_ahead(&admin, keyspace, key).await?;
+            let client = admin.keyspace(keyspace);
+            for key in key_in_each_range(&client, "cfg/")? {
+                client.put(key.clone(), "after").await?;
+                if is_emptied {
+                    client.delete(key).await?;
+                }
+            }
+            let first = async {
+                client.watch_prefix("cfg/").from_revision(from).start().await?.next().await
+            };
+            let first = first.await;
+            ensure!(matches!(first, Err(Error::FutureRevision { .. })), "{keyspace}: {first:?}");
+
+            let line = format!("--keyspace {keyspace} watch cfg/ --from {from} --limit 1");
+            cluster.cli().reports(&line, 2, "future revision")?;
+
+            let path = format!("/v1/watch?keyspace={keyspace}&prefix=cfg/&from={from}&wait=30");
+            let polled = http_get(&cluster.node(1).http, &path)?;
+            ensure!(
+                polled.status == 400 && polled.body.contains("would skip events"),
+                "{polled:?}"
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn key_that_is_watched_as_a_prefix_from_a_revision_misses_no_event() {
+    scenario(Options::nodes(3), async |cluster| {
+        let admin = cluster.client().await?;
+        let from = one_range_ahead(&admin, "jobs", "job").await?;
+        let client = admin.keyspace("jobs");
+        client.delete("job").await?;
+        let line = format!("--keyspace jobs watch job --from {from} --limit 1");
+        ensure!(cluster.cli().ok(&line)?.text() == "delete\tjob\n");
+
+        let mut watch = client.watch_prefix("job").from_revision(from).start().await?;
+        let later = key_in_each_range(&client, "job/")?;
+        for key in &later {
+            client.put(key.clone(), "after").await?;
+        }
+        let events = collect(&mut watch, "job", 1 + later.len()).await?;
+        ensure!(events.len() == 1 + later.len(), "{events:?}");
         Ok(())
     });
 }

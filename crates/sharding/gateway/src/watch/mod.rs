@@ -117,11 +117,7 @@ async fn open(
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
     let counted = shared::Counted::new(&service.sharing, question.fingerprint);
     let fingerprint = (!request.no_tokens).then_some(question.fingerprint);
-    let opened = if counted.has_equal && shared::may_share(&service, &call, &request, &question) {
-        shared::subscribe(&service, &call, &request, question).await
-    } else {
-        open_alone(&service, &call, &request, question).await
-    };
+    let opened = open_sources(&service, &call, &request, question, counted.has_equal).await;
     let mut header = service.topology.plain_header();
     let Opened { begun, items } = match opened {
         Ok(opened) => opened,
@@ -130,10 +126,6 @@ async fn open(
         Err(error) if error.is_about_caller() => return Err(error),
         Err(error) => return Ok(refused(header, error, &request)),
     };
-    let parts = begun.iter().map(|(part, _)| *part).collect();
-    if let Err(error) = skipping::check_first_revision(&service, &call, &request, parts).await {
-        return Ok(refused(header, error, &request));
-    }
     if let [(_, only)] = begun.as_slice() {
         header = *only;
     }
@@ -151,6 +143,30 @@ async fn open(
         let _held_while_open = (&place, &charge, &counted);
         Ok(item)
     })))
+}
+
+/// Opens the sources of a watch, which it shares if it `has_equal` ones and may.
+async fn open_sources(
+    service: &Arc<WatchService>,
+    call: &Call,
+    request: &Watch,
+    question: Question,
+    has_equal: bool,
+) -> Result<Opened, ApiError> {
+    let (filter, fingerprint) = (question.filter.clone(), question.fingerprint);
+    let opened = if has_equal && shared::may_share(service, call, request, &question) {
+        shared::subscribe(service, call, request, question).await?
+    } else {
+        open_alone(service, call, request, question).await?
+    };
+    let parts = opened.begun.iter().map(|(part, _)| *part).collect();
+    match skipping::check_first_revision(service, call, request, &filter, parts).await? {
+        None => Ok(opened),
+        Some(begins) => {
+            drop(opened);
+            open_alone(service, call, request, Question { filter, fingerprint, begins }).await
+        }
+    }
 }
 
 /// Opens a watch that has its own sources.

@@ -1,48 +1,110 @@
-//! The refusal of a watch whose first revision would skip events.
+//! Watches of several ranges from one revision, which must not skip events.
 //!
 //! One number applies to all ranges, so a range that is behind would drop its events until it gets
 //! there. A range that has passed the number since the client chose it cannot be detected.
+//!
+//! Such a watch is refused, unless it is the watch of one key: `holdfast watch KEY` asks for a
+//! prefix, but its revision is that of the key's range.
 
-use holdfast_model::Revision;
+use holdfast_model::{Revision, position};
 
-use super::WatchService;
+use super::arm::Filter;
+use super::{Begin, WatchService};
 use crate::api::{ApiError, Call, ReadLevel, Watch};
 use crate::auth::Identity;
-use crate::query::{Query, ReadSpec};
+use crate::query::{Query, ReadSpec, Reply, ScanQuery};
 use crate::router::fan_out;
-use crate::topology::{Locator, Part, keyspace_of};
+use crate::topology::{Locator, Part};
 
-/// Checks that all `parts` of a watch have reached the revision before its first one, if there are
-/// several and the keyspace may split.
+/// Size of the page that shows whether a range has a key of the watch.
+const FIRST_KEY_BYTES_MAX: usize = 4 << 10;
+
+/// A part that has not reached the revision before the first one of the watch.
+struct Behind {
+    newest: Revision,
+    /// Whether it may hold a key of the watch at that revision.
+    has_keys: bool,
+}
+
+/// Checks the first revision of a watch of `parts`. If ranges are behind but have nothing to
+/// skip, returns the beginnings with which to open it instead, so that no later event is lost.
+///
+/// # Errors
+/// [`ApiError::SkipsEvents`], or that of a read.
 pub(super) async fn check_first_revision(
     service: &WatchService,
     call: &Call,
     request: &Watch,
+    filter: &Filter,
     parts: Vec<Part>,
-) -> Result<(), ApiError> {
-    let (keyspace, needed) = (&request.keyspace, Revision(request.from.0.saturating_sub(1)));
-    if parts.len() < 2
-        || needed.0 == 0
-        || !request.resume_token.is_empty()
-        || !keyspace_of(&service.topology.routes(), keyspace)?.splits.may_split()
-    {
-        return Ok(());
+) -> Result<Option<Vec<Begin>>, ApiError> {
+    if parts.len() < 2 || request.from.0 <= 1 || !request.resume_token.is_empty() {
+        return Ok(None);
     }
     let own = &Call { identity: Identity::system(), ..call.clone() };
-    let check = |part: Part| async move {
-        // Any replica can show that the range is far enough, so a valid watch needs no quorum.
-        let (place, query) = (Locator::Part { keyspace, part }, Query::GetMany(Vec::new()));
-        let any = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
-        let seen = service.router.read(own, place, &any, &query).await;
-        if seen.is_ok_and(|seen| seen.header.revision >= needed) {
-            return Ok(());
-        }
-        let halves = service.router.read_in(own, keyspace, part, &query).await?;
-        match halves.iter().map(|half| half.header.revision).find(|newest| *newest < needed) {
-            Some(newest) => Err(ApiError::SkipsEvents { from: request.from.0, newest: newest.0 }),
-            None => Ok(()),
-        }
+    let checks: Vec<_> =
+        parts.iter().map(|part| behind(service, own, request, filter, *part)).collect();
+    let found = fan_out(checks).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let Some(newest) = found.iter().flatten().map(|behind| behind.newest.0).min() else {
+        return Ok(None);
     };
-    let checks: Vec<_> = parts.into_iter().map(check).collect();
-    fan_out(checks).await.into_iter().collect()
+    let has_keys = found.iter().flatten().any(|behind| behind.has_keys);
+    if has_keys || !is_of_one_key(service, own, request).await? {
+        return Err(ApiError::SkipsEvents { from: request.from.0, newest });
+    }
+    let begin = |(part, behind): (Part, Option<Behind>)| {
+        let from = behind.map_or(request.from, |behind| Revision(behind.newest.0 + 1));
+        Begin { part, from: Some(from) }
+    };
+    Ok(Some(parts.into_iter().zip(found).map(begin).collect()))
+}
+
+/// Returns `None` if `part` has reached the revision before the first one.
+async fn behind(
+    service: &WatchService,
+    call: &Call,
+    request: &Watch,
+    filter: &Filter,
+    part: Part,
+) -> Result<Option<Behind>, ApiError> {
+    let (keyspace, needed) = (&request.keyspace, Revision(request.from.0 - 1));
+    // Any replica can show that the range is far enough, so a valid watch needs no quorum.
+    let (place, nothing) = (Locator::Part { keyspace, part }, Query::GetMany(Vec::new()));
+    let any = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
+    let seen = service.router.read(call, place, &any, &nothing).await;
+    if seen.is_ok_and(|seen| seen.header.revision >= needed) {
+        return Ok(None);
+    }
+    let first_key = Query::Scan(ScanQuery {
+        start: filter.interval.start.clone(),
+        end: filter.interval.end.clone(),
+        limit: 1,
+        bytes_max: FIRST_KEY_BYTES_MAX,
+        spares_long: false,
+        keys_only: true,
+        reverse: false,
+    });
+    let halves = service.router.read_in(call, keyspace, part, &first_key).await?;
+    let is_empty = |reply: &Reply| matches!(reply, Reply::Page(page) if page.entries.is_empty() && page.resume.is_none());
+    let has_keys = !halves.iter().all(|half| is_empty(&half.reply));
+    let newest = halves.iter().map(|half| half.header.revision).min();
+    Ok(newest.filter(|newest| *newest < needed).map(|newest| Behind { newest, has_keys }))
+}
+
+/// Whether the prefix is itself a key with a history, in a range that has reached the revision
+/// before the first one. That the other ranges are empty does not suffice: their keys may have been
+/// deleted since the client listed them.
+async fn is_of_one_key(
+    service: &WatchService,
+    call: &Call,
+    request: &Watch,
+) -> Result<bool, ApiError> {
+    if service.validator.limits.key(&request.key).is_err() {
+        return Ok(false);
+    }
+    let place = Locator::Position { keyspace: &request.keyspace, position: position(&request.key) };
+    let query = Query::Versions { key: request.key.clone(), limit: 1 };
+    let served = service.router.read(call, place, &ReadSpec::default(), &query).await?;
+    let is_key = matches!(&served.reply, Reply::Versions(versions) if !versions.events.is_empty());
+    Ok(is_key && served.header.revision.0 + 1 >= request.from.0)
 }

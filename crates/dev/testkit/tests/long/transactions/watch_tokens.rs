@@ -97,13 +97,14 @@ fn watch_from_a_revision_fails_only_if_it_would_skip_events() {
             let (token, far) = (token_of(client.scan("cfg/")).await, Revision(highest.0 + 100));
             let admin = client.cluster().splits(Splits::Never);
             admin.create_keyspace("fixed", 2, 1, None).await.unwrap();
+            let fixed = events(client.keyspace("fixed").watch_prefix("").from_revision(far)).await;
+            assert!(matches!(fixed, Err(Error::FutureRevision { .. })), "{fixed:?}");
             for valid in [
                 from(lowest),
                 // SDKs keep the first revision in the request with which they resume.
                 from(far).resume(token.unwrap()),
                 from(far).range_id(range),
                 client.watch_prefix(A).from_revision(far),
-                client.keyspace("fixed").watch_prefix("").from_revision(far),
             ] {
                 events(valid).await.unwrap();
             }
