@@ -112,7 +112,8 @@ fn main() -> ExitCode {
 
 /// Ends the program because its arguments cannot be understood or ask for help.
 fn misused(error: &clap::Error) -> ! {
-    let explained = args::errors::explained(error, std::env::args_os());
+    let explained = holdfast_terminal::arguments::mistaken_help(error, std::env::args_os(), true);
+    let explained = explained.or_else(|| args::errors::explained(error, std::env::args_os()));
     let explained = explained.or_else(|| args::settings::of_variable(error));
     let error = explained.as_ref().unwrap_or(error);
     if error.use_stderr() && asks_for_json() {

@@ -1,7 +1,8 @@
 //! Commands that stream: scan and watch.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -10,6 +11,8 @@ use holdfast_client::{Client, Entry, EventKind};
 use holdfast_model::Revision;
 use holdfast_terminal::files;
 use serde_json::json;
+use tokio::io::Interest;
+use tokio::net::unix::pipe::Sender;
 
 use crate::args::{Cli, Output, ScanArgs};
 use crate::data::{bytes_json, entry_json};
@@ -75,7 +78,7 @@ fn read_token(path: &Path) -> Result<Vec<u8>> {
     let name = path.display();
     let mut text = Vec::new();
     let read = match path == Path::new("-") {
-        true => std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text),
+        true => io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text),
         false => {
             File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text))
         }
@@ -87,7 +90,7 @@ fn read_token(path: &Path) -> Result<Vec<u8>> {
     token.ok_or_else(|| refused(format!("{name} has no token; write it with `scan --watch-token`")))
 }
 
-/// `watch`: ends after `limit` events (0 = no limit).
+/// `watch`: ends after `limit` events (0 = no limit), or when its output has no reader.
 ///
 /// # Errors
 /// Those of the SDK; if the start revision is compacted, the error names the oldest one.
@@ -116,8 +119,12 @@ pub async fn watch(
     }
     let mut watch = started?;
     let mut seen = 0;
+    let mut unread = std::pin::pin!(output_closed());
     loop {
-        let batch = watch.next().await?;
+        let batch = tokio::select! {
+            batch = watch.next() => batch?,
+            () = &mut unread => return Ok(Exit::Done),
+        };
         for event in &batch.events {
             let entry = &event.entry;
             let put = event.kind == EventKind::Put;
@@ -149,4 +156,22 @@ pub async fn watch(
             }
         }
     }
+}
+
+/// Returns once standard output is a pipe or a socket whose reader has closed it. A write would
+/// show that too, but the next change may never come.
+async fn output_closed() {
+    // Unlike the checked conversion, this one leaves the output blocking. It fails for a file,
+    // which has no reader to lose.
+    let output = io::stdout().as_fd().try_clone_to_owned();
+    if let Ok(output) = output.and_then(Sender::from_owned_fd_unchecked) {
+        while let Ok(ready) = output.ready(Interest::WRITABLE).await {
+            if ready.is_write_closed() {
+                return;
+            }
+            // This clears the readiness, so that the loop waits for the next event.
+            let _ = output.try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        }
+    }
+    std::future::pending().await
 }

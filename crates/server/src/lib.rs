@@ -45,6 +45,7 @@ use holdfast_node::{Encryption, Node, World};
 use holdfast_rest::Api as Rest;
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::{Tasks, Workers};
+use holdfast_terminal::arguments::mistaken_help;
 
 use log::{Log, Relog};
 use notify::{Notifier, Phase};
@@ -104,7 +105,8 @@ struct Arguments {
 pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     allocator::set_up();
     holdfast_terminal::resolver::restrict();
-    let arguments = match Arguments::try_parse() {
+    let checked = |error| mistaken_help(&error, std::env::args_os(), false).unwrap_or(error);
+    let arguments = match Arguments::try_parse().map_err(checked) {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() && std::env::args_os().any(|word| word == "--probe") => {
             return probe::fail(error.to_string().split("\n\n").next().unwrap_or_default());

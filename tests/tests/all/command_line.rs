@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Finished, Options, Running, binary, in_some_round, scenario, until};
 use serde_json::Value;
 
-use crate::support::hold;
+use crate::support::{hold, server};
 
 #[test]
 fn what_succeeds_ends_with_0_and_prints_the_answer() {
@@ -282,6 +282,61 @@ fn a_watch_prints_changes_as_they_happen_and_ends_after_its_limit() {
         ensure!(kinds == ["put", "put", "delete"], "{text}");
         Ok(())
     });
+}
+
+#[test]
+fn watch_exits_when_its_reader_does() {
+    scenario(Options::nodes(1), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("put job/1 done")?;
+        let mut shell = cli.parent("bash");
+        let script = r#"set -o pipefail; "$0" watch job/ --from 1 | grep -m 1 done"#;
+        shell.args(["-c", script]).arg(binary("holdfast"));
+        let mut pipeline = Running::start(shell, b"")?;
+        holdfast_tests::ensure_eventually!(!pipeline.is_running(), "the watch does not exit");
+        ensure!(pipeline.finish()?.expect_code(0)?.text() == "put\tjob/1\tdone\n");
+        Ok(())
+    });
+}
+
+#[test]
+fn argument_that_only_begins_like_help_or_version_is_refused() {
+    scenario(Options::nodes(1), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("put opts old")?;
+        for line in [
+            "cas opts old -hostname",
+            "put opts -h=db1",
+            "get -hx",
+            "keyspace drop -history",
+            "-Verbose del opts",
+        ] {
+            let refused = cli.exits(line, 2)?;
+            ensure!(refused.text().is_empty() && refused.stderr.contains("'-- -"), "{refused:?}");
+        }
+        cli.start(["put", "opts", "-h db1 -p 5432"])?.finish()?.expect_code(2)?;
+        let refused = cli.exits("-o json get -hx", 2)?;
+        ensure!(serde_json::from_str::<Value>(&refused.stderr)?.is_object(), "{refused:?}");
+        ensure!(cli.json("get opts")?["value"] == "old");
+
+        cli.ok("cas opts old -- -hostname")?;
+        ensure!(cli.json("get opts")?["value"] == "-hostname");
+        for line in ["-h", "-V", "cas -h", "cas --help", "help cas", "put -h -- opts -hostname"] {
+            ensure!(cli.ok(line)?.text().contains("holdfast"), "{line}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn server_refuses_an_argument_that_only_begins_like_help_or_version() -> Result<()> {
+    server(&["--check-config", "-holdfast.toml"])?.expect_code(2)?;
+    server(&["--check-config", "-Verbose"])?.expect_code(2)?;
+    server(&["--probe", "-holdfast.toml"])?.expect_code(1)?;
+    for flag in ["-h", "--help", "-V", "--version"] {
+        ensure!(server(&[flag])?.expect_code(0)?.text().contains("holdfastd"), "{flag}");
+    }
+    Ok(())
 }
 
 #[test]
