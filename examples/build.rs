@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 const DIRECTORY: &str = "../tests/released/examples";
-const EXAMPLES: [&str; 9] = [
+const EXAMPLES: [&str; 12] = [
     "config_watch",
     "distributed_lock",
     "leader_election",
@@ -18,6 +18,9 @@ const EXAMPLES: [&str; 9] = [
     "worker_pool",
     "fcd813d4/session_store",
     "7ea52f5a/scheduler",
+    "426d5f07/config_watch",
+    "426d5f07/quickstart",
+    "426d5f07/scheduler",
 ];
 
 fn main() -> io::Result<()> {

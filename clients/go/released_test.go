@@ -13,10 +13,24 @@ import (
 	"testing"
 )
 
-// TestReleased checks the compatibility with version 0.2.0 of this SDK; see tests/released/README.md.
+// TestReleased checks the compatibility with the released versions of this SDK; see tests/released/README.md.
 func TestReleased(t *testing.T) {
+	archives := must(filepath.Glob("../../tests/released/sdks-*.tar.gz"))
+	equal(t, len(archives) > 0, true)
+	for _, archive := range archives {
+		t.Run(filepath.Base(archive), func(t *testing.T) { checkRelease(t, archive) })
+	}
+	// A program panics if it links two copies of one file. With 0.2.0, it could generate auth.proto itself.
+	t.Run("a program can have its own stubs of the Auth service", func(t *testing.T) {
+		linked := runIn(t, ".", "go", "list", "-deps", "-f={{.GoFiles}}", ".", "./holdfasttest")
+		equal(t, strings.Contains(linked, "kv.pb.go"), true)
+		equal(t, strings.Contains(linked, "auth.pb.go"), false)
+	})
+}
+
+func checkRelease(t *testing.T, archive string) {
 	directory := t.TempDir()
-	runIn(t, ".", "tar", "-xzf", "../../tests/released/sdks-7ea52f5a.tar.gz", "-C", directory)
+	runIn(t, ".", "tar", "-xzf", archive, "-C", directory)
 	released := filepath.Join(directory, "clients", "go")
 
 	t.Run("its interface is there", func(t *testing.T) {
@@ -27,12 +41,6 @@ func TestReleased(t *testing.T) {
 				t.Errorf("removed or changed: %s", item)
 			}
 		}
-	})
-	// A program panics if it links two copies of one file. With 0.2.0, it could generate auth.proto itself.
-	t.Run("a program can have its own stubs of the Auth service", func(t *testing.T) {
-		linked := runIn(t, ".", "go", "list", "-deps", "-f={{.GoFiles}}", ".", "./holdfasttest")
-		equal(t, strings.Contains(linked, "kv.pb.go"), true)
-		equal(t, strings.Contains(linked, "auth.pb.go"), false)
 	})
 	t.Run("its examples run with the current SDK", func(t *testing.T) {
 		runExamples(t, startCluster(t), filepath.Join(released, "README.md"))

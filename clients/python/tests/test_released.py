@@ -1,4 +1,4 @@
-"""Compatibility with version 0.2.0 of this SDK; see tests/released/README.md."""
+"""Compatibility with the released versions of this SDK; see tests/released/README.md."""
 
 import os
 import subprocess
@@ -9,13 +9,14 @@ import pytest
 from cluster import running
 
 CURRENT = Path(__file__).resolve().parents[1]
-ARCHIVE = CURRENT.parents[1] / "tests" / "released" / "sdks-7ea52f5a.tar.gz"
+ARCHIVES = sorted((CURRENT.parents[1] / "tests" / "released").glob("sdks-*.tar.gz"))
+assert ARCHIVES
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
+@pytest.fixture(scope="module", params=ARCHIVES, ids=lambda archive: archive.name)
+def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("released")
-    subprocess.run(["tar", "-xzf", ARCHIVE, "-C", directory], check=True)
+    subprocess.run(["tar", "-xzf", request.param, "-C", directory], check=True)
     return directory / "clients" / "python"
 
 

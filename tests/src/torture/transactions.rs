@@ -18,9 +18,12 @@ const FACTS_MIN: [usize; 2] = [10, 3];
 
 /// Whether the run with this seed has transactions.
 pub(super) async fn are_due(cluster: &Cluster, seed: u64) -> Result<bool> {
-    let is_mixed = (1..=cluster.size()).any(|i| cluster.node(i).is_other_version());
-    let is_supported = !is_mixed && cluster.status(1).await?.cluster_version >= VERSION;
-    Ok(is_supported && !seed.is_multiple_of(WITHOUT_EVERY))
+    Ok(are_supported(cluster).await? && !seed.is_multiple_of(WITHOUT_EVERY))
+}
+
+/// Whether the cluster version has transactions across ranges.
+pub(super) async fn are_supported(cluster: &Cluster) -> Result<bool> {
+    Ok(cluster.status(1).await?.cluster_version >= VERSION)
 }
 
 /// Prepares the workload in the keyspace of `client`.

@@ -12,7 +12,8 @@
 //! If the older version knows users, they are changed and checked in every mixture, and across
 //! their migration. Once the upgrade is finalized, the older version must refuse to start and leave
 //! the data as it is. Its command line client and its example programs must then work in keyspaces
-//! whose ranges split. A transaction across ranges is refused until the upgrade is finalized.
+//! whose ranges split. Transactions across ranges run in every mixture if the older version has
+//! them, and are otherwise refused until the upgrade is finalized.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -27,6 +28,7 @@ use super::hashes;
 use super::released_cli::runs_through_splits;
 use super::run::{Strike, run};
 use super::sum::{RunCounts, Sum};
+use super::transactions;
 use super::users::Users;
 use crate::cli::Cli;
 use crate::cluster::{Cluster, Options};
@@ -34,7 +36,7 @@ use crate::nemesis::Kind;
 use crate::node::files;
 use crate::report::Report;
 use crate::splits::alter_splits;
-use crate::trials::transfers::upgrade::{is_accepted, is_refused};
+use crate::trials::transfers::upgrade::Deposits;
 
 const NODES: usize = 3;
 /// The nemeses that each mixture must survive.
@@ -77,9 +79,10 @@ pub async fn upgrade(released: &Path, seed: u64) -> Result<Report> {
     older.run("put before-upgrade yes")?.expect_code(0)?;
     println!("{}", back_up_as_documented(&older, version, &cluster.folder())?);
     let mut sum = Sum::new(seed);
+    let mut deposits = Deposits::default();
     for number in 1..=ROLLS * NODES {
         let seed = seed.wrapping_mul(1_000_003).wrapping_add(number as u64);
-        let done = exchange(&mut cluster, users.as_mut(), seed).await;
+        let done = exchange(&mut cluster, users.as_mut(), &mut deposits, seed).await;
         let is_good = done.is_ok();
         println!("{}", sum.add(seed, NODES, &KINDS.map(|kind| kind.to_string()).join(", "), done));
         if !is_good {
@@ -91,7 +94,7 @@ pub async fn upgrade(released: &Path, seed: u64) -> Result<Report> {
         Some(users) => println!("{}", users.migrate(&cluster, finalize).await?),
         None => println!("{}", finalize(&cluster.cli())?),
     }
-    println!("{}", is_accepted(&cluster).await?);
+    println!("{}", deposits.is_accepted(&cluster).await?);
     println!("{}", stays_out(&mut cluster).await?);
     if let Some(users) = &mut users {
         users.change_and_check(&cluster).await.context("users after the restart")?;
@@ -118,6 +121,7 @@ async fn run_examples(cluster: &Cluster, examples: &[Example]) -> Result<String>
 async fn exchange(
     cluster: &mut Cluster,
     users: Option<&mut Users>,
+    deposits: &mut Deposits,
     seed: u64,
 ) -> Result<RunCounts> {
     let traffic = Traffic::start(cluster.endpoints(), seed);
@@ -128,7 +132,11 @@ async fn exchange(
     let failed = &counts.failed;
     let shown = failed.get(..SHOWN_MAX).unwrap_or(failed);
     ensure!(failed.is_empty(), "{} calls failed, such as {shown:#?}", failed.len());
-    is_refused(cluster).await?;
+    if transactions::are_supported(cluster).await? {
+        deposits.is_accepted(cluster).await?;
+    } else {
+        deposits.is_refused(cluster).await?;
+    }
     let mut replicas = 0;
     for keyspace in KEYSPACES {
         replicas += hashes::are_equal(cluster, keyspace).await.context(keyspace)?;

@@ -190,7 +190,7 @@ fn every_released_key_of_the_configuration_is_there() -> Result<()> {
 
 #[test]
 fn the_released_configuration_files_are_accepted() -> Result<()> {
-    for release in ["5b9a5c7", "fcd813d4", "7ea52f5a"] {
+    for release in ["5b9a5c7", "fcd813d4", "7ea52f5a", "426d5f07"] {
         let file = format!("{}/released/reference-{release}.toml", env!("CARGO_MANIFEST_DIR"));
         server(&["--config", &file, "--check-config"])?.expect_code(0).context(release)?;
     }

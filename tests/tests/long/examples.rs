@@ -32,7 +32,11 @@ const MISTIMED: [&str; 7] = [
 /// Returns the released versions of the example `name`.
 fn released(name: &str) -> Vec<Example> {
     let directory = directory();
-    let changed = (name == TIMED).then_some("released_fcd813d4");
+    let changed = match name {
+        "session_store" => Some("released_fcd813d4"),
+        "config_watch" | "quickstart" => Some("released_426d5f07"),
+        _ => None,
+    };
     let link = |prefix| {
         let program = directory.join(format!("{prefix}_{name}"));
         std::os::unix::fs::symlink(example("released"), &program).expect("the directory is empty");

@@ -54,8 +54,10 @@ mod reclaim;
 mod recovery;
 mod released;
 mod released_backups;
+#[path = "../../released/types-426d5f07.rs"]
+mod released_types_426d5f07;
 #[path = "../../released/types-7ea52f5a.rs"]
-mod released_types;
+mod released_types_7ea52f5a;
 mod released_with_users;
 mod removals;
 mod replacement;

@@ -1,4 +1,4 @@
-//! Data of versions 0.1.0 and 0.2.0 is still served, before and after the upgrade is finalized, and
+//! Data of versions 0.1.0 to 0.3.0 is still served, before and after the upgrade is finalized, and
 //! their backups can be restored; see `tests/data/README.md`.
 
 use std::fs;
@@ -25,6 +25,11 @@ const V0_2: Release = Release {
     archive: concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-7ea52f5a.tar.gz"),
     version: 5,
     keyspaces: &["default", "grown", "latest", "limited", "team", "tiered"],
+};
+const V0_3: Release = Release {
+    archive: concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-426d5f07.tar.gz"),
+    version: 6,
+    ..V0_2
 };
 /// The recorded revisions of the keyspace `etcd`. A backup has only the first, which is the newest.
 const ETCD_STATES: [(i64, &str); 2] = [(0, "etcd.json"), (OLD_REVISION, "etcd-rev5.json")];
@@ -208,16 +213,30 @@ fn data_of_7ea52f5a_is_served_before_and_after_the_upgrade_is_finalized() {
 }
 
 #[test]
+fn data_of_426d5f07_is_served_before_and_after_the_upgrade_is_finalized() {
+    is_served(V0_3);
+}
+
+#[test]
 fn backups_of_7ea52f5a_are_restored_into_a_new_cluster() {
+    is_restored(V0_2);
+}
+
+#[test]
+fn backups_of_426d5f07_are_restored_into_a_new_cluster() {
+    is_restored(V0_3);
+}
+
+fn is_restored(release: Release) {
     scenario(Options::single(), async |cluster| {
-        cluster.unpack(Path::new(V0_2.archive))?;
+        cluster.unpack(Path::new(release.archive))?;
         fs::write(cluster.folder().join("key"), "0".repeat(64))?;
         for line in ["backup verify backups", "restore backups --yes"] {
             cluster.cli().ok(&format!("{line} --backup-key key"))?;
         }
         // The users existed at the time of the backups, but authentication was enabled later.
         cluster.cli().ok("auth enable")?;
-        let mut callers = Callers::login(cluster, V0_2).await?;
+        let mut callers = Callers::login(cluster, release).await?;
         callers.keys_are_equal(cluster)?;
         callers.etcd_is_equal(cluster, &ETCD_STATES[..1]).await?;
         callers.users_are_equal(cluster)?;

@@ -18,7 +18,8 @@ const CONSOLE: &str = "crates/serving/console/pages";
 const DEVELOPER_CRATES: [&str; 3] = ["checkers", "testkit", "tidy"];
 
 /// The commits of the cluster versions.
-const COMMITS: [&str; 6] = ["5b9a5c7", "4cf28d7", "67a644e", "c6e31e7", "fcd813d4", "7ea52f5a"];
+const COMMITS: [&str; 7] =
+    ["5b9a5c7", "4cf28d7", "67a644e", "c6e31e7", "fcd813d4", "7ea52f5a", "426d5f07"];
 
 /// Pages that may name commits: the table of cluster versions, and those of compatibility tests.
 const PAGES_WITH_COMMITS: [&str; 3] =
