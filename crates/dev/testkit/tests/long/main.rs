@@ -11,6 +11,7 @@ mod halfway;
 mod health;
 mod leaders;
 mod lost_majority;
+mod margins;
 mod names;
 mod one_way;
 mod public_histories;

@@ -89,8 +89,11 @@ impl Health {
         let connected = self.transport.connected().into_iter().collect();
         let goals = Goals::of(&self.system_range.load());
         let mut margins = BTreeMap::<_, Vec<_>>::new();
+        // A leader whose disk hangs does not learn that it was deposed.
+        let is_stalled = view.stalled.contains(&view.own);
+        let leads = |one: &Hosted| one.leads() && (!is_stalled || one.replica.is_led());
         for (range, hosted) in
-            hosted.iter().filter(|(_, one)| one.leads() && !self.is_unpublished(one))
+            hosted.iter().filter(|(_, one)| leads(one) && !self.is_unpublished(one))
         {
             let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
             let report = goals.report(hosted, &connected);
