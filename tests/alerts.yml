@@ -232,6 +232,10 @@ tests:
     promql_expr_test:
       - { expr: *firing, eval_time: 3m, exp_samples: [] }
       - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="HoldfastRangesAtRisk"}', value: 1 }
     alert_rule_test:
       - alertname: HoldfastRangesAtRisk
         eval_time: 18m

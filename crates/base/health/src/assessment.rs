@@ -85,7 +85,8 @@ impl Assessment {
         let nodes = nodes(observations);
         let ranges = ranges::judge(map, observations, &nodes);
         let backups = backups::newest(observations);
-        let survival = margins::describe(map, &ranges);
+        let scope = if map.is_partial { " (judged by the visible ranges)" } else { "" };
+        let survival = margins::describe(map, &ranges) + scope;
         let mut assessment = Self { nodes, ranges, backups, survival, findings: Vec::new() };
         assessment.findings = findings::of(map, observations, &assessment);
         assessment

@@ -373,4 +373,5 @@ fn a_partial_map_says_nothing_about_the_ranges_that_it_hides() {
     cluster.map.is_partial = true;
     cluster.kill(2);
     assert!(texts(&cluster.assess())[0].contains("all visible ranges available"));
+    assert!(cluster.assess().verdict().ends_with("(judged by the visible ranges)"));
 }
