@@ -340,6 +340,30 @@ fn status_opens_with_the_failures_that_the_cluster_survives() {
 }
 
 #[test]
+fn cluster_that_is_healthy_after_one_zone_has_grown_survives_the_loss_of_that_zone() {
+    scenario(Options::nodes(3), async |cluster| {
+        cluster.add_node().await?;
+        cluster.add_node().await?;
+        // Until the last node has a zone, the system range wants a voter on each of the five.
+        let cli = cluster.cli();
+        for (node, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "a")] {
+            cli.ok("cluster wait")?;
+            restart(cluster, node, &[&format!("node.zone={zone}")]).await?;
+        }
+        ensure_eventually!(!cli.ok("cluster nodes -o json")?.text().contains("\"zone\":\"\""));
+        until(async || {
+            let waited = cli.ok("cluster wait")?.text();
+            ensure!(waited.contains("survives the loss of any one node or zone"), "{waited}");
+            Ok(())
+        })
+        .await?;
+        cluster.kill([1, 4, 5])?;
+        agree(cluster, &cluster.cli_at(2), &[2, 3], |status| status.says("all ranges available"))
+            .await
+    });
+}
+
+#[test]
 fn a_certificate_is_reported_before_and_after_it_expires() {
     scenario(Options::nodes(3).left_empty(), async |cluster| {
         let certificates = Certificates::of(cluster)?;

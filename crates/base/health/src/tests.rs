@@ -245,7 +245,7 @@ fn cluster_that_has_what_it_asked_for_is_healthy_and_says_what_it_survives() {
 }
 
 #[test]
-fn zone_that_holds_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better() {
+fn zone_with_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better() {
     let mut cluster = Cluster::new(6, &[&[1, 2, 3, 4, 6], &[1, 2, 4, 5, 6]]).with_zones("aaabbc");
     let survival = "survives the loss of any 2 nodes, but not of zone \"a\", without which there \
                     is no majority in 1 of 2 ranges";

@@ -62,4 +62,4 @@ pub use reason::Reason;
 pub use records::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
 pub use step::{Leading, MoveStep, Peer, step};
 pub use traffic::{Drift, Traffic, reactor_of};
-pub use view::{ClusterView, DEAD_AFTER_DEFAULT, Node, Range, WEIGHTS_PAUSE};
+pub use view::{ClusterView, DEAD_AFTER_DEFAULT, Node, Range, WEIGHTS_PAUSE, margin_wanted};

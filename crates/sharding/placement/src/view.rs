@@ -208,12 +208,10 @@ impl ClusterView {
         self.margin_wanted(5).covers(&self.margin_wanted(3))
     }
 
-    /// Returns the margin that a range with `voters` voters should have. Zones count once every
-    /// node has one, since each gets its own in a rolling restart.
+    /// Returns the margin that a range with `voters` voters should have.
     pub(crate) fn margin_wanted(&self, voters: usize) -> Margin<&str> {
-        let zones = || self.nodes.values().filter(|node| node.stays()).map(|node| &*node.zone);
-        let has_zones = !zones().any(str::is_empty) && !defect!(ZONE_HOLDS_MAJORITY);
-        Margin::wanted(voters, zones().map(|zone| if has_zones { zone } else { "" }))
+        let staying = self.nodes.values().filter(|node| node.stays());
+        margin_wanted(voters, staying.map(|node| node.zone.as_str()))
     }
 
     /// Whether range 0, whose members `range` shows, has nodes for five voters.
@@ -278,4 +276,14 @@ impl ClusterView {
     pub(crate) fn is_dead(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_none_or(|node| node.is_dead(self.dead_after))
     }
+}
+
+/// Returns the margin that `voters` voters should have on nodes with these `zones`. Zones count
+/// once every node has one, since each gets its own in a rolling restart.
+pub fn margin_wanted<'a>(
+    voters: usize,
+    zones: impl Iterator<Item = &'a str> + Clone,
+) -> Margin<&'a str> {
+    let has_zones = !zones.clone().any(str::is_empty) && !defect!(ZONE_HOLDS_MAJORITY);
+    Margin::wanted(voters, zones.map(|zone| if has_zones { zone } else { "" }))
 }

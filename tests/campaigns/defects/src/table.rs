@@ -133,6 +133,10 @@ const fn cluster(module: &'static str, name: &'static str) -> Scenario {
     Scenario::Test { suite: "holdfast_cluster", module, name }
 }
 
+const fn health(name: &'static str) -> Scenario {
+    Scenario::Test { suite: "holdfast_health", module: "tests", name }
+}
+
 const fn storage(campaign: &'static str, last: u64) -> Scenario {
     Scenario::Storage { campaign, first: 1, last }
 }
@@ -360,14 +364,6 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         d::HUNG_DISK_COUNTS,
         &[testkit("margins", "node_whose_disk_hangs_leaves_the_margin_until_the_disk_responds")],
     ),
-    (
-        d::ZONE_HOLDS_MAJORITY,
-        &[Scenario::Test {
-            suite: "holdfast_health",
-            module: "tests",
-            name: "zone_that_holds_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better",
-        }],
-    ),
     (d::SLOW_NODE_LEADS, &[testkit("leaders", "a_distant_node_leads_nothing_until_it_is_near")]),
     (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
@@ -492,7 +488,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::DAMAGE_FORGOTTEN, &[disasters(1), disasters(2_598)]),
     (
         d::ZONE_HOLDS_MAJORITY,
-        &[placement("margins", "no_zone_holds_a_majority_once_a_lost_zone_has_returned")],
+        &[
+            placement("margins", "no_zone_holds_a_majority_once_a_lost_zone_has_returned"),
+            health("zone_with_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better"),
+        ],
     ),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),
     (

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_health::RangeMargin;
 use holdfast_model::{KeyspaceId, Margin, NodeId};
-use holdfast_placement::NodeState;
+use holdfast_placement::{NodeState, margin_wanted};
 use holdfast_replica::Hosted;
 use holdfast_wire::v1::{ReplicaStatus, VoterSet};
 
@@ -75,10 +75,8 @@ impl Goals {
         status
     }
 
-    /// Returns the margin of `voters` voters. As in placement, zones count once all nodes have one.
     fn margin(&self, voters: usize) -> Margin<&str> {
-        let has_zones = !self.zones.values().any(String::is_empty);
-        Margin::wanted(voters, self.zones.values().map(|zone| if has_zones { &**zone } else { "" }))
+        margin_wanted(voters, self.zones.values().map(String::as_str))
     }
 }
 
