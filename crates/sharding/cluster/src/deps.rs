@@ -435,7 +435,8 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// know the request.
     fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse>;
 
-    /// Asks `node` for its report. The connection is kept for the next one if it has answered.
+    /// Asks `node` for its report, and waits until that arrives or the node falls silent. The
+    /// connection is kept for the next one if it has answered.
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
 
     /// Sends a step of a cut to `node`. The connection is kept for the next one.

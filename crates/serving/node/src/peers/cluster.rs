@@ -144,16 +144,22 @@ impl OtherNodes for Transport {
     }
 
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport> {
-        let address = self.inner.node(node).map_err(|error| error.to_string())?.address();
+        let peer = self.inner.node(node).map_err(|error| error.to_string())?;
+        let address = peer.address();
+        let mut silences = peer.silences.subscribe();
         // Taken out for the time of the call, so that one without an answer is not used again.
         let kept = self.inner.reports.lock().remove(&node).filter(|(known, _)| *known == address);
         let mut client = match kept {
             Some((_, client)) => client,
-            None => self.dial(&address)?,
+            None => self.inner.dial_promptly(&address)?,
         };
         let inner = self.inner.clone();
         Ok(Box::pin(async move {
-            let report = answered(client.report(request).await)?;
+            let report = tokio::select! {
+                biased;
+                response = client.report(request) => answered(response)?,
+                _ = silences.changed() => return Err("the node has stopped responding".into()),
+            };
             inner.reports.lock().insert(node, (address, client));
             Ok(report)
         }))

@@ -46,6 +46,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use super::inbound::InboundHandler;
+use super::silence;
 use super::transport::{Inner, Transport};
 use super::walls::Reading;
 use crate::identity::{IdentityError, Introduction};
@@ -124,13 +125,11 @@ impl Inner {
     /// Introduces this node to the one at `address` until that has accepted it or the verdict is
     /// known, at least once.
     async fn accepted_by(self: &Arc<Self>, cluster: ClusterId, node: NodeId, address: &str) {
-        let Ok(mut client) = self.dial(address) else { return };
+        let Ok(mut client) = self.dial_promptly(address) else { return };
         loop {
-            let shaken = shake_at(self, &mut client, address, cluster, node);
-            match holdfast_runtime::timeout(self.options.connect_timeout, shaken).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(problem)) => tracing::debug!(%node, problem, "not introduced"),
-                Err(_) => tracing::debug!(%node, "no response to the introduction"),
+            match shake_at(self, &mut client, address, cluster, node).await {
+                Ok(_) => return,
+                Err(problem) => tracing::debug!(%node, problem, "not introduced"),
             }
             holdfast_runtime::sleep(ASK_AGAIN).await;
             if *self.verdict.borrow() != PeerVerdict::Unknown {
@@ -186,8 +185,8 @@ impl Inner {
         if claims.is_empty() {
             return self.store_peer(peer, heard).await;
         }
-        // An abandoned address takes as long to time out as the handshake may last. So the check
-        // outlives the handshake, and the next one finds the peer stored.
+        // A peer that is starting may give up before an abandoned address has timed out. So the
+        // check outlives the handshake, and the next one finds the peer stored.
         let inner = self.clone();
         let checked = holdfast_runtime::spawn(async move {
             let met = async {
@@ -294,7 +293,7 @@ pub(super) async fn shake(
     let response = client
         .handshake(introduction(inner, to))
         .await
-        .map_err(|status| status.message().to_owned())?
+        .map_err(|status| silence::problem(&status))?
         .into_inner();
     let after = inner.clock.monotonic();
     let problem = mismatch(&response, cluster, to).or_else(|| inner.lost_responder(&response));

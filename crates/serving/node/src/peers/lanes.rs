@@ -132,8 +132,9 @@ impl LaneStream {
         let Self { inner, node, lane, class } = self;
         let mut wait = RECONNECT_MIN;
         loop {
-            let attempt =
-                async { link::open(inner, node, inner.dial(&node.address())?, outbox).await };
+            let attempt = async {
+                link::open(inner, node, inner.dial_promptly(&node.address())?, outbox).await
+            };
             let problem = match attempt.await {
                 Ok(opened) => return Some(opened),
                 Err(problem) => problem,

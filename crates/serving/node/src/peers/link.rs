@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::monitoring::Histogram;
 use holdfast_model::{NodeId, millis};
@@ -24,6 +24,7 @@ use super::introduce::{Signed, shake, shake_at};
 use super::lanes::Lanes;
 use super::outbox::Outbox;
 use super::round_trips::{self, RoundTrips};
+use super::silence;
 use super::transport::Inner;
 use super::walls::{PeerWall, Reading};
 use crate::identity::HeardEnd;
@@ -202,14 +203,12 @@ pub(super) fn jittered(inner: &Inner, wait: Duration) -> Duration {
 }
 
 async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Opened), String> {
-    let limit = inner.options.connect_timeout;
     let address = node.addresses.lock().current().to_owned();
-    let mut client = inner.dial(&address)?;
+    let mut client = inner.dial_promptly(&address)?;
     let (cluster, _) =
         inner.identity.membership().ok_or("this node does not belong to a cluster")?;
-    let shaken = shake_at(inner, &mut client, &address, cluster, node.id);
-    let shaken = holdfast_runtime::timeout(limit, shaken);
-    let (answer, reading) = shaken.await.map_err(|_| format!("{address} is not responding"))??;
+    let shaken = silence::step(shake_at(inner, &mut client, &address, cluster, node.id));
+    let (answer, reading) = shaken.await.map_err(|problem| format!("{address}: {problem}"))?;
     node.addresses.lock().confirm(&address);
     *node.ports.lock() = answer.ports;
     *node.sizes.lock() = answer.sizes;
@@ -250,10 +249,8 @@ pub(super) async fn open(
         let mut frames = client.exchange(Request::new(requests)).await?.into_inner();
         Ok::<_, Status>((frames.message().await?, frames))
     };
-    let (first, frames) = holdfast_runtime::timeout(inner.options.connect_timeout, greeted)
-        .await
-        .map_err(|_| format!("{} did not open a stream in time", node.address()))?
-        .map_err(|status| status.message().to_owned())?;
+    let (first, frames) =
+        silence::step(greeted.map_err(|status| silence::problem(&status))).await?;
     let first = first.ok_or("the peer closed the stream")?;
     let boot_id = node.boot_id.load(Ordering::Relaxed);
     if first.hello.as_ref().is_none_or(|hello| hello.boot_id != boot_id) {

@@ -9,6 +9,7 @@
 //!   before this node was introduced itself ([`PeerVerdict`]).
 //! * A replica that does not take its requests delays no other replica's.
 //! * Every wait ends: with an answer, at a limit, or when its stream breaks.
+//! * A connection is closed for silence, never for being slow (`silence.rs`).
 //!
 //! A stream multiplexes requests and answers: each node opens its own streams for its requests, and
 //! the answers come back on the same stream. A stream runs on the reactor of the replicas it
@@ -32,6 +33,7 @@ mod port;
 mod round_trips;
 mod serve;
 mod service;
+mod silence;
 mod snapshot;
 mod transport;
 mod walls;

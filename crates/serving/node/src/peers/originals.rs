@@ -11,6 +11,7 @@ use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 use tonic::transport::Channel;
 
 use super::introduce::introduction;
+use super::silence;
 use super::transport::{Inner, Transport};
 use crate::identity::{Claim, IdentityError, Introduction};
 
@@ -33,12 +34,9 @@ impl Inner {
     ) -> Result<HandshakeResponse, String> {
         let own = introduction(self, NodeId(0));
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
-        let call = client.handshake(request);
-        let response = holdfast_runtime::timeout(self.options.connect_timeout, call)
-            .await
-            .map_err(|_| format!("{address} is not responding"))?
-            .map_err(|status| format!("{address}: {}", status.message()))?;
-        Ok(response.into_inner())
+        let response = client.handshake(request).await;
+        let failed = |status| format!("{address}: {}", silence::problem(&status));
+        Ok(response.map_err(failed)?.into_inner())
     }
 
     /// Returns the sender of `response`, if it has the cluster id of this node.
@@ -84,7 +82,7 @@ impl Inner {
     }
 
     async fn node_at(&self, address: &str) -> Option<Introduction> {
-        let mut client = self.dial(address).ok()?;
+        let mut client = self.dial_promptly(address).ok()?;
         self.responder(&self.identify(&mut client, address).await.ok()?)
     }
 }

@@ -14,10 +14,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tonic::codegen::Service;
 
 use super::service::PeerService;
-use super::transport::{
-    CONNECTION_WINDOW_BYTES, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES,
-    STREAMS_MAX,
-};
+use super::silence::{Monitored, PING_INTERVAL, PING_TIMEOUT};
+use super::transport::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, STREAMS_MAX};
 
 /// Runs the requests of a connection on its reactor.
 #[derive(Clone)]
@@ -47,6 +45,7 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         request.extensions_mut().insert(extension.clone());
         server.clone().call(request)
     });
+    let stream = Monitored::new(stream.following(affinity.clone()), net::OPENING_MAX);
     let connection = http2::Builder::new(Executor(affinity.clone()))
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -55,9 +54,9 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         // As many calls as can exist may be cancelled at once.
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .max_local_error_reset_streams(None)
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .serve_connection(TokioIo::new(stream.following(affinity.clone())), service);
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service);
     // The node that opened a connection reports its failure.
     affinity.spawn(Box::pin(connection.map(drop)));
 }

@@ -1,33 +1,41 @@
 //! Snapshots between nodes: read from disk in chunks, rate-limited, few at a time.
+//!
+//! Like the entries of a stream, chunks wait for room in a [`Window`], so that on a narrow link
+//! they do not queue in front of heartbeats.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::poll_fn;
 use holdfast_env::lock::Mutex;
 use holdfast_replica::{PeerError, SnapshotSource};
 use holdfast_runtime::Pool;
+use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::peer::v1::snapshot_chunk::Body;
 use holdfast_wire::peer::v1::{
-    SnapshotChunk, SnapshotData, SnapshotEnd, SnapshotHeader, SnapshotResult,
+    ReportRequest, SnapshotChunk, SnapshotData, SnapshotEnd, SnapshotHeader, SnapshotResult,
 };
+use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::inbound::{InboundHandler, SnapshotSink};
 use super::introduce::shake;
 use super::link::PeerNode;
 use super::pace::{Pace, Schedule};
+use super::silence::{self, STEP_MAX};
 use super::transport::{Inner, TransportOptions};
+use super::window::{COUNTS_MAX, Window};
 use holdfast_model::NodeId;
 
-/// Bytes of one chunk.
+/// Bytes of one chunk, unless the link is narrow.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Chunks read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
-/// A receiver that accepts no chunk, or a sender that sends none, for this long is given up.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to verify and install a received snapshot, besides that of a slow disk to read it.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes that even a slow disk reads in a second.
@@ -105,20 +113,46 @@ pub(super) async fn send(
     let address = node.address();
     let mut client = inner.dial(&address).map_err(PeerError::Unreachable)?;
     let shaken = shake(inner, &mut client, inner.cluster(), node.id);
-    holdfast_runtime::timeout(inner.options.connect_timeout, shaken)
-        .await
-        .map_err(|_| PeerError::Unreachable(format!("{address} is not responding")))?
-        .map_err(PeerError::Unreachable)?;
+    silence::step(shaken).await.map_err(PeerError::Unreachable)?;
     let offer = client.offer_snapshot(header.clone());
-    let offer = holdfast_runtime::timeout(CHUNK_TIMEOUT, offer).await;
+    let offer = holdfast_runtime::timeout(STEP_MAX, offer).await;
     let offer = offer.map_err(|_| PeerError::Timeout)?.map_err(|status| refused(&status))?;
     source.resume(offer.into_inner().files);
-    let installed_in = INSTALL_TIMEOUT + reading(&header) + CHUNK_TIMEOUT;
+    let installed_in = INSTALL_TIMEOUT + reading(&header) + STEP_MAX;
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let first = SnapshotChunk { body: Some(Body::Header(header)) };
-    let pump = pump(inner, first, source, chunks);
+    let window = Window::new(inner.clock.clone());
+    window.greeted(true);
+    let (counts, unconfirmed) = mpsc::channel(COUNTS_MAX);
+    let confirming = confirm(client.clone(), unconfirmed, &window);
+    let pump = async {
+        tokio::select! {
+            biased;
+            sent = pump(inner, first, source, chunks, &window, counts) => sent,
+            () = confirming => Ok(()),
+        }
+    };
     let call = client.send_snapshot(ReceiverStream::new(receiver));
     Ok(until_one_fails(pump, call, installed_in).await?.into_inner())
+}
+
+/// Tells `window` when the bytes up to each of `counts` have arrived, until `counts` ends.
+///
+/// The receiver acknowledges no chunk. But a request on the same connection queues behind the
+/// chunks, so its response does. Every release refuses an empty request for a report at once.
+async fn confirm(client: PeerClient<Channel>, counts: mpsc::Receiver<u64>, window: &Window) {
+    let echo = |count| {
+        let mut client = client.clone();
+        async move {
+            // If the connection has failed, so has the transfer.
+            let _ = client.report(ReportRequest::default()).await;
+            count
+        }
+    };
+    let mut arrived = ReceiverStream::new(counts).map(echo).buffered(COUNTS_MAX);
+    while let Some(count) = arrived.next().await {
+        window.arrived(count);
+    }
 }
 
 /// Returns the time that a slow disk needs to read a snapshot again that has arrived.
@@ -157,11 +191,14 @@ async fn pump(
     first: SnapshotChunk,
     mut source: Box<dyn SnapshotSource>,
     chunks: mpsc::Sender<SnapshotChunk>,
+    window: &Window,
+    counts: mpsc::Sender<u64>,
 ) -> Result<(), PeerError> {
     let mut next = first;
     loop {
         let is_last = matches!(next.body, Some(Body::End(_)));
-        let sent = holdfast_runtime::timeout(CHUNK_TIMEOUT, chunks.send(next)).await;
+        let bytes = next.encoded_len();
+        let sent = holdfast_runtime::timeout(STEP_MAX, chunks.send(next)).await;
         match sent {
             // The call has ended; its status says why.
             Ok(Err(_)) => return Ok(()),
@@ -169,10 +206,16 @@ async fn pump(
             Ok(Ok(())) if is_last => return Ok(()),
             Ok(Ok(())) => {}
         }
+        let count = window.sent(bytes);
+        if count > 0 && counts.send(count).await.is_err() {
+            return Ok(());
+        }
+        poll_fn(|context| window.poll_room(context)).await;
+        let bytes_max = window.frame_bytes().min(CHUNK_BYTES);
         let (back, chunk) = inner
             .pool
             .run(move || {
-                let chunk = source.next_chunk(CHUNK_BYTES);
+                let chunk = source.next_chunk(bytes_max);
                 (source, chunk)
             })
             .await
@@ -211,14 +254,14 @@ pub(super) async fn receive(
     let refusal = |r: holdfast_wire::peer::v1::Refusal| Status::failed_precondition(r.reason);
     // A disk that hangs may block its own transfer, but not the slots of others at both ends.
     let late = |_| Status::deadline_exceeded("timed out writing a snapshot chunk to disk");
-    let begun = holdfast_runtime::timeout(CHUNK_TIMEOUT, inbound.snapshot(node, header));
+    let begun = holdfast_runtime::timeout(STEP_MAX, inbound.snapshot(node, header));
     let mut sink = begun.await.map_err(late)?.map_err(refusal)?;
     loop {
         match next(&mut chunks).await? {
             Some(Body::Data(data)) => {
                 let (bytes, log_fills) = (data.bytes.len(), data.log_fills);
                 let writing = write(&inner.pool, sink, data);
-                let written = holdfast_runtime::timeout(CHUNK_TIMEOUT, writing);
+                let written = holdfast_runtime::timeout(STEP_MAX, writing);
                 sink = written.await.map_err(late)??;
                 look_at_log(inner);
                 // The sender notices it: the window of its stream stays full meanwhile.
@@ -241,7 +284,7 @@ pub(super) async fn receive(
 }
 
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Body>, Status> {
-    let chunk = holdfast_runtime::timeout(CHUNK_TIMEOUT, chunks.message())
+    let chunk = holdfast_runtime::timeout(STEP_MAX, chunks.message())
         .await
         .map_err(|_| Status::deadline_exceeded("timed out waiting for a snapshot chunk"))??;
     Ok(chunk.and_then(|c| c.body))

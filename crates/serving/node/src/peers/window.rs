@@ -24,6 +24,8 @@ const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 const WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Bytes after which the next acknowledgement is requested.
 const ASK_EVERY_BYTES: u64 = 64 * 1024;
+/// Counts that can wait for their acknowledgement at once.
+pub(super) const COUNTS_MAX: usize = (WINDOW_BYTES_MAX / ASK_EVERY_BYTES) as usize + 1;
 /// Frames that fill a window: at least as many turns for other ranges.
 const FRAMES_PER_WINDOW: u64 = 4;
 

@@ -49,6 +49,9 @@ pub struct TestNet {
 struct SlowLink {
     bytes_per_second: u64,
     way: Duration,
+    /// Whether a connection gives the link one packet at a time, and connecting takes the two round
+    /// trips of TCP and TLS.
+    is_fair: bool,
     began: Instant,
     /// The time at which the link has carried all packets given to it, per direction; nanoseconds.
     free_at: [AtomicU64; 2],
@@ -84,8 +87,12 @@ async fn crawl(
     let mut buffer = vec![0; PACKET_BYTES];
     while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
         let packet = (link.carry(direction, bytes), buffer[..bytes].to_vec());
+        let leaves = packet.0 - link.way;
         if sender.send(packet).await.is_err() {
             return;
+        }
+        if link.is_fair {
+            holdfast_runtime::sleep(leaves.duration_since(Instant::now())).await;
         }
     }
 }
@@ -93,8 +100,17 @@ async fn crawl(
 impl TestNet {
     /// Creates a network that carries `bytes_per_second` in each direction, with a delay of `way`.
     pub fn slow(bytes_per_second: u64, way: Duration) -> Arc<Self> {
+        Self::with_link(bytes_per_second, way, false)
+    }
+
+    /// Like [`TestNet::slow`], but bytes queue in their own connection, and connecting takes time.
+    pub fn fair(bytes_per_second: u64, way: Duration) -> Arc<Self> {
+        Self::with_link(bytes_per_second, way, true)
+    }
+
+    fn with_link(bytes_per_second: u64, way: Duration, is_fair: bool) -> Arc<Self> {
         let (began, free_at) = (Instant::now(), Default::default());
-        let link = SlowLink { bytes_per_second, way, began, free_at };
+        let link = SlowLink { bytes_per_second, way, is_fair, began, free_at };
         let net = Arc::into_inner(Self::new()).unwrap();
         Arc::new(Self { slow: Some(Arc::new(link)), ..net })
     }
@@ -202,6 +218,9 @@ impl Net for TestNet {
             }
             let address: SocketAddr = address.parse().map_err(|_| refused())?;
             let listener = self.listeners.lock().get(&address).cloned().ok_or_else(refused)?;
+            if let Some(link) = self.slow.as_ref().filter(|link| link.is_fair) {
+                holdfast_runtime::sleep(4 * link.way).await;
+            }
             let (near, far) = self.pair(address);
             listener.send(far).await.map_err(|_| refused())?;
             self.connections.fetch_add(1, Ordering::Relaxed);

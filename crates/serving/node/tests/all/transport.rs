@@ -544,6 +544,9 @@ async fn more_watches_are_forwarded_than_a_connection_has_streams() {
     one.transport.forward(NodeId(2), command_of(1, LARGE_BYTES), LIMIT).await.unwrap();
 }
 
+/// The unit of the sizes of snapshots.
+const CHUNK_BYTES: usize = 256 * 1024;
+
 struct Content {
     chunks: usize,
     sent: u64,
@@ -552,16 +555,14 @@ struct Content {
 impl SnapshotSource for Content {
     fn resume(&mut self, staged: Vec<StagedFile>) {
         self.sent = staged.iter().map(|file| file.bytes).sum();
-        let chunks = usize::try_from(self.sent).unwrap() / (256 * 1024);
-        self.chunks -= chunks;
     }
 
     fn next_chunk(&mut self, bytes_max: usize) -> std::io::Result<Option<SnapshotData>> {
-        if self.chunks == 0 {
+        let left = self.chunks * CHUNK_BYTES - usize::try_from(self.sent).unwrap();
+        if left == 0 {
             return Ok(None);
         }
-        self.chunks -= 1;
-        let bytes = Bytes::from(vec![7; bytes_max]);
+        let bytes = Bytes::from(vec![7; bytes_max.min(left)]);
         let offset = self.sent;
         self.sent += bytes.len() as u64;
         Ok(Some(SnapshotData { file: "a".into(), offset, bytes, ..Default::default() }))
@@ -584,17 +585,15 @@ async fn a_snapshot_arrives_whole_and_no_faster_than_allowed() {
     assert!(started.elapsed() >= Duration::from_millis(2_700), "{:?}", started.elapsed());
 }
 
-/// This many chunks of a file that another node sends as well.
-struct Part(usize);
+/// Content in a file that another node sends as well.
+struct Part(Content);
 
 impl SnapshotSource for Part {
     fn resume(&mut self, _: Vec<StagedFile>) {}
 
     fn next_chunk(&mut self, bytes_max: usize) -> std::io::Result<Option<SnapshotData>> {
-        let Some(left) = self.0.checked_sub(1) else { return Ok(None) };
-        self.0 = left;
-        let bytes = Bytes::from(vec![7; bytes_max]);
-        Ok(Some(SnapshotData { file: SHARED_FILE.into(), bytes, ..Default::default() }))
+        let chunk = self.0.next_chunk(bytes_max)?;
+        Ok(chunk.map(|data| SnapshotData { file: SHARED_FILE.into(), ..data }))
     }
 }
 
@@ -608,7 +607,7 @@ async fn snapshots_of_two_nodes_arrive_no_faster_than_that_of_one() {
     three.until(2, true).await;
     let started = tokio::time::Instant::now();
     let send = |side: &Side| {
-        let source = Box::new(Part(6));
+        let source = Box::new(Part(Content { chunks: 6, sent: 0 }));
         side.transport.send_snapshot(&replica(1), SnapshotHeader::default(), source)
     };
     let (first, second) = futures_util::join!(send(&one), send(&three));
@@ -709,4 +708,74 @@ async fn a_snapshot_that_is_given_up_is_not_installed() {
     assert!(holdfast_runtime::timeout(LIMIT, sent).await.is_err());
     holdfast_runtime::sleep(WHILE).await;
     assert_eq!(*two.heard.finished.lock(), 0);
+}
+
+/// 2 Mbit/s.
+const NARROW: u64 = 250_000;
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_over_a_narrow_link_arrives_at_once_and_lets_heartbeats_pass() {
+    let net = TestNet::slow(NARROW, Duration::from_millis(30));
+    let (one, two) = pair(&net).await;
+    let started = tokio::time::Instant::now();
+    let source = Box::new(Content { chunks: 40, sent: 0 });
+    let sent = one.transport.send_snapshot(&replica(1), SnapshotHeader::default(), source);
+    let heartbeats = async {
+        loop {
+            let sent_at = tokio::time::Instant::now();
+            one.transport.heartbeat(&replica(2), AppendRequest::default(), true).await.unwrap();
+            assert!(sent_at.elapsed() < 3 * LIMIT, "{:?}", sent_at.elapsed());
+        }
+    };
+    tokio::select! {
+        result = sent => assert_eq!(result.unwrap().received_bytes, 10 << 20),
+        () = heartbeats => {}
+    }
+    assert_eq!(*two.heard.finished.lock(), 1);
+    // The link needs 42 s.
+    assert!(started.elapsed() < Duration::from_secs(46), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_whose_ping_waits_behind_a_large_request_stays_open() {
+    let net = TestNet::fair(NARROW, Duration::from_millis(30));
+    let (one, _two) = pair(&net).await;
+    let sent = one.transport.forward(NodeId(2), command_of(1, 4 << 20), 6 * WHILE);
+    assert_eq!(sent.await.unwrap().resume_key.unwrap().len(), 4 << 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_ends_within_seconds_if_its_connection_falls_silent() {
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    let source = Box::new(Content { chunks: 1_000, sent: 0 });
+    let sent = one.transport.send_snapshot(&replica(1), SnapshotHeader::default(), source);
+    let sent = holdfast_runtime::spawn(sent);
+    holdfast_runtime::sleep(LIMIT).await;
+    net.set(Weather::Frozen);
+    holdfast_runtime::timeout(WHILE, sent).await.expect("it has ended").unwrap().unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_nodes_connect_although_that_takes_several_round_trips() {
+    let net = TestNet::fair(NARROW, Duration::from_millis(200));
+    let (one, _two) = pair(&net).await;
+    let attempts = net.attempts();
+    one.transport.probe(&crate::rig::address(2)).await.unwrap();
+    let read = one.transport.forward(NodeId(2), command(1), WHILE);
+    read.await.unwrap();
+    let source = Box::new(Content { chunks: 1, sent: 0 });
+    one.transport.send_snapshot(&replica(1), SnapshotHeader::default(), source).await.unwrap();
+    assert_eq!(net.attempts(), attempts + 3, "a connection was given up");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_of_a_node_that_sends_nothing_fails_after_the_connect_timeout() {
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    net.set(Weather::Frozen);
+    let address = crate::rig::address(2);
+    let probed = holdfast_runtime::timeout(LIMIT + LIMIT / 10, one.transport.probe(&address));
+    let problem = probed.await.expect("it has ended").unwrap_err();
+    assert!(problem.contains(&address) && problem.contains("not responding"), "{problem}");
 }

@@ -23,9 +23,6 @@ use crate::deps::{Loads, LocalReplicas, OtherNodes, RangeLoad, Slots, SystemDeps
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
 
-/// Longest wait for the report of a node.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-
 /// Makes this node's report, and gathers those of the others.
 pub(crate) struct Reporter {
     clock: Arc<dyn Clock>,
@@ -168,8 +165,7 @@ impl Reporter {
             return None;
         }
         let request = ReportRequest { cluster_id: self.own.cluster().to_bytes().to_vec().into() };
-        let report = self.transport.report(node, request).ok()?;
-        holdfast_runtime::timeout(ANSWER_MAX, report).await.ok()?.ok()
+        self.transport.report(node, request).ok()?.await.ok()
     }
 
     /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old

@@ -22,7 +22,7 @@ use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, millis};
 pub use holdfast_placement::reactor_of;
 use holdfast_replica::PeerError;
-use holdfast_runtime::net::{self, Net};
+use holdfast_runtime::net::Net;
 use holdfast_runtime::{Pool, Reactors, Tasks};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::hello::Class;
@@ -40,6 +40,7 @@ use super::lanes::Lanes;
 use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
 use super::round_trips;
+use super::silence::{Connector, PING_INTERVAL, PING_TIMEOUT, SILENCE_MAX};
 use super::snapshot::Sending;
 use super::walls::PeerWall;
 use crate::identity::Identity;
@@ -52,10 +53,6 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const WINDOWS: [u32; 2] = [STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES];
 /// Maximum number of streams of one connection between nodes; nearly all are forwarded watches.
 pub(super) const STREAMS_MAX: u32 = 4_096;
-/// Idle time after which a ping checks whether a connection is alive.
-pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time to answer the ping before the connection is given up.
-pub(super) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that has not answered for this long counts as away, not as slow for a moment.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
 
@@ -72,7 +69,7 @@ pub struct TransportOptions {
     pub silent_after: Duration,
     /// Largest difference assumed between the wall clocks of nodes.
     pub clock_offset_max: Duration,
-    /// Limit of one attempt to connect.
+    /// Limit of one attempt to connect, and of the wait for the first byte of a handshake.
     pub connect_timeout: Duration,
     /// Longest wait between attempts.
     pub reconnect_max: Duration,
@@ -184,21 +181,37 @@ impl Inner {
         self.dial_with(address, WINDOWS)
     }
 
-    fn dial_with(
+    /// Like [`Inner::dial`], for a caller that has an alternative: it gives up a node that accepts
+    /// the connection and sends nothing as soon as one that does not accept it.
+    pub(super) fn dial_promptly(&self, address: &str) -> Result<PeerClient<Channel>, String> {
+        self.channel(address, WINDOWS, self.options.connect_timeout)
+    }
+
+    fn dial_with(&self, address: &str, windows: [u32; 2]) -> Result<PeerClient<Channel>, String> {
+        self.channel(address, windows, SILENCE_MAX.max(self.options.connect_timeout))
+    }
+
+    fn channel(
         &self,
         address: &str,
         [stream_bytes, connection_bytes]: [u32; 2],
+        first_byte_max: Duration,
     ) -> Result<PeerClient<Channel>, String> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| format!("{address:?} is not a valid address"))?
             .initial_stream_window_size(stream_bytes)
             .initial_connection_window_size(connection_bytes)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             // Late answers to cancelled calls are no mistake of the other node.
             .http2_max_local_error_reset_streams(None);
-        let channel = net::channel(self.net.clone(), &endpoint, self.options.connect_timeout);
+        let channel = endpoint.connect_with_connector_lazy(Connector {
+            net: self.net.clone(),
+            address: address.into(),
+            connect_max: self.options.connect_timeout,
+            first_byte_max,
+        });
         Ok(PeerClient::new(channel)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
@@ -234,6 +247,8 @@ impl Inner {
         self.compare_clocks();
         if !is_present {
             self.lost.notify_one();
+            // It may have fallen silent too, and the next report would wait until that shows.
+            self.reports.lock().remove(&node.id);
         }
         let Some(inbound) = self.inbound.get() else { return };
         if is_present {
@@ -577,7 +592,7 @@ impl Transport {
     /// # Errors
     /// It does not answer, speaks another protocol, or belongs to another copy of the cluster.
     pub async fn probe(&self, address: &str) -> Result<wire::HandshakeResponse, String> {
-        let mut client = self.dial(address)?;
+        let mut client = self.inner.dial_promptly(address)?;
         let response = self.inner.identify(&mut client, address).await?;
         // Neither its map nor its version may be taken over.
         self.inner.check_responder(&response)?;
