@@ -8,7 +8,7 @@ use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
 use holdfast_lsm::{Engine, Stats};
-use holdfast_model::{NodeId, RangeDescriptor, Span, parted_milli, position};
+use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, Span, parted_milli, position};
 use holdfast_runtime::BoxFuture;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -17,9 +17,9 @@ use crate::leadership::Role;
 use crate::replica::Replica;
 use crate::status::Status;
 
-/// A follower counts as caught up if it is at most this many entries behind ...
+/// A follower counts as caught up if it is at most this many entries behind, or keeps pace, ...
 const LAG_ENTRIES_MAX: u64 = 500;
-/// ... and this many bytes: a few of the largest values.
+/// ... and lacks at most this many bytes: a few of the largest values.
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Keys from which the evenness of a split is estimated.
 const SAMPLED_KEYS: usize = 256;
@@ -99,16 +99,16 @@ impl Hosted {
     /// leader knows that; on other replicas the result means nothing.
     fn behind(&self, status: &Status, connected: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let last = status.last_log.map_or(0, |index| index.0);
-        let is_close = |id| {
+        let is_close = |id: &ReplicaId| {
             let matched = status.followers.get(id).copied().flatten();
             matched.is_some_and(|index| {
-                index.0 + LAG_ENTRIES_MAX >= last
+                (index.0 + LAG_ENTRIES_MAX >= last || self.replica.keeps_pace(*id))
                     && self.journal.bytes_after(self.group, index.0) <= LAG_BYTES_MAX
             })
         };
         let own = self.group.replica;
         let others = status.membership.members.iter().filter(|(id, _)| **id != own);
-        let behind = others.filter(|(id, node)| !connected.contains(node) || !is_close(*id));
+        let behind = others.filter(|(id, node)| !connected.contains(node) || !is_close(id));
         behind.map(|(_, node)| *node).collect()
     }
 

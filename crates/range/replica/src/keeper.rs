@@ -222,6 +222,7 @@ pub(crate) async fn purge(inner: Arc<Inner>) {
         if !defect!(STAGED_PARTS_KEPT) {
             inner.staging.drop_idle(inner.reader.point().index);
         }
+        inner.look_at_pace();
         inner.admission.look_for_room(&inner.journal);
         let is_short = inner.journal.group_bytes(inner.group) <= LOG_TAIL_BYTES;
         // Until a split is published, a follower can catch up only from the log.

@@ -30,6 +30,7 @@ mod leadership;
 mod live;
 mod membership;
 mod options;
+mod pace;
 mod peers;
 mod probes;
 pub mod promises;

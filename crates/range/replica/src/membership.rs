@@ -15,6 +15,7 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Precondition};
 
 use crate::error::{Error, Result};
+use crate::pace;
 use crate::peers::PeerAddress;
 use crate::raft::codec;
 use crate::raft::runtime;
@@ -24,9 +25,9 @@ use crate::replica::{Inner, Replica};
 /// Longest duration of one step of a change. openraft itself would wait forever.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// Entries that a learner may lack and still become a voter.
+/// Entries that a learner may lack and still become a voter, unless it keeps pace.
 const NEWCOMER_LAG_MAX: u64 = 500;
-/// Time within which it must have applied what is applied at the leader.
+/// Time within which it must have applied what is applied at the leader, unless it keeps pace.
 const NEWCOMER_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Interval at which it is asked how far it is.
 const NEWCOMER_POLL: Duration = Duration::from_millis(50);
@@ -281,15 +282,16 @@ impl Replica {
     }
 
     /// Refuses newcomers for which the new quorum could have to wait: they must be close behind
-    /// this leader, answer, and within a second have applied what is applied here now.
+    /// this leader, answer, and soon have applied what is applied here now.
     async fn check_newcomers(&self, newcomers: BTreeSet<ReplicaId>) -> Result<()> {
         let inner = &*self.inner;
         let clock_ms = inner.reader.point().clock_ms;
         let asked = self.close_learners(newcomers)?.into_iter().map(|(id, node)| async move {
             let to = inner.network.address(id, node);
-            let reached = timeout(NEWCOMER_DELAY_MAX, reached(inner, to, clock_ms)).await;
+            let limit = if self.keeps_pace(id) { pace::LAG_MAX } else { NEWCOMER_DELAY_MAX };
+            let reached = timeout(limit, reached(inner, to, clock_ms)).await;
             let late =
-                format!("replica {} is not responding or is more than one second behind", id.0);
+                format!("replica {} is not responding or is more than {limit:?} behind", id.0);
             reached.map_err(|_| Error::Membership(late))
         });
         try_join_all(asked).await.map(drop)
@@ -307,7 +309,7 @@ impl Replica {
         let close = |id: ReplicaId| {
             let matched = replication.get(&id).copied().flatten()?;
             let node = members.get_node(&id)?.0;
-            (matched.index + NEWCOMER_LAG_MAX >= last).then_some((id, node))
+            (matched.index + NEWCOMER_LAG_MAX >= last || self.keeps_pace(id)).then_some((id, node))
         };
         let lags = |id: ReplicaId| Error::Membership(format!("replica {} has not caught up", id.0));
         newcomers.into_iter().map(|id| close(id).ok_or_else(|| lags(id))).collect()

@@ -30,12 +30,13 @@ use tokio::sync::Notify;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::options::Timings;
+use crate::pace::Pace;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
 use crate::raft::answers::Answers;
 use crate::raft::convert;
-use crate::raft::restored::Restored;
+use crate::raft::restored::{Restored, STANDSTILL_MAX};
 use crate::raft::session::{Claim, SessionStream};
-use crate::raft::snapshot::{self, SnapshotPayload};
+use crate::raft::snapshot::{self, Outgoing, SnapshotPayload};
 use crate::raft::tail::Tail;
 use crate::raft::transfers::{self, Transfers};
 use crate::raft::types::{
@@ -54,6 +55,9 @@ const HELD_BYTES_MIN: u64 = 2 * PEER_MESSAGE_BYTES_MAX as u64;
 
 /// Interval at which a snapshot under way checks whether the journal can still afford it.
 const AFFORD_POLL: Duration = Duration::from_secs(1);
+
+/// Pause before an interrupted snapshot continues.
+const RESUME_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns the leader's range time, milliseconds.
 pub(crate) type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -82,6 +86,7 @@ pub(crate) struct NetworkShared {
     pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
+    pub(crate) pace: Pace,
     pub(crate) transfers: Transfers,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) health: Arc<Health>,
@@ -439,7 +444,7 @@ impl NetSnapshot<TypeConfig> for Network {
             return Err(self.failed(&error, action, ttl).into());
         }
         let mut next_turn = self.shared.peers.snapshot_turn();
-        let Some(_turn) = self.turn.take().or_else(|| (&mut next_turn).now_or_never()) else {
+        let Some(turn) = self.turn.take().or_else(|| (&mut next_turn).now_or_never()) else {
             // A waiting snapshot must hold back neither log nor files. So it is dropped, and a
             // fresh one is taken when its turn has come.
             drop(snapshot);
@@ -454,12 +459,9 @@ impl NetSnapshot<TypeConfig> for Network {
         let hold = snapshot.meta.last_log_id.map(|last| Hold::new(&self.shared, last.index));
         let shared = &self.shared;
         let node = self.shared.node;
-        let (header, source) =
-            snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
-                .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
-        let transfer = shared.transfers.begin(self.address.to, header.total_bytes);
-        let source = transfers::counted(source, &transfer);
-        let sending = shared.peers.send_snapshot(&self.address, header, source);
+        let outgoing = snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
+            .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
+        let sending = deliver(shared, &self.address, &outgoing, turn);
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),
             () = unaffordable(shared) => {
@@ -475,6 +477,60 @@ impl NetSnapshot<TypeConfig> for Network {
                 Ok(SnapshotResponse::new(vote))
             }
         }
+    }
+}
+
+/// Sends a snapshot, and resumes it after interruptions until it has made no progress for
+/// [`STANDSTILL_MAX`]. openraft would retry with a newer snapshot, in which compactions may have
+/// replaced the files that have arrived.
+async fn deliver(
+    shared: &NetworkShared,
+    to: &PeerAddress,
+    outgoing: &Outgoing,
+    turn: SnapshotTurn,
+) -> Result<peer::SnapshotResult, PeerError> {
+    let mut turn = Some(turn);
+    let mut furthest_bytes = 0;
+    // An attempt that sends nothing leaves nothing to resume.
+    let mut standstill = Deadline::after(Duration::ZERO);
+    loop {
+        let transfer = shared.transfers.begin(to.to, outgoing.header.total_bytes);
+        let source = transfers::counted(outgoing.source(), &transfer);
+        let error = match shared.peers.send_snapshot(to, outgoing.header.clone(), source).await {
+            Ok(result) => return Ok(result),
+            Err(error) => error,
+        };
+        if transfer.reached_bytes() > furthest_bytes {
+            furthest_bytes = transfer.reached_bytes();
+            standstill = Deadline::after(STANDSTILL_MAX);
+        }
+        drop(transfer);
+        if matches!(error, PeerError::Refused(_)) {
+            turn = None;
+        }
+        let resumed = standstill.limit(turn_to_resume(shared, to.node, turn)).await;
+        match resumed {
+            Ok(next) if !shared.leadership.is_distrusted() => turn = Some(next),
+            _ => return Err(error),
+        }
+    }
+}
+
+/// Waits until `node` is connected and it is this snapshot's turn. Other snapshots can use `turn`
+/// while the node is away.
+async fn turn_to_resume(
+    shared: &NetworkShared,
+    node: NodeId,
+    mut turn: Option<SnapshotTurn>,
+) -> SnapshotTurn {
+    sleep(RESUME_PAUSE).await;
+    while !shared.peers.is_connected(node) {
+        turn = None;
+        sleep(RESUME_PAUSE).await;
+    }
+    match turn {
+        Some(turn) => turn,
+        None => shared.peers.snapshot_turn().await,
     }
 }
 

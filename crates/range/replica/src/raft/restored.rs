@@ -10,8 +10,9 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_model::ReplicaId;
 
-/// Time without progress after which a restored follower loses its claim to the log.
-const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+/// Time without progress after which a follower that receives a snapshot, or catches up after one,
+/// loses its claim to the log.
+pub(crate) const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
 /// The followers for which more log is kept than for others.
 #[derive(Debug, Default)]

@@ -89,14 +89,31 @@ impl Staged {
     }
 }
 
-/// Returns the header and the chunks of a snapshot for `to`.
+/// A snapshot that is ready to be sent. Its files stay pinned from one attempt to the next.
+pub(crate) struct Outgoing {
+    pub(crate) header: peer::SnapshotHeader,
+    pin: Arc<holdfast_lsm::Snapshot>,
+    health: Arc<Health>,
+}
+
+impl Outgoing {
+    /// Returns the chunks for one attempt.
+    pub(crate) fn source(&self) -> Box<dyn SnapshotSource> {
+        let pin = self.pin.clone();
+        let health = self.health.clone();
+        let staged = BTreeMap::new();
+        Box::new(PinnedSource { pin, health, file: 0, offset: 0, staged, check: None })
+    }
+}
+
+/// Prepares a snapshot for `to`.
 pub(crate) fn outgoing(
     to: &PeerAddress,
     from_node: NodeId,
     vote: &Vote,
     snapshot: Snapshot,
     health: &Arc<Health>,
-) -> Result<(peer::SnapshotHeader, Box<dyn SnapshotSource>)> {
+) -> Result<Outgoing> {
     let SnapshotPayload::Pinned(pin) = snapshot.snapshot else {
         return Err(Error::Corrupt { what: "snapshot: it was not created by this storage engine" });
     };
@@ -115,15 +132,12 @@ pub(crate) fn outgoing(
         manifest: pin.manifest(),
         total_bytes: pin.bytes(),
     };
-    let staged = BTreeMap::new();
-    let source =
-        PinnedSource { pin, health: health.clone(), file: 0, offset: 0, staged, check: None };
-    Ok((header, Box::new(source)))
+    Ok(Outgoing { header, pin: pin.into(), health: health.clone() })
 }
 
 /// Chunks of pinned files, one file after another.
 struct PinnedSource {
-    pin: Box<holdfast_lsm::Snapshot>,
+    pin: Arc<holdfast_lsm::Snapshot>,
     health: Arc<Health>,
     file: usize,
     offset: u64,

@@ -530,7 +530,8 @@ mod tests {
         let to = PeerAddress { cluster: ClusterId(1), range, from, to, node };
         let vote = Vote::new_committed(1, from);
         let health = machine.health.clone();
-        (outgoing(&to, NodeId(1), &vote, snapshot, &health).unwrap(), health)
+        let outgoing = outgoing(&to, NodeId(1), &vote, snapshot, &health).unwrap();
+        ((outgoing.header.clone(), outgoing.source()), health)
     }
 
     /// Sends a snapshot after `damage` has struck one of its tables; returns its sender's health.

@@ -242,8 +242,9 @@ impl RaftStateMachine<TypeConfig> for Suited {
         };
         let vote = Vote::new_committed(u64::MAX, ReplicaId(1001));
         let snapshot = Snapshot { meta: meta.clone(), snapshot: payload };
-        let (header, mut source) =
-            outgoing(&to, NodeId(2), &vote, snapshot, &self.machine.health).unwrap();
+        let outgoing = outgoing(&to, NodeId(2), &vote, snapshot, &self.machine.health).unwrap();
+        let mut source = outgoing.source();
+        let header = outgoing.header;
         let incoming = Incoming::from_header(&header).unwrap();
         assert_eq!(incoming.meta, *meta);
         let disk = self.disk.clone();

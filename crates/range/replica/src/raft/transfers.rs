@@ -37,13 +37,18 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
+    /// Returns the bytes that were sent, or that the receiver had before.
+    pub(crate) fn reached_bytes(&self) -> u64 {
+        let sent = self.sent_bytes.load(Ordering::Relaxed);
+        self.staged_bytes.load(Ordering::Relaxed).saturating_add(sent).min(self.total_bytes)
+    }
+
     fn progress(&self, now: Duration) -> SnapshotProgress {
         let sent = self.sent_bytes.load(Ordering::Relaxed);
-        let staged = self.staged_bytes.load(Ordering::Relaxed);
         let elapsed = now.saturating_sub(self.began).as_millis();
         let elapsed_ms = u64::try_from(elapsed).unwrap_or(u64::MAX);
         SnapshotProgress {
-            sent_bytes: staged.saturating_add(sent).min(self.total_bytes),
+            sent_bytes: self.reached_bytes(),
             total_bytes: self.total_bytes,
             bytes_per_second: sent.saturating_mul(1_000).checked_div(elapsed_ms).unwrap_or(0),
         }

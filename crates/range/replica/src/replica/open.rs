@@ -22,6 +22,7 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
 use crate::options::ReplicaOptions;
+use crate::pace::Pace;
 use crate::probes::{self, FollowerReads};
 use crate::proposer::{Growth, NoGrowth, Packer, Proposer};
 use crate::raft::answers::Answers;
@@ -382,6 +383,7 @@ fn new_network(
         holds: Holds::default(),
         split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
         restored: Restored::default(),
+        pace: Pace::default(),
         traffic: Arc::default(),
         transfers: Transfers::new(deps.clock.clone()),
         health: health.clone(),

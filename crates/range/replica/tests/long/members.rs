@@ -230,3 +230,36 @@ async fn a_range_is_not_fully_replicated_before_a_node_that_restarts_has_opened_
     sleep(Duration::from_secs(5)).await;
     assert!(leader.is_fully_replicated(&connected));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_learner_that_keeps_pace_becomes_a_voter_under_load() {
+    let mut cluster = Cluster::start(3).await;
+    let (node, replica) = (NodeId(4), ReplicaId(1_004));
+    cluster.boot(node, replica, SimDisk::new()).await.unwrap();
+    let leader = &cluster.leader().await.replica;
+    let (_, position) = members(leader, None).await;
+    leader.add_learners([(replica, node)].into(), position).await.unwrap();
+    let (_, position) = members(leader, Some(position)).await;
+    cluster.settle().await;
+    cluster.net.slow_entries.lock().insert(node, Duration::from_secs(2));
+    let writes = async {
+        loop {
+            cluster.put("k", "v").await;
+            sleep(Duration::from_millis(4_500)).await;
+        }
+    };
+    let promoted = async {
+        sleep(Duration::from_secs(20)).await;
+        // The learner has just fallen two seconds behind again.
+        let last = leader.status().last_log;
+        while leader.status().last_log == last {
+            sleep(Duration::from_millis(10)).await;
+        }
+        sleep(Duration::from_millis(100)).await;
+        leader.change_voters(ids([1_001, 1_002, 1_003, 1_004]), position).await
+    };
+    tokio::select! {
+        promoted = promoted => promoted.unwrap(),
+        () = writes => {}
+    }
+}

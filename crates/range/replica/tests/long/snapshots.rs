@@ -436,3 +436,29 @@ async fn a_sender_whose_file_is_damaged_is_retired_and_another_sends() {
     let hash = |node: &Node| node.replica.reader().state_hash().unwrap();
     assert_eq!(hash(&cluster.nodes[&away]), hash(successor));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_snapshot_continues_although_the_leader_has_newer_files() {
+    let (cluster, away, total) = one_needs_a_snapshot(50).await;
+    broken_off(&cluster, 1).await;
+    cluster.isolate(away, true);
+    let value = "y".repeat(8 << 10);
+    for i in 0..300 {
+        cluster.put(&format!("k{i}"), &value).await;
+    }
+    cluster.leader().await.flush().await;
+    sleep(Duration::from_secs(10)).await;
+    *cluster.net.breaks_after.lock() = None;
+    cluster.isolate(away, false);
+    has_caught_up(&cluster, away).await;
+    assert_eq!(cluster.net.snapshot_bytes.load(Ordering::Relaxed), total);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_snapshot_releases_the_log_once_its_receiver_stays_away() {
+    let (cluster, away, _) = one_needs_a_snapshot(50).await;
+    broken_off(&cluster, 1).await;
+    cluster.isolate(away, true);
+    sleep(Duration::from_secs(70)).await;
+    write_until_purged(&cluster, "later").await;
+}
