@@ -81,6 +81,18 @@ pub(crate) enum Break {
     HalfOpen,
 }
 
+/// An observer of the pieces that arrive over a link.
+#[derive(Clone)]
+struct Tap(Arc<Observe>);
+
+type Observe = dyn Fn(&[u8]) + Send + Sync;
+
+impl std::fmt::Debug for Tap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Tap")
+    }
+}
+
 /// The proxies, rules and counters of all pairs of nodes.
 #[derive(Debug, Default)]
 struct LinkTable {
@@ -91,6 +103,7 @@ struct LinkTable {
     blocked: BTreeSet<(usize, usize)>,
     lines: BTreeMap<(usize, usize), Arc<Line>>,
     counts: BTreeMap<(usize, usize), Count>,
+    taps: BTreeMap<(usize, usize), Tap>,
     /// The number of breaks of a pair's connections, and the kind of the last one.
     breaks: BTreeMap<(usize, usize), (u64, Option<Break>)>,
 }
@@ -272,6 +285,23 @@ impl Links {
 
     fn count(&self, from: usize, to: usize, note: impl FnOnce(&mut Count)) {
         self.with(|state| note(state.counts.entry((from, to)).or_default()));
+    }
+
+    /// Passes each piece that arrives from `from` at `to` to `observe`.
+    pub(crate) fn tap(
+        &self,
+        from: usize,
+        to: usize,
+        observe: impl Fn(&[u8]) + Send + Sync + 'static,
+    ) {
+        self.with(|state| state.taps.insert((from, to), Tap(Arc::new(observe))));
+    }
+
+    fn note_arrival(&self, from: usize, to: usize, piece: &[u8]) {
+        self.count(from, to, |count| count.carried += piece.len() as u64);
+        if let Some(Tap(observe)) = self.with(|state| state.taps.get(&(from, to)).cloned()) {
+            observe(piece);
+        }
     }
 
     /// Returns the counts for bytes from `from` to `to`.

@@ -180,7 +180,7 @@ impl Way {
             {
                 return;
             }
-            self.links.count(self.from, self.to, |count| count.carried += length);
+            self.links.note_arrival(self.from, self.to, &piece.bytes);
         }
         // Notifies the reader of the end, unless it has already closed the connection.
         let _ = to.shutdown().await;

@@ -16,6 +16,7 @@ mod limits;
 mod links;
 mod logins;
 mod memory;
+mod narrow;
 mod probe;
 mod recovery;
 mod removal;
@@ -45,6 +46,7 @@ use crate::report::Report;
 
 pub use disasters::disasters;
 pub use drops::drops;
+pub use narrow::{narrow_link, narrow_options};
 pub use splits::presplit::{Newcomer, Presplit};
 pub use tenants::{come_and_go, writing_during};
 pub use transfers::transfers;
@@ -66,6 +68,9 @@ pub(crate) enum Trial {
     Space,
     /// Large and small values are transferred over slow links between nodes.
     Links,
+    /// A new replica of 200 MB arrives over a link of 8 Mbit/s that breaks three times, while a
+    /// client writes. No value may be sent more than twice.
+    Narrow,
     /// Nodes join, leave, and are lost permanently.
     Turnover,
     /// Thousands of clients log in after a restart, and some guess passwords.
@@ -136,6 +141,7 @@ impl Trial {
             Self::Restore => restore::trial(scale).await,
             Self::Space => space::trial(scale).await,
             Self::Links => links::trial(scale).await,
+            Self::Narrow => narrow::trial(scale).await,
             Self::Turnover => turnover::trial(scale).await,
             Self::Logins => logins::trial(scale).await,
             Self::Limits => limits::trial(scale).await,

@@ -1,8 +1,9 @@
-//! A follower that was down for too long receives a snapshot.
+//! A follower that was down for too long receives a snapshot, and so does a new replica.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use holdfast_client::ReadLevel;
+use holdfast_tests::trials::{narrow_link, narrow_options};
 use holdfast_tests::{Cluster, Options, ensure_eventually, scenario};
 
 /// Number of 1 MiB values written while the follower is down.
@@ -63,4 +64,10 @@ fn a_follower_that_was_away_too_long_catches_up_by_a_snapshot_and_serves() {
         ensure!(scanned.len() as u64 == VALUES + 1, "{} keys", scanned.len());
         Ok(())
     });
+}
+
+/// `make trials ONLY=narrow` moves 200 MB.
+#[test]
+fn a_new_replica_arrives_over_a_narrow_link_that_breaks() {
+    scenario(narrow_options(), async |cluster| narrow_link(cluster, 8_000_000).await);
 }
