@@ -17,14 +17,14 @@ const VERSION_BEFORE: u32 = 5;
 const OTHER: &str = "other";
 
 /// Swaps the names of the two keyspaces.
-async fn swap(client: Client) {
+pub async fn swap(client: Client) {
     let with_id = client.cluster().map().await.unwrap().keyspace(OTHER).unwrap().id.0;
     let (name, with) = (BANK.into(), OTHER.into());
     let request = ReplaceKeyspaceRequest { name, with, with_id, ..Default::default() };
     client.backups().replace_keyspace(request).await.expect("the replacement finishes");
 }
 
-async fn create_other(client: Client) {
+pub async fn create_other(client: Client) {
     client.cluster().create_keyspace(OTHER, 2, 0, None).await.unwrap();
 }
 
