@@ -4,9 +4,10 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, NodeId, Unrecoverable};
+use holdfast_client::{Client, Error, Guard, LockGuard, NodeId, Unrecoverable};
 use holdfast_tests::{
     Cli, Cluster, Finished, Options, PATIENCE, copy_directory, files, http_get, scenario,
     split_into, until,
@@ -273,5 +274,57 @@ fn backup_of_an_interim_name_does_not_keep_a_keyspace_from_its_own() {
         cli.ok(&format!("backup create {store}"))?;
         cli.ok(&format!("{RECOVER} --from {store} --yes"))?;
         expect(&client, "shop", "new").await
+    });
+}
+
+/// Acquires a lock that outlasts the test, and writes under its guard.
+async fn hold(shop: &Client) -> Result<LockGuard> {
+    let lock = shop.lock("deploy").ttl(Duration::from_secs(600)).acquire().await?;
+    shop.put("k", "held").guard(&lock).await?;
+    Ok(lock)
+}
+
+async fn is_refused(shop: &Client, guard: Guard) -> Result<()> {
+    let written = shop.put("k", "stale").guard(guard).await;
+    ensure!(matches!(written, Err(Error::LockNotHeld { .. })), "{written:?}");
+    Ok(())
+}
+
+#[test]
+fn a_recovery_does_not_revive_the_guard_of_an_earlier_holder() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let client = cluster.client().await?;
+        let first = hold(&client).await?;
+        let guard = first.guard();
+        // The survivor has the grant, but not its release.
+        until(async || cluster.cli().ok("check")).await?;
+        cluster.node_mut(1).stop().await?;
+        first.release().await?;
+        let _second = hold(&client).await?;
+        cluster.kill([2, 3])?;
+        cluster.node_mut(1).start()?;
+        let cli = cluster.cli_at(1);
+        first_plan(&cli).await?;
+        cli.ok(&format!("{RECOVER} --yes"))?;
+        let client = cluster.client_at(1).connect().await?;
+        let state = client.lock("deploy").inspect().await?;
+        ensure!(state.fencing_token == guard.fencing_token(), "{state:?}");
+        is_refused(&client, guard).await
+    });
+}
+
+#[test]
+fn swapping_back_does_not_revive_the_guard_of_an_earlier_holder() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        for name in ["shop", "other"] {
+            cli.ok(&format!("keyspace create {name} --ranges 1"))?;
+        }
+        let shop = async || anyhow::Ok(cluster.client().await?.keyspace("shop"));
+        let first = hold(&shop().await?).await?;
+        cli.ok("keyspace replace shop --with other --yes")?;
+        let _second = hold(&shop().await?).await?;
+        cli.ok("keyspace replace shop --with other --yes")?;
+        is_refused(&shop().await?, first.guard()).await
     });
 }

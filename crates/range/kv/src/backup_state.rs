@@ -9,8 +9,6 @@ use bytes::Bytes;
 use holdfast_model::Revision;
 use prost::Message;
 
-use crate::records::LeaseRecord;
-
 /// A mark that keeps the history from its revision on for a backup. Clients do not see that
 /// history below the compacted revision.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -52,9 +50,9 @@ pub(crate) struct BackupState {
     /// Whether auth records have been imported since the range was suspended.
     #[prost(bool, tag = "7")]
     pub has_imported_users: bool,
-    /// The floor of the last advance that made all leases stale; 0 if there was none.
+    /// The floor of the last advance that made all grants stale; 0 if there was none.
     #[prost(uint64, tag = "8")]
-    pub lease_generation: u64,
+    pub stale_below: u64,
 }
 
 impl BackupState {
@@ -74,9 +72,9 @@ impl BackupState {
         revision.0 == self.undeleted_revision.max(1)
     }
 
-    /// Whether a lease can no longer be renewed.
-    pub fn is_stale(&self, lease: &LeaseRecord) -> bool {
-        lease.generation < self.lease_generation
+    /// Whether a grant of this generation is stale; see `apply/stale_grants.rs`.
+    pub fn is_stale(&self, generation: u64) -> bool {
+        generation < self.stale_below
     }
 
     /// Returns the expiry of a lease with this record. Resuming renews all leases in this way,

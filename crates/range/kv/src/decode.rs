@@ -24,6 +24,17 @@ pub(crate) enum Body {
     Blank,
 }
 
+impl Body {
+    /// Returns the range time of the entry and its lag, if it has commands.
+    pub fn stamp(&self) -> Option<(u64, Option<i64>)> {
+        match self {
+            Self::Envelope(envelope) => Some((envelope.stamp_ms, envelope.lag_ms)),
+            Self::Split(entry) => Some((entry.stamp_ms, entry.lag_ms)),
+            Self::Membership(_) | Self::Blank => None,
+        }
+    }
+}
+
 /// An entry that holds a split and nothing else.
 pub(crate) struct SplitEntry {
     pub stamp_ms: u64,

@@ -47,6 +47,7 @@ mod progress;
 mod range_config;
 mod reader;
 mod records;
+mod runs;
 mod sessions;
 mod swept;
 mod tally;
@@ -84,6 +85,7 @@ pub use reader::{
     At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
     HistoryHash, KeySet, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
+pub use runs::{RUNS_MAX, Run};
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 pub use tally::{Counted, Precision};
 pub use transactions::{Decision, Parts, TxnPart};

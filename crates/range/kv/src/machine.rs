@@ -23,8 +23,8 @@ use crate::progress::Progress;
 use crate::reader::{Published, Reader, SharedState, first_due_ms};
 use crate::records::{
     ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
-    Class, CompactedRecord, DELETIONS, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, SPLIT,
-    auth_part_from_key, auth_parts, unseal,
+    Class, CompactedRecord, DELETIONS, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, RUNS,
+    SPLIT, auth_part_from_key, auth_parts, unseal,
 };
 use crate::sessions::Sessions;
 use crate::swept::Swept;
@@ -160,6 +160,9 @@ impl StateMachine {
         }
         if let Some(value) = meta(&SPLIT)? {
             published.lineage = Lineage::of(&unseal("meta", value)?);
+        }
+        if let Some(value) = meta(&RUNS)? {
+            published.runs = Arc::new(unseal("meta", value)?);
         }
         if let Some(value) = meta(&LOOSE)? {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
@@ -391,17 +394,17 @@ impl StateMachine {
         let mut revisions = PerEntry::with_capacity(positions.len());
         let mut memberships = Vec::new();
         let mut members = self.progress.membership_index();
+        let mut previous = self.progress.applied().position;
         for Decoded { position, body } in decoded {
+            applier.note_run(previous.replace(position), position, body.stamp());
             let (answered, at) = match body {
                 Body::Envelope(envelope) => applier.envelope(envelope, position)?,
                 Body::Split(entry) => {
-                    match applier.split_entry(&entry, position.index, members, Half::Parent)? {
-                        outcome if is_answered => (
-                            PerCommand::from_buf([vec![outcome]]),
-                            PerCommand::from_buf([applier.revision()]),
-                        ),
-                        _ => Default::default(),
-                    }
+                    let split =
+                        applier.split_entry(&entry, position.index, members, Half::Parent)?;
+                    let outcomes = PerCommand::from_buf([vec![split]]);
+                    let revisions = PerCommand::from_buf([applier.revision()]);
+                    if is_answered { (outcomes, revisions) } else { Default::default() }
                 }
                 Body::Membership(membership) => {
                     members = Some(position.index);

@@ -19,6 +19,7 @@
 //! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "split"                                SplitRecord: absent before the first split
 //! meta     "loose"                                LooseRecord: absent while nothing is loose
+//! meta     "runs"                                 `Runs`: absent before a change of the leader
 //! meta     "part/" ‖ attempt 8                    `TxnPart`
 //! meta     "decision/" ‖ attempt 8                `Decision`
 //! meta     "etcd/alarms"                          AlarmsRecord
@@ -60,6 +61,8 @@ pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
 /// `meta`: loose attachments and transactions.
 pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
+/// `meta`: the latest runs of the log.
+pub(crate) const RUNS: Bytes = Bytes::from_static(b"runs");
 /// `meta`: the prefix of the parts of transactions.
 pub(crate) const PART: &[u8] = b"part/";
 /// `meta`: the prefix of the decisions of transactions.

@@ -13,6 +13,7 @@
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
 //! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
+//! | 7 | as 6, apply behaviour 5, preferences for leaders |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
 //! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace,
@@ -75,6 +76,8 @@ pub(crate) const LEADER_PREFERENCES: u32 = 7;
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.
 const SPLIT_LIMITS: u32 = 6;
+/// The first version in which ranges have apply behaviour 5.
+const STALE_LOCKS: u32 = 7;
 /// The first apply behaviour with which a range can split.
 pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
@@ -154,7 +157,8 @@ impl Versions {
             ..2 => 1,
             2..SPLITS => 2,
             SPLITS..SPLIT_LIMITS => APPLY_SPLITS,
-            SPLIT_LIMITS.. => holdfast_kv::command::SPLIT_LIMITS_APPLY_VERSION,
+            SPLIT_LIMITS..STALE_LOCKS => holdfast_kv::command::SPLIT_LIMITS_APPLY_VERSION,
+            STALE_LOCKS.. => holdfast_kv::command::STALE_LOCKS_APPLY_VERSION,
         }
     }
 

@@ -144,8 +144,8 @@ impl Applier<'_> {
         if !self.obeys(advance.order) {
             return Ok(self.filled(false));
         }
-        if advance.outdates_leases && advance.floor > self.backup.lease_generation {
-            self.backup_mut().lease_generation = advance.floor;
+        if advance.outdates_leases && advance.floor > self.backup.stale_below {
+            self.backup_mut().stale_below = advance.floor;
         }
         let floor = Revision(advance.floor);
         let is_new = floor > self.compacted;

@@ -40,7 +40,7 @@ impl Applier<'_> {
             indexed_ms: expires_at_ms,
             attached: 0,
             owner: grant.owner.clone(),
-            generation: self.backup.lease_generation,
+            generation: self.backup.stale_below,
         };
         self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
@@ -92,7 +92,7 @@ impl Applier<'_> {
             if reports_foreign && self.own_lease(id).is_err() {
                 renewal = self.foreign_renewal(renewal)?;
             } else if let Some(mut record) = self.live_lease(id)?
-                && !self.backup.is_stale(&record)
+                && !self.backup.is_stale(record.generation)
             {
                 record.expires_at_ms = self.work.clock_ms.saturating_add(record.ttl_ms);
                 self.set_lease(id, Some(&record));

@@ -13,7 +13,8 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::{Applier, OrStop};
 use crate::command::{
-    LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, Txn, lock_secret, owner_hash,
+    LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, STALE_LOCKS_APPLY_VERSION, Txn,
+    lock_secret, owner_hash,
 };
 use crate::records::{Attachment, Due, LockRecord, Party, Subject, seal};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
@@ -29,6 +30,10 @@ impl Applier<'_> {
         let mut lock = old.clone();
         self.hand_on(&acquire.name, &mut lock)?;
         self.drop_dead_waiters(&mut lock, |party| is_of(party, &acquire.owner))?;
+        // A holder that asks again gets a new grant in place of one that is of no use.
+        if self.has_stale_holder(&lock)? {
+            lock.holder.take_if(|holder| is_of(holder, &acquire.owner));
+        }
         let known = standing(&lock, &acquire.owner).is_some();
         if lock.holder.is_none() {
             let party = self.party(acquire);
@@ -58,7 +63,8 @@ impl Applier<'_> {
         let mine = |party: &&mut Party| {
             is_of(party, &keep.owner) && (keep.token == 0 || party.token == keep.token)
         };
-        let mut parties = lock.holder.iter_mut().chain(&mut lock.waiters);
+        let is_stale = self.has_stale_holder(&lock)?;
+        let mut parties = lock.holder.iter_mut().filter(|_| !is_stale).chain(&mut lock.waiters);
         let found = match parties.find(mine) {
             Some(party) if party.lease == 0 && party.expires_at_ms > clock_ms => {
                 party.expires_at_ms = clock_ms.saturating_add(party.ttl_ms);
@@ -99,17 +105,31 @@ impl Applier<'_> {
         let Some((name, grant)) = txn.guard() else { return Ok(()) };
         self.own(name)?;
         let held = if grant.is_slot {
-            // A restore may have brought back the slot of a holder that was replaced since.
-            let lease = self.lease(LeaseId(grant.holder))?;
-            let is_live = lease.is_some_and(|lease| !self.backup.is_stale(&lease));
-            let slot = self.find(name)?.visible.filter(|_| is_live);
-            slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0))
+            let slot = self.find(name)?.visible.filter(|slot| slot.entry.lease.0 != 0);
+            slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0, slot.entry.lease))
         } else {
             let lock = self.lock_now(name)?;
-            lock.is_held().then(|| (lock.token.0, owner_hash(&lock.owner)))
+            lock.is_held().then(|| (lock.token.0, owner_hash(&lock.owner), lock.lease))
         };
-        let holds = held == Some((grant.token, grant.holder));
-        if holds { Ok(()) } else { Err(Refusal::LockNotHeld.into()) }
+        let named =
+            held.filter(|(token, holder, _)| (*token, *holder) == (grant.token, grant.holder));
+        let (token, _, lease) = named.ok_or(Refusal::LockNotHeld)?;
+        if (grant.is_slot || self.has_stale_locks()) && self.is_stale(token, lease)? {
+            return Err(Refusal::LockNotHeld.into());
+        }
+        Ok(())
+    }
+
+    fn has_stale_holder(&self, lock: &LockRecord) -> Result<bool> {
+        match lock.holder.as_ref().filter(|_| self.has_stale_locks()) {
+            Some(holder) => self.is_stale(holder.token, LeaseId(holder.lease)),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether locks can be stale. Replicas of earlier versions exempt them.
+    fn has_stale_locks(&self) -> bool {
+        self.sessions.apply_version >= STALE_LOCKS_APPLY_VERSION
     }
 
     /// Handles a lock that is due in the expiry index: hands it on, or indexes it at its

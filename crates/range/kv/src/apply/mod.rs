@@ -26,7 +26,7 @@ mod range;
 mod reach;
 mod session;
 mod split;
-mod stale_leases;
+mod stale_grants;
 mod transaction;
 
 use std::borrow::Cow;
@@ -40,12 +40,13 @@ use holdfast_model::{RangeEpoch, Revision};
 
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
-use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, User};
+use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, RUNS_APPLY_VERSION, User};
 use crate::deletion_times::DeletionTimes;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
-use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, seal};
+use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, RUNS, seal};
+use crate::runs::Runs;
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::tally::Tally;
@@ -120,6 +121,8 @@ pub(crate) struct Applier<'a> {
     /// The client and number of the current command's `Decide`, for the audit.
     deciding_request: Option<(u128, u64)>,
     lineage: Lineage,
+    /// Owned once they have changed.
+    runs: Cow<'a, Arc<Runs>>,
     has_split: bool,
     /// The loose attachments and transactions before these entries.
     loose_before: Loose,
@@ -204,6 +207,7 @@ impl<'a> Applier<'a> {
             deferred: None,
             deciding_request: None,
             lineage: published.lineage,
+            runs: Cow::Borrowed(&published.runs),
             has_split: false,
             loose_before: published.loose,
             ends_watches: false,
@@ -276,6 +280,7 @@ impl<'a> Applier<'a> {
                 backup: backup.into_owned(),
                 transactions: self.transactions.into_owned(),
                 lineage: self.lineage,
+                runs: self.runs.into_owned(),
                 loose,
             }),
             due_ms,
@@ -297,6 +302,7 @@ impl<'a> Applier<'a> {
             || self.auth_changed
             || self.backup_changed
             || matches!(self.transactions, Cow::Owned(_))
+            || matches!(self.runs, Cow::Owned(_))
     }
 
     /// Stores the loose attachments and transactions if they have changed, and returns that.
@@ -307,6 +313,25 @@ impl<'a> Applier<'a> {
             self.work.set(Family::Meta, LOOSE, record.as_ref().map(seal));
         }
         has_changed
+    }
+
+    /// Records the run of an entry before it is applied; see [`Runs::after`].
+    pub fn note_run(
+        &mut self,
+        previous: Option<LogPosition>,
+        position: LogPosition,
+        stamp: Option<(u64, Option<i64>)>,
+    ) {
+        if self.sessions.apply_version >= RUNS_APPLY_VERSION
+            && let Some(runs) = previous.and_then(|it| self.runs.after(it, position, stamp))
+        {
+            self.set_runs(runs);
+        }
+    }
+
+    fn set_runs(&mut self, runs: Runs) {
+        self.work.set(Family::Meta, RUNS, Some(seal(&runs)));
+        self.runs = Cow::Owned(Arc::new(runs));
     }
 
     /// Returns the newest revision.

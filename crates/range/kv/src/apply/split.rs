@@ -15,6 +15,7 @@ use crate::loose::{Loose, crosses_eighths};
 use crate::records::{
     Attachment, SPLIT, attachment_from_key, attachments_of, lease_from_key, lease_key, seal,
 };
+use crate::runs::Runs;
 use crate::working::Visit;
 use crate::{Birth, Lineage, Outcome, RangeConfig, Refusal, Result, SplitObstacle, validate};
 
@@ -61,6 +62,10 @@ impl Applier<'_> {
                 (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
             }
         };
+        // The child has a log of its own.
+        if half == Half::Child && !self.runs.runs.is_empty() {
+            self.set_runs(Runs::default());
+        }
         let tally = self.tally.of_half(half);
         self.set_config(RangeConfig { range, span, epoch, ..parent });
         self.tally = tally;

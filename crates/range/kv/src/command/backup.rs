@@ -90,8 +90,8 @@ pub struct Advance {
     /// As in [`Suspend`].
     #[prost(uint64, tag = "2")]
     pub order: u64,
-    /// Whether all leases become *stale*, as do those that are imported later: they can no longer
-    /// be renewed. Requires cluster version 6.
+    /// Whether all leases and locks become *stale*, as do leases that are imported later: they can
+    /// no longer be renewed, and their guards fail. Requires cluster version 6.
     #[prost(bool, tag = "3")]
     pub outdates_leases: bool,
 }

@@ -73,7 +73,8 @@ pub use transaction::{
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
 /// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
 /// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
-pub const APPLY_VERSION: u32 = 4;
+/// | 5 | locks become stale like leases; the latest runs of the log are recorded |
+pub const APPLY_VERSION: u32 = 5;
 
 /// The first apply behaviour in which a range may split.
 pub const SPLITS_APPLY_VERSION: u32 = 3;
@@ -89,6 +90,12 @@ pub const BULK_APPLY_VERSION: u32 = 4;
 
 /// The first apply behaviour in which a range records the times of its deletions.
 pub(crate) const DELETION_TIMES_APPLY_VERSION: u32 = 4;
+
+/// The first apply behaviour in which locks become stale.
+pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
+
+/// The first apply behaviour that records the runs of the log.
+pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
 /// an epoch, so code that does not look for the bit refuses the command instead of executing it.

@@ -171,7 +171,13 @@ impl Reader {
         let LeaseRecord { ttl_ms, expires_at_ms, attached, .. } = *record;
         let backup = &self.shared.published.load().backup;
         let expires_at_ms = backup.lease_expiry_ms(expires_at_ms, ttl_ms);
-        LeaseInfo { id, ttl_ms, expires_at_ms, attached, is_stale: backup.is_stale(record) }
+        LeaseInfo {
+            id,
+            ttl_ms,
+            expires_at_ms,
+            attached,
+            is_stale: backup.is_stale(record.generation),
+        }
     }
 
     /// Returns at most `limit` keys attached to a lease, after `after` (empty: from the first).

@@ -50,6 +50,7 @@ use crate::foreign::is_owned;
 use crate::loose::Loose;
 use crate::progress::at_least_one;
 use crate::records::{APPLIED, AppliedRecord, Class, Due, Floors, Mark, unseal};
+use crate::runs::{Run, Runs};
 use crate::tally::{Counted, Precision};
 use crate::transactions::Transactions;
 use crate::working::decode;
@@ -75,6 +76,7 @@ pub(crate) struct Published {
     pub auth: Arc<AuthStore>,
     pub backup: Arc<BackupState>,
     pub lineage: Lineage,
+    pub runs: Arc<Runs>,
     pub loose: Loose,
     pub transactions: Transactions,
 }
@@ -242,6 +244,11 @@ impl Reader {
     /// Returns the range's birth and its latest split. They change together with its configuration.
     pub fn lineage(&self) -> Lineage {
         self.shared.published.load().lineage
+    }
+
+    /// Returns the latest runs of the applied log, oldest first. Cost: memory only.
+    pub fn runs(&self) -> Vec<Run> {
+        self.shared.published.load().runs.runs.clone()
     }
 
     /// Returns the number of keys and locks that the next split could part from their lease; the

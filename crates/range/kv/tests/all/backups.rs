@@ -401,3 +401,18 @@ fn an_import_that_breaks_a_limit_is_neither_proposed_nor_applied() {
     }
     assert_eq!(world.reader().scan(&ScanRequest::new("", "")).expect("scan").entries, []);
 }
+
+#[test]
+fn the_digest_of_a_lease_changes_when_its_lock_is_granted_again() {
+    use holdfast_kv::command::{DigestLeases, LeaseGrant, LockAcquire, LockRelease};
+
+    let mut world = World::new();
+    world.one(LeaseGrant { id: 7, ttl_ms: 5_000, ..LeaseGrant::default() });
+    let mut digest_of_next_grant = || {
+        let (name, owner) = (Bytes::from("l"), Bytes::from("a"));
+        world.one(LockRelease { name: name.clone(), owner: owner.clone(), ..<_>::default() });
+        world.one(LockAcquire { name, owner, lease: 7, ..<_>::default() });
+        world.one(DigestLeases { after: 0 })
+    };
+    assert_ne!(digest_of_next_grant(), digest_of_next_grant());
+}

@@ -23,6 +23,7 @@ mod races;
 mod readers;
 mod recovery;
 mod replay;
+mod runs;
 mod script;
 mod scripts;
 mod splits;

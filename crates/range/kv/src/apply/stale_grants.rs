@@ -1,11 +1,13 @@
-//! Stale leases: those whose keys a restore or a recovery may have set back.
+//! Stale grants: the leases, slots and locks that a restore or a recovery may have set back.
 //!
-//! Most holders of a lock watch only their lease, so a failed renewal is the only way to reach
-//! them. A stale lease is not revoked, because that would free its locks before the holder knows,
-//! and delete restored keys early. It cannot be renewed, and expires in the ordinary way.
+//! Such a grant may have ended in the lost history, and had a successor. One rule covers all kinds.
+//! A grant has a *generation*: that of its lease, or its fencing token if it has no lease. It is
+//! stale if that is below the floor of the last `Advance` that outdated grants. Its guard and its
+//! renewals are then refused. It is not revoked, because that would admit the next holder before
+//! this one knows, and delete restored keys early. It expires in the ordinary way.
 //!
-//! `Advance` makes all leases of a range stale without rewriting them, by raising the range's
-//! generation above theirs. The operations here find and confirm those that may continue.
+//! `Advance` thus rewrites no record. The operations here find and confirm the leases that may
+//! continue.
 
 use bytes::Bytes;
 use holdfast_lsm::Family;
@@ -23,6 +25,15 @@ use crate::{LeaseDigest, Outcome, Result};
 const PAGE_RECORDS: u64 = 2_000;
 
 impl Applier<'_> {
+    /// Whether a grant is stale, or its lease is gone. `lease` is 0 for a lock with a TTL.
+    pub(super) fn is_stale(&self, token: u64, lease: LeaseId) -> Result<bool> {
+        let generation = match lease.0 {
+            0 => Some(token),
+            _ => self.lease(lease)?.map(|record| record.generation),
+        };
+        Ok(generation.is_none_or(|generation| self.backup.is_stale(generation)))
+    }
+
     pub(super) fn digest_leases(&self, digest: &DigestLeases) -> OrStop<Outcome> {
         let (_, start) = attachments_of(LeaseId(digest.after));
         let (_, end) = attachments_of(LeaseId(u64::MAX));
@@ -34,7 +45,8 @@ impl Applier<'_> {
                 let id = LeaseId(u64::from_be_bytes(id));
                 let record: LeaseRecord = unseal("lease", value)?;
                 let attached = if record.attached == 0 { 0 } else { self.hash_attached(id)? };
-                leases.push(LeaseDigest { id, attached, is_stale: self.backup.is_stale(&record) });
+                let is_stale = self.backup.is_stale(record.generation);
+                leases.push(LeaseDigest { id, attached, is_stale });
                 records += 1 + record.attached;
             }
             Ok(if records < PAGE_RECORDS { Visit::On } else { Visit::Stop })
@@ -44,7 +56,7 @@ impl Applier<'_> {
 
     pub(super) fn confirm_leases(&mut self, confirm: &ConfirmLeases) -> OrStop<Outcome> {
         if self.obeys(confirm.order) && self.backup.is_suspended {
-            let generation = self.backup.lease_generation;
+            let generation = self.backup.stale_below;
             for id in confirm.leases.iter().copied().map(LeaseId) {
                 if let Some(record) = self.lease(id)? {
                     self.set_lease(id, Some(&LeaseRecord { generation, ..record }));
@@ -54,15 +66,16 @@ impl Applier<'_> {
         Ok(self.filled(false))
     }
 
-    /// Revisions count too: a client of etcd that queues for a lock again uses the same key.
+    /// Revisions and tokens count too: a client may have acquired the same key or lock again.
     fn hash_attached(&self, id: LeaseId) -> Result<u64> {
         let mut hash = Xxh3::new();
         let mut keys: Vec<Bytes> = Vec::new();
         for (attachment, _) in self.work.records(Family::Lease, attachments_of(id), usize::MAX)? {
             hash.update(&(attachment.len() as u64).to_le_bytes());
             hash.update(&attachment);
-            if let Attachment::Key(key) = attachment_from_key(&attachment)? {
-                keys.push(key);
+            match attachment_from_key(&attachment)? {
+                Attachment::Key(key) => keys.push(key),
+                Attachment::Lock(name) => hash.update(&self.lock_now(&name)?.token.0.to_le_bytes()),
             }
         }
         for chunk in keys.chunks(FETCH_KEYS) {

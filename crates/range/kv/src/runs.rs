@@ -1,0 +1,84 @@
+//! The latest runs of the applied log. A *run* is the consecutive entries of one leader.
+//!
+//! They outlive the log and travel with snapshots, so a leader can still show which entries its
+//! history has after it has purged them. That exposes a replica with a different history.
+//!
+//! Invariants:
+//! * The runs are consecutive. The oldest one may begin before its `first_index`.
+//! * They depend only on the log, so all replicas have the same ones.
+
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::LogPosition;
+
+/// Maximum number of runs that are kept. Each takes about 20 bytes.
+pub const RUNS_MAX: usize = 64;
+
+/// The beginning of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Run {
+    /// The term of its leader.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The replica ID of its leader.
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    /// The index of its first entry.
+    #[prost(uint64, tag = "3")]
+    pub first_index: u64,
+    /// The [`Run::fingerprint_of`] its first command; 0 if that is unknown, or has yet to come.
+    #[prost(fixed64, tag = "4")]
+    pub fingerprint: u64,
+}
+
+impl Run {
+    /// Returns the fingerprint of a run whose first command has this range time and lag; never 0.
+    ///
+    /// A replica on a rolled-back disk can win the same term twice. Its two runs then have the same
+    /// log IDs, but they begin at different times.
+    pub fn fingerprint_of(stamp_ms: u64, lag_ms: Option<i64>) -> u64 {
+        xxh3_64_with_seed(&lag_ms.unwrap_or(0).to_le_bytes(), stamp_ms).max(1)
+    }
+
+    fn at(position: LogPosition) -> Self {
+        let LogPosition { term, leader, index } = position;
+        Self { term: term.0, leader: leader.0, first_index: index.0, fingerprint: 0 }
+    }
+}
+
+/// The runs, oldest first. This is also their record.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Runs {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: Vec<Run>,
+}
+
+impl Runs {
+    /// Returns the runs after the entry at `position`, if it changes them. The entry follows
+    /// `previous`; `stamp` is its range time and lag, if it has commands.
+    pub fn after(
+        &self,
+        previous: LogPosition,
+        position: LogPosition,
+        stamp: Option<(u64, Option<i64>)>,
+    ) -> Option<Self> {
+        let begins = (previous.term, previous.leader) != (position.term, position.leader);
+        let awaits_command = self.runs.last().is_some_and(|run| run.fingerprint == 0);
+        if !(begins || awaits_command && stamp.is_some()) {
+            return None;
+        }
+        let mut runs = self.runs.clone();
+        if begins {
+            if runs.is_empty() {
+                runs.push(Run::at(previous));
+            }
+            runs.push(Run::at(position));
+            runs.drain(..runs.len().saturating_sub(RUNS_MAX));
+        }
+        if let (Some(run), Some((stamp_ms, lag_ms))) = (runs.last_mut(), stamp) {
+            run.fingerprint = Run::fingerprint_of(stamp_ms, lag_ms);
+        }
+        Some(Self { runs })
+    }
+}
