@@ -1,6 +1,7 @@
 //! Nodes that are started from copies of data directories, and the way back from a refusal.
 
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use holdfast_tests::{
@@ -246,5 +247,63 @@ fn originals_resume_with_their_data_after_one_of_them_has_joined_the_copies() {
         (1..=3).try_for_each(|i| cluster.node_mut(i).start())?;
         is_by_itself(cluster).await?;
         has(cluster, "production")
+    });
+}
+
+/// Returns the directories that node 1 reports as having lost writes.
+async fn forked_directories(cluster: &Cluster) -> Result<Vec<PathBuf>> {
+    let problems = cluster.status(1).await?.problems;
+    let lost =
+        problems.iter().filter_map(|text| text.split_once("were lost; save what you need from "));
+    Ok(lost.filter_map(|(_, rest)| Some(rest.split_once(" with ")?.0.into())).collect())
+}
+
+#[test]
+fn forked_replicas_are_replaced_and_reported_until_their_files_are_deleted() {
+    scenario(Options::nodes(3), async |cluster| {
+        let copy = cluster.folder().join("copy");
+        cluster.kill(2..=3)?;
+        copy_directory(&cluster.node(2).data(), &copy)?;
+        cluster.node_mut(2).start()?;
+        until(async || put(cluster, "forgotten")).await?;
+        until(async || cluster.cli().ok("auth user add lost").map(drop)).await?;
+        until(async || cluster.cli_at(1).ok("get k").map(drop)).await?;
+        cluster.node_mut(1).stop().await?;
+        cluster.kill([2])?;
+        fs::remove_dir_all(cluster.node(2).data())?;
+        copy_directory(&copy, &cluster.node(2).data())?;
+        for i in 1..=3 {
+            clear_refusal(cluster.node(i), &["--forget-starts"])?.expect_code(0)?;
+        }
+        (2..=3).try_for_each(|i| cluster.node_mut(i).start())?;
+        cluster.healthy_but_for(Some(1)).await?;
+        put(cluster, "kept")?;
+
+        cluster.node_mut(1).start()?;
+        cluster.node_mut(1).ended(PATIENCE).await?;
+        ensure!(cluster.node(1).log().contains("the replica of the system range is forked"));
+        cluster.node_mut(1).start()?;
+        let found = until(async || cluster.cli_at(1).ok("-o raw get k")).await?;
+        ensure!(found.stdout == b"kept", "{found:?}");
+        cluster.healthy().await?;
+        let directories = forked_directories(cluster).await?;
+        let has_lost_write = |directory: &PathBuf| {
+            let dump = format!("inspect dir {} --live --dump", directory.display());
+            cluster.cli().ok(&dump).is_ok_and(|dump| dump.text().contains("forgotten"))
+        };
+        ensure!(directories.iter().any(has_lost_write), "{directories:?}");
+        let is_of_system = |it: &PathBuf| it.to_string_lossy().contains("/ranges/0-");
+        ensure!(directories.iter().any(is_of_system), "{directories:?}");
+
+        cluster.kill([1])?;
+        cluster.node_mut(1).start()?;
+        cluster.healthy().await?;
+        ensure!(forked_directories(cluster).await? == directories);
+        ensure!(cluster.cli().ok("cluster wait --timeout 2s").is_err(), "the loss is not reported");
+        directories.iter().try_for_each(fs::remove_dir_all)?;
+        until(async || cluster.cli().ok("cluster wait").map(drop)).await?;
+        let listed = cluster.cli_at(1).ok("auth user list")?.text();
+        ensure!(!listed.contains("lost"), "{listed}");
+        cluster.cli().ok("check").map(drop)
     });
 }

@@ -330,8 +330,8 @@ fn heartbeat(inner: &Inner, to: ReplicaId) -> Option<(PeerAddress, peer::AppendR
         vote: Some(peer::Vote { term, node: own.0, committed: true }),
         prev: Some(convert::log_id_to_wire(&matched)),
         commit: metrics.cluster_committed.as_ref().map(convert::log_id_to_wire),
-        entries: Vec::new(),
         clock_ms,
+        ..peer::AppendRequest::default()
     };
     Some((inner.network.address(to, host), request))
 }

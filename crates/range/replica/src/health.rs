@@ -27,12 +27,16 @@ pub struct Failure {
     /// Whether data of the replica is not what was written: it must then be replaced, if its
     /// range has another voter. Otherwise it may continue after a restart.
     pub is_damage: bool,
+    /// Whether it has committed entries that its leader lacks. Its node must keep its files, and
+    /// retire its log; until then, a restart finds the fork again.
+    pub is_fork: bool,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.is_damage {
             true => write!(f, "corrupt and retired: {}", self.reason),
+            false if self.is_fork => write!(f, "forked and retired: {}", self.reason),
             false => write!(f, "stopped: {}", self.reason),
         }
     }
@@ -142,14 +146,22 @@ impl Health {
             if !self.is_only_voter.load(Ordering::Acquire) {
                 self.journal.retire_group(self.group);
             }
-            self.end(Failure { reason, is_damage: true });
+            self.end(Failure { reason, is_damage: true, is_fork: false });
         }
     }
 
     /// Ends the replica, which cannot go on although none of its data is damaged.
     pub(crate) fn failed(&self, reason: String) {
         if !self.is_stopping() {
-            self.end(Failure { reason, is_damage: false });
+            self.end(Failure { reason, is_damage: false, is_fork: false });
+        }
+    }
+
+    /// Ends the replica, because its history is not that of its range. The log stays for now: the
+    /// engine may not have flushed the last copy of the lost writes.
+    pub(crate) fn forked(&self, reason: String) {
+        if !self.is_stopping() {
+            self.end(Failure { reason, is_damage: false, is_fork: true });
         }
     }
 

@@ -81,6 +81,7 @@ impl Replica {
     ) -> BoxFuture<'_, Result<peer::AppendResponse>> {
         Box::pin(async move {
             self.inner.check_ready()?;
+            self.inner.network.forks.check_append(&request)?;
             let clock_ms = request.clock_ms;
             let request = convert::append_from_wire(request)?;
             self.inner.heard_from(&request, clock_ms);
@@ -152,7 +153,8 @@ impl Replica {
                 (false, true) => holdfast_env::sometimes!(PRE_VOTE_REFUSED),
                 (false, false) => holdfast_env::sometimes!(VOTE_REFUSED),
             }
-            Ok(convert::vote_response_to_wire(&response, inner.leadership.known()))
+            let response = convert::vote_response_to_wire(&response, inner.leadership.known());
+            Ok(peer::VoteResponse { committed: inner.network.forks.committed_run(), ..response })
         })
     }
 
@@ -269,6 +271,7 @@ impl Replica {
         if inner.awaits_seed() {
             return Err(Error::Stopped("it is about to get its data from a split".into()));
         }
+        inner.network.forks.check_snapshot(header)?;
         Incoming::from_header(header)
     }
 }
@@ -283,6 +286,7 @@ fn requests_of(
         let request = requests.recv().await?;
         inner.network.traffic.count_received(&request);
         let entering = inner.let_in(&request, &requests).await?;
+        inner.network.forks.check_append(&request).ok()?;
         entered.lock().push_back(entering);
         let clock_ms = request.clock_ms;
         match convert::append_from_wire(*request) {
@@ -348,11 +352,6 @@ impl SnapshotReceiver {
             let checked = inner.staging.finish_in_steps(turn).await;
             let checked = checked.inspect_err(|error| inner.log_staging(error))?;
             inner.heard();
-            if !fits_log(&inner, &incoming) {
-                return Err(Error::Malformed(
-                    "the snapshot conflicts with this replica's committed log",
-                ));
-            }
             let (staged, received_bytes) = checked.take()?;
             let payload = snapshot::SnapshotPayload::Staged(staged);
             let content = Snapshot { meta: incoming.meta, snapshot: payload };
@@ -364,16 +363,6 @@ impl SnapshotReceiver {
                 received_bytes,
             })
         })
-    }
-}
-
-/// Whether a leader that follows the protocol can have sent this snapshot; otherwise
-/// openraft would panic.
-fn fits_log(inner: &Inner, incoming: &Incoming) -> bool {
-    let committed = inner.raft.data_metrics().borrow_watched().local_committed;
-    match (committed, incoming.meta.last_log_id) {
-        (Some(committed), Some(last)) => last <= committed || last.index > committed.index,
-        _ => true,
     }
 }
 

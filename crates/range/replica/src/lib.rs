@@ -20,6 +20,7 @@ mod deps;
 mod elections;
 mod error;
 mod force;
+mod fork;
 mod gather;
 mod health;
 mod hosted;

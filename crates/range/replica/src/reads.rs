@@ -290,6 +290,9 @@ impl RoundTask {
             };
         }
         match answer.log_id {
+            Some(log_id) if !self.network.forks.allows_read(log_id) => {
+                unreachable("this replica has not compared its log with the leader's yet".into())
+            }
             Some(log_id) => Ok(ReadIndex { term: log_id.term, leader, index: log_id.index }),
             None => unreachable("the leader responded without a read index".into()),
         }

@@ -109,6 +109,11 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// The retired ones among them: they are reported as damaged, so that they are replaced.
     fn retired(&self) -> Vec<GroupId>;
 
+    /// The forked replicas whose files are kept, even after their removal, each with the remedy.
+    fn forked(&self) -> Vec<(GroupId, String)> {
+        Vec::new()
+    }
+
     /// The replicas with a bad sector, each with the error. They vote until they are replaced.
     fn unreadable(&self) -> BTreeMap<GroupId, String>;
 

@@ -1214,6 +1214,21 @@ pub struct LogId {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
+/// Consecutive entries of one leader in a log. The run may extend beyond both indexes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogRun {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    #[prost(uint64, tag = "3")]
+    pub first_index: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_index: u64,
+    /// A hash of the time of the leader's first command; 0 = unknown.
+    #[prost(fixed64, tag = "5")]
+    pub fingerprint: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
     #[prost(uint64, tag = "1")]
@@ -1252,6 +1267,10 @@ pub struct AppendRequest {
     /// 0 = unknown.
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
+    /// The latest runs of the leader's log, by which the receiver detects a fork. Sent when a session
+    /// or a series of heartbeats begins, and not by version 0.3.0 or older.
+    #[prost(message, repeated, tag = "6")]
+    pub runs: ::prost::alloc::vec::Vec<LogRun>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
@@ -1350,6 +1369,9 @@ pub struct VoteResponse {
     pub clock_term: u64,
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
+    /// The last entry that the voter knows to be committed. Version 0.3.0 and older leave it out.
+    #[prost(message, optional, tag = "6")]
+    pub committed: ::core::option::Option<LogRun>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeader {
@@ -1385,7 +1407,7 @@ pub struct Refusal {
     #[prost(bool, tag = "2")]
     pub unknown_replica: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotHeader {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
@@ -1412,15 +1434,18 @@ pub struct SnapshotHeader {
     pub manifest: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "12")]
     pub total_bytes: u64,
+    /// As in AppendRequest.
+    #[prost(message, repeated, tag = "13")]
+    pub runs: ::prost::alloc::vec::Vec<LogRun>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotChunk {
     #[prost(oneof = "snapshot_chunk::Body", tags = "1, 2, 3")]
     pub body: ::core::option::Option<snapshot_chunk::Body>,
 }
 /// Nested message and enum types in `SnapshotChunk`.
 pub mod snapshot_chunk {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
         Header(super::SnapshotHeader),

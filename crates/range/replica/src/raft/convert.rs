@@ -51,6 +51,7 @@ pub(crate) fn append_to_wire(request: &AppendEntries, clock_ms: u64) -> peer::Ap
         commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(entry).collect(),
         clock_ms,
+        runs: Vec::new(),
     }
 }
 
@@ -146,6 +147,7 @@ pub(crate) fn vote_response_to_wire(
         last_log_id: response.last_log_id.as_ref().map(log_id_to_wire),
         clock_term: clock_term.0,
         clock_ms,
+        committed: None,
     }
 }
 

@@ -27,6 +27,7 @@ use openraft::raft::{SnapshotResponse, TransferLeaderResponse};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 use tokio::sync::Notify;
 
+use crate::fork::Forks;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::options::Timings;
@@ -90,6 +91,7 @@ pub(crate) struct NetworkShared {
     pub(crate) transfers: Transfers,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) health: Arc<Health>,
+    pub(crate) forks: Forks,
     /// The end of the log, and the index up to which it is committed.
     pub(crate) tail: Arc<Tail>,
     pub(crate) time: LeaderClock,
@@ -214,7 +216,7 @@ impl Factory {
         let shared = self.0.clone();
         let known_at = shared.answers.now();
         let answer_took = Duration::ZERO;
-        Network { address, shared, purpose, known_at, turn: None, answer_took }
+        Network { address, shared, purpose, known_at, turn: None, answer_took, is_compared: false }
     }
 }
 
@@ -245,6 +247,8 @@ pub(crate) struct Network {
     turn: Option<SnapshotTurn>,
     /// Time that the answer to the last heartbeat took.
     answer_took: Duration,
+    /// Whether the peer has accepted the last heartbeat, and so has compared its log with this one.
+    is_compared: bool,
 }
 
 impl Network {
@@ -307,6 +311,7 @@ impl NetStreamAppend<TypeConfig> for Network {
                 let shared =
                     (shared.tail.clone(), shared.time.clone(), claim, shared.traffic.clone());
                 let session = SessionStream::new(to, request, input, session, idle_max, shared);
+                let session = session.with_runs(self.shared.forks.runs());
                 let answers: BoxStream<'s, _> = Box::pin(session.take_until(obsolete));
                 return Ok(answers);
             }
@@ -316,7 +321,10 @@ impl NetStreamAppend<TypeConfig> for Network {
                 );
                 return Err(self.failed(&error, action, ttl));
             }
-            let request = convert::append_to_wire(&request, (self.shared.time)());
+            let mut request = convert::append_to_wire(&request, (self.shared.time)());
+            if !self.is_compared {
+                request.runs = self.shared.forks.runs();
+            }
             let Some(answer) = self.heartbeat(request).await else {
                 let nothing: BoxStream<'s, _> = Box::pin(stream::empty());
                 return Ok(nothing);
@@ -361,6 +369,7 @@ impl Network {
                 answer.await
             }
         };
+        self.is_compared = answered.is_ok();
         if answered.is_ok() {
             self.answer_took = shared.answers.now().saturating_sub(began);
             shared.answers.note_round_trip(self.answer_took);
@@ -377,6 +386,10 @@ impl Network {
     ) -> Result<VoteResponse, RpcError> {
         let response = response.map_err(|e| self.failed(&e, RPCTypes::Vote, option.hard_ttl()))?;
         self.shared.leadership.note_reported_time(Term(response.clock_term), response.clock_ms);
+        let is_of_fork = |committed| !self.shared.forks.counts_vote(&committed);
+        if response.granted && response.committed.is_some_and(is_of_fork) {
+            return Err(NetworkError::from_string("the voter has another history").into());
+        }
         convert::vote_response_from_wire(&response).map_err(|e| NetworkError::new(&e).into())
     }
 }
@@ -496,7 +509,8 @@ async fn deliver(
     loop {
         let transfer = shared.transfers.begin(to.to, outgoing.header.total_bytes);
         let source = transfers::counted(outgoing.source(), &transfer);
-        let error = match shared.peers.send_snapshot(to, outgoing.header.clone(), source).await {
+        let header = peer::SnapshotHeader { runs: shared.forks.runs(), ..outgoing.header.clone() };
+        let error = match shared.peers.send_snapshot(to, header, source).await {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };

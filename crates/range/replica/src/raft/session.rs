@@ -46,6 +46,8 @@ pub(crate) struct SessionStream<S> {
     address: PeerAddress,
     /// The request taken from the input before the session was opened.
     first: Option<AppendEntries>,
+    /// The runs of the leader's log, until the first request takes them along.
+    runs: Vec<peer::LogRun>,
     /// `None` once openraft has nothing more to send; the session then ends by itself.
     input: Option<S>,
     requests: PollSender<Box<peer::AppendRequest>>,
@@ -88,6 +90,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         Self {
             address,
             first: Some(first),
+            runs: Vec::new(),
             input: Some(input),
             requests: PollSender::new(session.requests),
             answers: session.responses,
@@ -105,6 +108,11 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
             looks: 0,
             ended: false,
         }
+    }
+
+    /// Returns a session whose first request lets the follower compare its log with `runs`.
+    pub(crate) fn with_runs(self, runs: Vec<peer::LogRun>) -> Self {
+        Self { runs, ..self }
     }
 
     /// Whether openraft may have a request that is worth sending.
@@ -141,7 +149,8 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
                 Poll::Ready(None) => return self.end_input(),
                 Poll::Ready(Some(request)) => {
                     let last = last_index(&request);
-                    let request = convert::append_to_wire(&request, (self.time)());
+                    let mut request = convert::append_to_wire(&request, (self.time)());
+                    request.runs = std::mem::take(&mut self.runs);
                     self.traffic.count_sent(self.address.to, &request);
                     if self.requests.send_item(Box::new(request)).is_err() {
                         return self.end_input();

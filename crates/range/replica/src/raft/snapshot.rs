@@ -131,6 +131,7 @@ pub(crate) fn outgoing(
         membership: codec::encode_membership(membership.membership()),
         manifest: pin.manifest(),
         total_bytes: pin.bytes(),
+        runs: Vec::new(),
     };
     Ok(Outgoing { header, pin: pin.into(), health: health.clone() })
 }

@@ -18,6 +18,7 @@ use crate::admission::Admission;
 use crate::deps::Deps;
 use crate::error::{Error, Result};
 use crate::force::{self, Force};
+use crate::fork::Forks;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
@@ -387,6 +388,7 @@ fn new_network(
         traffic: Arc::default(),
         transfers: Transfers::new(deps.clock.clone()),
         health: health.clone(),
+        forks: Forks::new(group, deps, reader.clone(), health.clone()),
         tail: Tail::new(last.map_or(0, |position| position.index)),
         time: Arc::new(move || clock.leader_time_ms()),
         leadership: leadership.clone(),

@@ -11,6 +11,7 @@ mod elections;
 mod failover;
 mod family;
 mod force;
+mod forks;
 mod gates;
 mod history;
 mod lifetimes;

@@ -55,7 +55,7 @@ pub struct Net {
     pub lost_heartbeats: Mutex<BTreeSet<NodeId>>,
     /// Time for which heartbeats wait for those of other ranges, unless they are urgent.
     pub heartbeat_batch: Mutex<Duration>,
-    /// Nodes of a release that does not know shared heartbeats.
+    /// Nodes of a release that knows neither shared heartbeats nor the runs of a log.
     pub old: Mutex<BTreeSet<NodeId>>,
     pub read_indexes: AtomicUsize,
     /// Additional delay of the next answer with a read index.
@@ -103,6 +103,18 @@ impl Net {
                 true => cut.remove(&link),
                 false => cut.insert(link),
             };
+        }
+    }
+
+    /// Refuses the requests of `from` to `to`; those of `to` are still answered.
+    pub fn cut_requests(&self, from: NodeId, to: NodeId) {
+        self.cut.lock().insert((from, to));
+    }
+
+    /// Leaves out of a request what a node of an earlier release does not send.
+    fn as_sent_by(&self, node: NodeId, request: &mut peer::AppendRequest) {
+        if self.old.lock().contains(&node) {
+            request.runs.clear();
         }
     }
 
@@ -207,7 +219,8 @@ impl Peers for End {
     fn open_session(&self, to: &PeerAddress) -> Result<Session, PeerError> {
         let net = self.net()?;
         let replica = net.reach(self.node, to)?;
-        let (requests, mut outgoing) = mpsc::channel(SESSION_REQUESTS_MAX);
+        let (requests, mut outgoing) =
+            mpsc::channel::<Box<peer::AppendRequest>>(SESSION_REQUESTS_MAX);
         let (incoming, accepted) = mpsc::channel(SESSION_REQUESTS_MAX);
         let (answers, responses) = mpsc::channel(SESSION_RESPONSES_MAX);
         let mut session = replica.handle_session(accepted);
@@ -233,7 +246,8 @@ impl Peers for End {
         });
         let (there, back) = (net.clone(), net);
         spawn(async move {
-            while let Some(request) = outgoing.recv().await {
+            while let Some(mut request) = outgoing.recv().await {
+                there.as_sent_by(node, &mut request);
                 there.appends.fetch_add(1, Ordering::Relaxed);
                 let more = there.slow_entries.lock().get(&to.node).copied().unwrap_or_default();
                 sleep(there.latency() + more).await;
@@ -269,11 +283,12 @@ impl Peers for End {
     fn heartbeat(
         &self,
         to: &PeerAddress,
-        request: peer::AppendRequest,
+        mut request: peer::AppendRequest,
         urgent: bool,
     ) -> BoxFuture<'static, Result<peer::AppendResponse, PeerError>> {
         let mut batch = Duration::ZERO;
         if let Ok(net) = self.net() {
+            net.as_sent_by(self.node, &mut request);
             net.heartbeats.fetch_add(1, Ordering::Relaxed);
             net.urgent_heartbeats.fetch_add(usize::from(urgent), Ordering::Relaxed);
             batch = *net.heartbeat_batch.lock();

@@ -17,7 +17,7 @@ use crate::damage::{damage_tables, retired};
 use crate::net::SNAPSHOT_CHUNK;
 
 /// Writes more than the log retains, flushes, and waits until the leader has purged.
-async fn write_until_purged(cluster: &Cluster, tag: &str) {
+pub async fn write_until_purged(cluster: &Cluster, tag: &str) {
     let value = "x".repeat(8 << 10);
     for i in 0..300 {
         cluster.put(&format!("{tag}{i}"), &value).await;

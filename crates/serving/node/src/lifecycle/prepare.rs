@@ -17,7 +17,7 @@ use super::refusal::with_remedy;
 use super::{DataDir, StartError, World, formats};
 use crate::config::Config;
 use crate::identity::Identity;
-use crate::registry::Environment;
+use crate::registry::{Environment, has_forked_system_range};
 use crate::sealed::{self, Kind};
 
 /// Threads for small work that waits for a disk: cold reads, files of the node.
@@ -149,6 +149,11 @@ fn load_map(
 ) -> Result<ClusterMap, StartError> {
     let Some((cluster, _)) = identity.membership() else { return Ok(ClusterMap::default()) };
     let saved: Option<v1::MapResponse> = sealed::load(&*environment.disk, data_dir, Kind::Map)?;
+    // It may be of the lost history. At the lowest revision, any other map replaces it.
+    let is_suspect = has_forked_system_range(&*environment.disk, data_dir);
+    let revision_max = if is_suspect { 1 } else { u64::MAX };
+    let saved =
+        saved.map(|map| v1::MapResponse { revision: map.revision.min(revision_max), ..map });
     let map = saved.and_then(|m| ClusterMap::try_from(m).ok()).filter(|m| m.cluster == cluster);
     Ok(map.unwrap_or_else(|| ClusterMap::new(cluster, holdfast_model::Revision(0))))
 }

@@ -280,8 +280,9 @@ impl Sources {
             applied.push(([("range", range)], status.point.index.0));
             revisions.push(([("range", range)], status.point.revision.0));
         }
-        let stopped = self.registry.not_running();
+        let mut stopped = self.registry.not_running();
         *roles.entry(role_name(Role::Stopped)).or_insert(0) += stopped.len() as u64;
+        stopped.extend(self.registry.forked());
         let failed = stopped.keys().map(|g| ([("range", g.range.0), ("replica", g.replica.0)], 1));
         let roles = roles.into_iter().map(|(role, count)| ([("role", role)], count));
         page.gauges("replicas", "Replicas on this node by role", roles)?;

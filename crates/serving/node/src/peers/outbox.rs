@@ -364,7 +364,11 @@ impl Filling {
 pub(super) fn weight(message: &Message) -> usize {
     let payload = match &message.body {
         Some(Body::Append(append)) => {
-            append.entries.iter().map(|e| e.payload.len() + MESSAGE_OVERHEAD_BYTES).sum()
+            let entries = append.entries.iter().map(|e| e.payload.len() + MESSAGE_OVERHEAD_BYTES);
+            entries.chain(append.runs.iter().map(|run| run.encoded_len())).sum()
+        }
+        Some(Body::Heartbeat(heartbeat)) => {
+            heartbeat.runs.iter().map(|run| run.encoded_len()).sum()
         }
         Some(Body::Piece(piece)) => piece.bytes.len(),
         Some(Body::Forward(request)) => match &request.work {

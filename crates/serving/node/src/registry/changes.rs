@@ -297,12 +297,12 @@ impl Registry {
                 // It may still write to the files that are to be deleted.
                 return Err(RegistryError::Slow(group));
             }
+            let is_kept = self.keep_if_forked(hosted).await;
             self.remove(group.range);
             store.jobs.remove(group);
             let engine = hosted.engine.clone();
-            let abandoned = pool.run(move || engine.abandon()).await;
             // Its directory is moved next in any case.
-            if let Ok(Err(error)) = abandoned {
+            if !is_kept && let Ok(Err(error)) = pool.run(move || engine.abandon()).await {
                 tracing::warn!(
                     range = %group.range,
                     %error,
@@ -312,7 +312,8 @@ impl Registry {
             }
         }
         let registry = self.clone();
-        let removed = pool.run(move || registry.inner.store.remove_dir(group));
+        let is_kept = self.inner.forked.lock().contains(&group);
+        let removed = pool.run(move || registry.inner.store.remove_dir(group, is_kept));
         removed.await.map_err(|_| RegistryError::Stopped)??;
         // Before the journal is written: on a full disk, that may need the room.
         self.inner.removed.notify_one();

@@ -27,6 +27,10 @@ impl LocalReplicas for Registry {
         self.retired().into_keys().collect()
     }
 
+    fn forked(&self) -> Vec<(GroupId, String)> {
+        self.forked()
+    }
+
     fn unreadable(&self) -> BTreeMap<GroupId, String> {
         self.unreadable()
     }

@@ -11,6 +11,7 @@
 
 mod changes;
 mod cluster;
+mod forked;
 mod freeing;
 mod headroom;
 mod heartbeats;
@@ -31,7 +32,7 @@ mod survey;
 mod sync_time;
 mod totals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ use space::Space;
 use splits::{Family, parent_of};
 use store::Store;
 
+pub(crate) use forked::has_forked_system_range;
 pub use options::{RegistryOptions, SpaceOptions};
 pub use store::Environment;
 pub use totals::EngineTotals;
@@ -190,6 +192,8 @@ struct Inner {
     replicas: ArcSwap<BTreeMap<RangeId, Arc<Hosted>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
+    /// The forked replicas whose files are kept. A lock, since any thread may ask for them.
+    forked: holdfast_env::lock::Mutex<BTreeSet<GroupId>>,
     /// Intact replicas that will run once there is room to open them.
     unopened: holdfast_env::lock::Mutex<BTreeMap<GroupId, Unopened>>,
     /// Children of splits that may have no log yet, each with its parent.
@@ -236,7 +240,7 @@ impl Registry {
         let (identity, (journal_end, is_whole)) = (deps.identity.clone(), found.journal_end);
         let noting = deps.pool.run(move || identity.journal_opened(journal_end, is_whole));
         noting.await.map_err(|_| RegistryError::Stopped)?.map_err(io::Error::other)?;
-        store.report_strays(&found.retired)?;
+        let forked = store.report_strays(&found.retired)?;
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
         let inner = Inner {
             landings: Landing::on(&store.journal, reactors),
@@ -248,6 +252,7 @@ impl Registry {
             watch_history: WatchHistory::new(WATCH_HISTORY_BYTES),
             replicas: ArcSwap::default(),
             retired: holdfast_env::lock::Mutex::default(),
+            forked: holdfast_env::lock::Mutex::new(forked.clone()),
             unopened: holdfast_env::lock::Mutex::default(),
             empty_children: holdfast_env::lock::Mutex::default(),
             range_locks: Arc::default(),
@@ -263,10 +268,12 @@ impl Registry {
             options,
         };
         let registry = Self { inner: Arc::new(inner) };
-        for group in found.retired {
+        for group in found.retired.into_iter().filter(|group| !forked.contains(group)) {
             registry.retire(group, "durable entries or votes are missing from its log");
         }
-        registry.open_all(found.whole).await?;
+        registry.retire_forked(&forked);
+        let whole = found.whole.into_iter().filter(|(group, _)| !forked.contains(group));
+        registry.open_all(whole.collect()).await?;
         Ok(registry)
     }
 
@@ -423,6 +430,9 @@ impl Registry {
         for turn in (0..CALM_TURNS).cycle() {
             beat.tick().await;
             self.relieve_hindered_leaders();
+            if turn == 0 {
+                self.forget_deleted_forks();
+            }
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
                 if hosted.replica.is_calm() && number % CALM_TURNS != turn {
@@ -447,13 +457,16 @@ impl Registry {
     fn take_out(&self, hosted: &Arc<Hosted>, failure: &Failure) {
         self.retire(hosted.group, &failure.to_string());
         self.remove(hosted.group.range);
-        self.inner.store.jobs.remove(hosted.group);
+        if !failure.is_fork {
+            self.inner.store.jobs.remove(hosted.group);
+        }
         // Stopping it may wait for the disk: its destruction waits for that, other replicas do not.
         let hosted = hosted.clone();
-        let locks = self.inner.range_locks.clone();
+        let registry = self.clone();
         holdfast_runtime::spawn(async move {
-            let _lock = locks.take(hosted.group.range).await;
+            let _lock = registry.inner.range_locks.take(hosted.group.range).await;
             hosted.replica.stop().await;
+            registry.keep_if_forked(&hosted).await;
         });
     }
 

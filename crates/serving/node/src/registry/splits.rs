@@ -172,8 +172,10 @@ impl Registry {
                 return self.inner.store.jobs.hook()();
             };
             if !is_temporary(&error) {
-                return self
-                    .take_out(old, &Failure { reason: error.to_string(), is_damage: false });
+                return self.take_out(
+                    old,
+                    &Failure { reason: error.to_string(), is_damage: false, is_fork: false },
+                );
             }
             if !std::mem::replace(&mut has_failed, true) {
                 let range = group.range;

@@ -17,6 +17,7 @@ use holdfast_wire::system::v1::ReplicaDescriptor;
 use prost::Message;
 use tokio::sync::oneshot;
 
+use super::forked::forked_in;
 use super::jobs::Jobs;
 use super::sectors::Sectors;
 use super::{Fatal, RegistryError, RegistryOptions};
@@ -181,19 +182,24 @@ impl Store {
     }
 
     /// Durably renames a replica's directory, and that of a snapshot which has arrived for it, so
-    /// that they are among [`Store::remains`].
-    pub(super) fn remove_dir(&self, group: GroupId) -> Result<(), RegistryError> {
+    /// that they are among [`Store::remains`]. With `is_kept`, only the latter.
+    pub(super) fn remove_dir(&self, group: GroupId, is_kept: bool) -> Result<(), RegistryError> {
         let disk = &*self.environment.disk;
         let dir = self.replica_dir(group);
-        holdfast_lsm::abandon_dir(disk, &dir)?;
+        if !is_kept {
+            holdfast_lsm::abandon_dir(disk, &dir)?;
+        }
         abandon_staged(disk, &self.ranges_dir(), |owner| owner == dir)
     }
 
     /// Logs directories of replicas that the journal does not know. They are left alone: a
     /// replica's absence from the journal is no evidence that it may be destroyed. Snapshots that
     /// had not arrived completely are needed by no replica, whether or not the journal knows it.
-    /// Neither are the staged links of a seed.
-    pub(super) fn report_strays(&self, retired: &[GroupId]) -> Result<(), RegistryError> {
+    /// Neither are the staged links of a seed. Returns the forked replicas whose files are kept.
+    pub(super) fn report_strays(
+        &self,
+        retired: &[GroupId],
+    ) -> Result<BTreeSet<GroupId>, RegistryError> {
         let ranges = self.ranges_dir();
         create_durably(&*self.environment.disk, &ranges)?;
         if let Err(error) = abandon_staged(&*self.environment.disk, &ranges, |_| true) {
@@ -201,8 +207,13 @@ impl Store {
         }
         let groups = self.journal.groups().into_iter().chain(retired.iter().copied());
         let known: BTreeSet<_> = groups.map(|group| self.replica_dir(group)).collect();
+        let mut forked = BTreeSet::new();
         for path in self.environment.disk.list(&ranges)? {
-            if !known.contains(&path) && !holdfast_lsm::is_remains(&path) && !is_volume_entry(&path)
+            if let Some(group) = forked_in(&*self.environment.disk, &path) {
+                forked.insert(group);
+            } else if !known.contains(&path)
+                && !holdfast_lsm::is_remains(&path)
+                && !is_volume_entry(&path)
             {
                 tracing::warn!(
                     path = %path.display(),
@@ -210,7 +221,7 @@ impl Store {
                 );
             }
         }
-        Ok(())
+        Ok(forked)
     }
 
     /// Returns the directories of removed replicas, and of snapshots never installed, whose

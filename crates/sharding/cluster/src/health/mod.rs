@@ -297,6 +297,7 @@ impl Health {
         ];
         let mut unfit = self.registry.unreadable();
         unfit.extend(self.registry.not_running());
+        unfit.extend(self.registry.forked());
         let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
