@@ -119,6 +119,19 @@ fn a_transfer_to_a_named_node_lasts_until_the_preferences_change() {
     });
 }
 
+#[test]
+fn preferences_are_refused_before_the_upgrade_is_finalized() {
+    assert_holds(1, Options::coarse(1), |cluster| {
+        (0..3).for_each(|machine| cluster.set_newest_version(machine, 6));
+        cluster.bootstrap(1)?;
+        let mut avoid = PreferenceChanges::default();
+        avoid.avoid = vec![node(cluster, 0)];
+        let refusal = prefer(cluster, avoid)?.unwrap_err().to_string();
+        assert!(refusal.contains("require cluster version 7"), "{refusal}");
+        Ok(())
+    });
+}
+
 mod extended {
     use super::*;
 

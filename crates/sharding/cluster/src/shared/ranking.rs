@@ -155,6 +155,10 @@ impl Ranking {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use holdfast_wire::peer::v1 as wire;
+
     use super::Obstacle::{Avoided, Draining, FullDisk, HungDisk, LowSpace, OutsideZone};
     use super::*;
 
@@ -175,6 +179,20 @@ mod tests {
     fn a_preference_yields_to_any_fault_and_to_absence() {
         assert_eq!(best([&[LowSpace], &[OutsideZone], &[Avoided]], &[1, 2, 3]), [2]);
         assert_eq!(best([&[LowSpace], &[], &[Avoided, OutsideZone]], &[1, 3, 4]), [3]);
+    }
+
+    #[test]
+    fn balancing_ignores_slowness_while_a_node_cannot_see_it() {
+        let [one, two, three] = [1, 2, 3].map(NodeId);
+        let sync = |sync_ms| wire::Delays { sync_ms, links: Vec::new() };
+        let mut delays = Delays::new(Duration::ZERO);
+        delays.update([(two, sync(0)), (three, sync(1_000))].into(), Duration::from_secs(60));
+        let nodes = Ranking::of(&[(1, &[]), (2, &[]), (3, &[])]);
+        let ranking = Ranking { delays: Some(delays), ..nodes };
+        assert_eq!(ranking.agreed().best_of_all(), [one, two].into());
+        let mixed = Ranking { is_mixed: true, ..ranking };
+        assert_eq!(mixed.agreed().best_of_all(), [one, two, three].into());
+        assert_eq!(mixed.fault(three, one, &mixed.nodes), Some(Obstacle::Slow));
     }
 
     #[test]

@@ -301,3 +301,21 @@ fn changes_of(request: &v1::PreferLeadersRequest) -> String {
     ];
     changes.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audit_log_has_the_changed_preferences_within_bounds() {
+        let mut request = v1::PreferLeadersRequest {
+            clear: true,
+            zone: Some("east".into()),
+            avoid_node_ids: vec![3],
+            allow_node_ids: Vec::new(),
+        };
+        assert_eq!(changes_of(&request), "clear, zone east, avoid nodes [3]");
+        (request.zone, request.allow_node_ids) = (Some("z".repeat(1 << 20)), vec![1; 1 << 20]);
+        assert!(changes_of(&request).len() < 2_000);
+    }
+}
