@@ -214,13 +214,19 @@ slow watches and idle periods. Client checks:
 * The term does not increase while a leader has had a quorum for 2 s, where a voter counts from
   2.5 s after its last fault. The exceptions are a leadership transfer, and a new term from a node
   that was down or paused in the last 2.5 s.
-* While at most one node is faulty, requests through every other node succeed within 5 s of the
-  last change of the faults, or 10 s if its disk is slow or hangs. This is checked in the half of
-  the runs that have no changes of nodes, faults during the bootstrap, or stopped clocks.
+* Requests through a healthy node that reaches a working majority of their range succeed within
+  5 s of the last change of the faults, or 10 s if a disk is slow or hangs. This is not checked
+  while nodes leave, after faults during the bootstrap, or with stopped clocks.
 * Once a fault has lasted 10 s, the reported health of every range agrees with actual reads and
   writes. A ready node serves at least one range of any keyspace.
 * One keyspace is repeatedly dropped and re-created. A dropped keyspace serves no request that
-  started after the drop.";
+  started after the drop.
+
+In 15 % of the runs, nodes have zones, steady slowness and lasting failures. Their checks:
+* Progress: the limit for requests grows with the injected delays. Once leaders have had 30 s to
+  settle, it follows from the best leader and its fastest majority.
+* Margin: the nodes or the zone that the status can spare do fail, and the ranges stay available.
+  No move needlessly gives a zone a majority, and none has one at the end.";
 
 impl Campaign {
     pub fn run(self) -> Result<Report> {

@@ -1,8 +1,7 @@
-//! Checks that a cluster makes progress while its faults allow it.
+//! The faults under which a cluster must make progress, and the check of its terms.
 //!
 //! * [`Tenure`]: no term rises while a leader has had a quorum for two seconds.
-//! * [`Progress`]: while at most one node is faulty, requests through every other node succeed
-//!   within five seconds, plus the time that a node takes to notice that its disk hangs.
+//! * [`Faults`]: the nodes on which a request can rely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,13 +10,11 @@ use crate::check::Finding;
 
 /// The time with a quorum after which a leader must not be deposed.
 pub const ESTABLISHED: Duration = Duration::from_secs(2);
-/// The longest time for which a request may fail while at most one node is faulty.
+/// The longest time for which a request may fail while a fast majority can commit.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
 /// The longest time until two nodes are connected after a fault: an attempt that times out, a
 /// pause, and one that succeeds.
 const RECONNECT_MAX: Duration = Duration::from_millis(2_500);
-/// The time for which a node waits for its disk before it gives its leaderships away.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The terms of one range.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,18 +67,27 @@ impl Faults {
         !self.nodes.contains(&leader) && 2 * reached.count() > voters.len()
     }
 
-    /// Whether all faults can be attributed to `node`.
-    fn are_of(&self, node: usize) -> bool {
-        self.nodes.iter().all(|faulty| *faulty == node)
-            && self.links.iter().all(|(a, b)| *a == node || *b == node)
-    }
-
-    /// Whether requests through `node` must succeed: there is no fault, or all faults are those of
-    /// one other node. Either end of a single broken link may be the faulty one.
-    fn spare(&self, node: usize) -> bool {
-        let ends = self.links.iter().flat_map(|(a, b)| [a, b]);
-        let mut suspects = self.nodes.iter().chain(ends);
-        *self == Self::default() || (!self.are_of(node) && suspects.any(|one| self.are_of(*one)))
+    /// Returns those of `nodes` nodes on which requests through `entry` can rely; `None` if they
+    /// need not succeed.
+    ///
+    /// Broken links must be a clean partition, or all belong to one other node, which is then left
+    /// out. Either end of a single broken link may be the faulty one.
+    pub fn working_with(&self, entry: usize, nodes: usize) -> Option<Vec<usize>> {
+        let is_healthy = |node: &usize| !self.nodes.contains(node);
+        let healthy = || (0..nodes).filter(is_healthy);
+        let links = || self.links.iter().filter(|(a, b)| is_healthy(a) && is_healthy(b));
+        let explains = |node: usize| links().all(|(a, b)| *a == node || *b == node);
+        if !is_healthy(&entry) || (links().next().is_some() && explains(entry)) {
+            return None;
+        }
+        let is_cut = |a, b| self.links.contains(&(a, b)) || self.links.contains(&(b, a));
+        let (far, near): (Vec<usize>, _) = healthy().partition(|node| is_cut(entry, *node));
+        let is_apart = |a: &usize| healthy().all(|b| is_cut(*a, b) == far.contains(&b));
+        if near.iter().all(is_apart) {
+            return Some(near);
+        }
+        let suspect = healthy().find(|node| explains(*node))?;
+        Some(healthy().filter(|node| *node != suspect).collect())
     }
 }
 
@@ -113,39 +119,6 @@ impl RecentFaults {
     }
 }
 
-/// The requests that have not succeeded yet.
-#[derive(Clone, Debug, Default)]
-pub struct Progress {
-    /// The time of the first attempt and the last error, by node and range.
-    pub pending: BTreeMap<(usize, u64), (Duration, String)>,
-    faults: Faults,
-    /// The time of the last change of the faults.
-    since: Duration,
-}
-
-impl Progress {
-    /// Notes the current faults.
-    ///
-    /// # Errors
-    /// [`Finding`]: a request has failed for too long under these faults.
-    pub fn note(&mut self, now: Duration, faults: &Faults) -> Result<(), Finding> {
-        if self.faults != *faults {
-            (self.faults, self.since) = (faults.clone(), now);
-        }
-        let limit = STALL_MAX + DISK_PATIENCE * u32::from(faults.has_slow_disk);
-        for ((node, range), (began, error)) in &self.pending {
-            if now.saturating_sub(self.since.max(*began)) > limit && faults.spare(*node) {
-                return Err(Finding::Violation(format!(
-                    "requests for range {range} through n{} have failed for {limit:?}, \
-                     with nothing but {faults:?} (counted from 0): {error}",
-                    node + 1
-                )));
-            }
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,22 +139,26 @@ mod tests {
         assert!(terms(&[(1, None), led, led, (1, None), led, (2, Some(1))]).is_ok());
     }
 
-    /// Whether requests through node 0 may fail for `seconds` under these faults.
-    fn may_stall(seconds: u64, nodes: &[usize], links: &[(usize, usize)]) -> bool {
+    /// Returns the nodes of five on which requests through node 0 can rely.
+    fn working(nodes: &[usize], links: &[(usize, usize)]) -> Option<Vec<usize>> {
         let (nodes, links) = (nodes.iter().copied().collect(), links.iter().copied().collect());
-        let faults = Faults { nodes, links, has_slow_disk: false };
-        let mut progress = Progress::default();
-        progress.pending.insert((0, 1), (Duration::ZERO, String::new()));
-        [10, 10 + seconds].iter().all(|at| progress.note(Duration::from_secs(*at), &faults).is_ok())
+        Faults { nodes, links, has_slow_disk: false }.working_with(0, 5)
     }
 
     #[test]
-    fn healthy_node_must_serve_within_five_seconds_while_one_other_is_faulty() {
-        assert!(may_stall(5, &[1], &[]));
-        assert!(!may_stall(6, &[], &[]) && !may_stall(6, &[1], &[]));
-        assert!(!may_stall(6, &[], &[(0, 1), (1, 2)]) && !may_stall(6, &[], &[(1, 2)]));
-        assert!(may_stall(6, &[0], &[]) && may_stall(6, &[], &[(0, 1)]));
-        assert!(may_stall(6, &[1, 2], &[]) && may_stall(6, &[2], &[(0, 1)]));
+    fn requests_rely_on_the_healthy_nodes_of_their_own_side() {
+        assert_eq!(working(&[], &[]), Some(vec![0, 1, 2, 3, 4]));
+        assert_eq!(working(&[1, 2], &[]), Some(vec![0, 3, 4]));
+        let partition = [(0, 3), (1, 3), (2, 3), (0, 4), (1, 4), (2, 4)];
+        assert_eq!(working(&[], &partition), Some(vec![0, 1, 2]));
+        assert_eq!(working(&[4], &[(0, 1), (1, 2)]), Some(vec![0, 2, 3]));
+    }
+
+    #[test]
+    fn requests_need_not_succeed_through_a_suspect_or_across_unrelated_broken_links() {
+        assert_eq!(working(&[0], &[]), None);
+        assert_eq!(working(&[], &[(0, 1)]), None);
+        assert_eq!(working(&[], &[(1, 2), (3, 4)]), None);
     }
 
     #[test]

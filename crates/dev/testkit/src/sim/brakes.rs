@@ -55,6 +55,11 @@ impl Brakes {
         state.stands_until = state.stands_until.max(self.time.elapsed() + duration);
     }
 
+    /// Ends a hang for later operations; no process may be running.
+    pub(super) fn release_disk(&self) {
+        self.state.lock().stands_until = Duration::ZERO;
+    }
+
     /// Makes disk operations take `factor` times longer from now on.
     pub(super) fn slow_down(&self, factor: u32) {
         self.state.lock().slowness = factor;

@@ -46,8 +46,6 @@ const SPARES: u64 = 0x5b_a2e5;
 /// Maximum number of entries that a replica may lack and still count as level with the others: many
 /// more than are under way at a time, and few to send.
 const BEHIND_MAX: u64 = 200;
-/// Failure zones, if nodes come and go.
-const ZONES: [&str; 3] = ["a", "b", "c"];
 
 /// The state of the link between two machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +99,8 @@ pub struct Cluster {
     trace: Trace,
     process: Seeded,
     latency_max: Duration,
+    /// The replication factor with which the cluster is bootstrapped.
+    pub(super) replicas: u32,
     /// Random generator for clients and power cuts.
     random: Random,
     /// Events with their times, in the order in which they were scheduled.
@@ -152,14 +152,10 @@ impl Cluster {
             sim.host(machine.name.as_str(), move || lives.clone().live());
             machines.push(machine);
         }
-        if options.spares > 0 {
-            let seeds: Vec<String> =
-                machines.iter().map(|machine| machine.peer_address()).collect();
-            let zones = ZONES.iter().cycle();
-            machines
-                .iter()
-                .zip(zones)
-                .for_each(|(machine, zone)| machine.place(zone, seeds.clone()));
+        let seeds = machines.iter().filter(|_| options.spares > 0).map(|one| one.peer_address());
+        let seeds: Vec<String> = seeds.collect();
+        for (number, machine) in machines.iter().enumerate() {
+            machine.place(options.zone(number), seeds.clone());
         }
         let buggify = Rc::new(Buggify::new(seed, options, &machines, &trace));
         Self {
@@ -181,6 +177,7 @@ impl Cluster {
             trace,
             process,
             latency_max: options.network_latency_max,
+            replicas: options.replicas,
             random,
         }
     }
@@ -213,6 +210,11 @@ impl Cluster {
     /// Returns the state of a machine.
     pub fn state(&self, machine: usize) -> MachineState {
         self.machines[machine].state()
+    }
+
+    /// Returns the failure zone of a machine, which is empty if it has none.
+    pub fn zone(&self, machine: usize) -> &'static str {
+        self.machines[machine].zone()
     }
 
     /// Returns the node of a machine if it is up.

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use holdfast_env::Disk;
 use holdfast_env::sim::Random;
 use holdfast_health::{Assessment, Availability, Observation, Presence};
-use holdfast_model::{ClusterMap, NodeId, RangeId, position};
+use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_runtime::net;
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::kv_client::KvClient;
@@ -20,20 +20,19 @@ use tonic::transport::{Channel, Endpoint};
 use super::cluster::{Cluster, LinkState, Violation};
 use super::load::KEYSPACE;
 use super::options::Options;
+use super::progress::keys_by_range;
 use super::run::HEALING_MAX;
 use super::scheduled::scheduled;
 use super::trace::Trace;
 
 /// Time after which the reported health must be true.
-const LASTED: Duration = Duration::from_secs(10);
+pub(super) const LASTED: Duration = Duration::from_secs(10);
 /// Deadline of one request of a probe.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// Longest time of all probes: a connection and three requests each, twice.
 const PROBES_MAX: Duration = Duration::from_secs(15);
 /// Maximum number of faults at the same time.
 const FAULTS_MAX: u64 = 3;
-/// Number of keys among which one is sought for each range.
-const KEYS_MAX: u32 = 1_000;
 /// Free space on a full disk in bytes: too little for writes that add data, enough for deletes.
 const FULL_BYTES: u64 = 20 << 20;
 
@@ -88,6 +87,11 @@ pub(super) fn compare(
     faults.repair(cluster);
     cluster.run_until("the cluster is reported healthy again", HEALING_MAX, is_healthy)?;
     Ok(report.assessment.ranges.values().map(|range| range.availability).collect())
+}
+
+/// Returns the health as an observer gets it who can reach every running node.
+pub(super) fn assess(cluster: &Cluster) -> Assessment {
+    Report::of(cluster, &Faults::default()).assessment
 }
 
 /// The faults in effect.
@@ -232,7 +236,8 @@ struct Probe {
 
 /// Probes every range that counts for readiness through every node.
 fn probe_all(cluster: &mut Cluster, map: &ClusterMap) -> Result<Vec<Probe>, Violation> {
-    let keys = keys_by_range(map);
+    let mut keys = keys_by_range(map, "health");
+    keys.remove(&RangeId(0));
     let (environment, addresses) = cluster.client_parts();
     let results = Arc::new(Mutex::new(None));
     let done = results.clone();
@@ -248,20 +253,6 @@ fn probe_all(cluster: &mut Cluster, map: &ClusterMap) -> Result<Vec<Probe>, Viol
     });
     cluster.run_until("all ranges are probed", PROBES_MAX, |_| results.lock().is_some())?;
     Ok(results.lock().take().unwrap_or_default())
-}
-
-/// Returns a keyspace and a key for each range except the system range.
-fn keys_by_range(map: &ClusterMap) -> BTreeMap<RangeId, (String, String)> {
-    let mut keys = BTreeMap::new();
-    for keyspace in map.keyspaces.keys() {
-        for key in (0..KEYS_MAX).map(|number| format!("health/{number}")) {
-            if let Ok(range) = map.lookup(keyspace, position(key.as_bytes())) {
-                keys.insert(range.id, (keyspace.clone(), key));
-            }
-        }
-    }
-    keys.remove(&RangeId(0));
-    keys
 }
 
 async fn probe(

@@ -18,11 +18,11 @@ const PACKET_BYTES: usize = 1_448;
 /// Number of later packets that reveal a loss without a timeout.
 const REVEALING_PACKETS: usize = 3;
 /// Shortest retransmission timeout, as in Linux.
-const TIMEOUT_MIN: Duration = Duration::from_millis(200);
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// First retransmission timeout of a handshake, as in Linux.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of times that one packet is lost, which makes delays bounded.
-const LOSSES_MAX: u32 = 4;
+pub(super) const LOSSES_MAX: u32 = 4;
 /// The connections of a narrow link take turns this many times per second.
 const TURNS_PER_SECOND: u64 = 200;
 /// Separates the random numbers of links from the others of a run.
@@ -127,7 +127,7 @@ impl State {
     fn link(&self, (from, to): Route) -> Slowness {
         match (self.ports.get(&from), self.ports.get(&to)) {
             (Some(sender), Some(receiver)) if from != to => {
-                sender.slowness.link_to(receiver.slowness)
+                Slowness { sync: Duration::ZERO, ..sender.slowness.and(receiver.slowness) }
             }
             _ => Slowness::NONE,
         }
@@ -154,6 +154,6 @@ impl State {
 }
 
 /// Returns the time for `losses` timeouts, of which the first is `timeout`.
-fn backoff(timeout: Duration, losses: u32) -> Duration {
+pub(super) fn backoff(timeout: Duration, losses: u32) -> Duration {
     timeout * ((1 << losses) - 1)
 }

@@ -1,41 +1,27 @@
-//! Observes faults, terms and forwarded requests for the
-//! [liveness checks](holdfast_checkers::liveness).
+//! Checks [progress](super::progress) during a storm, and that no
+//! [term](holdfast_checkers::liveness::Tenure) begins needlessly.
 //!
 //! The faults of a storm rarely leave all nodes but one alone for five seconds. So some runs begin
 //! with a phase in which a single node fails.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select};
-use holdfast_checkers::liveness::{Faults, Progress, RecentFaults, STALL_MAX, Tenure};
-use holdfast_env::Clock;
+use holdfast_checkers::liveness::{Faults, RecentFaults, STALL_MAX, Tenure};
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::{ApiError, Call, Get, Write};
-use holdfast_gateway::auth::Identity;
-use holdfast_kv::command::Delete;
-use holdfast_model::{NodeId, RangeId, position};
+use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::{Replica, Role};
-use holdfast_runtime::{Deadline, sleep};
-use parking_lot::Mutex;
 
 use super::cluster::{Cluster, LinkState, Violation};
 use super::faults::FaultKind;
 use super::load::KEYSPACE;
-use super::machine::{MachineState, Process};
+use super::machine::MachineState;
 use super::options::Options;
+use super::progress::{Probes, Progress};
 use crate::check::Finding;
 
 /// Interval between two looks at the terms.
 const LOOK: Duration = Duration::from_millis(20);
-/// Pause between two probes of a range through one node.
-const PROBE_PAUSE: Duration = Duration::from_millis(500);
-/// Deadline of one attempt, and the pause after one that failed.
-const ATTEMPT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(50));
-/// Number of keys among which one is sought for each range.
-const KEYS_MAX: u32 = 1_000;
 /// Percentage of the runs with probes that have a phase with a single faulty node.
 const SINGLE_FAULT_PERCENT: u8 = 50;
 /// Length of that phase.
@@ -46,16 +32,10 @@ const SKEWS_SECONDS: [u64; 3] = [1, 3_600, 365 * 86_400];
 /// seconds.
 const LONG_OUTAGE_SECONDS: (u64, u64) = (20, 60);
 
-/// The probes of all nodes; none if the run promises no progress.
-#[derive(Clone)]
-pub(super) struct Probes {
-    progress: Option<Arc<Mutex<Progress>>>,
-    may_split: bool,
-}
-
 /// The checker, with the observations it needs.
 pub(super) struct Liveness {
-    probes: Probes,
+    /// Absent if the run promises no progress.
+    progress: Option<Progress>,
     checks_terms: bool,
     may_fail_one: bool,
     /// Whether all wall clocks are right before the storm.
@@ -73,12 +53,12 @@ struct Led {
 }
 
 impl Options {
-    /// Whether requests must succeed while at most one node is faulty.
+    /// Whether requests must succeed while a majority can commit.
     pub(super) fn requires_progress(&self) -> bool {
         // A range may depend on a single node while nodes join and leave, or if it was created
         // while one was down.
         let is_replicated = self.spares == 0 && !self.has_bootstrap_faults;
-        self.is_audited && is_replicated && self.trusts_clocks()
+        self.has_slowness || (self.is_audited && is_replicated && self.trusts_clocks())
     }
 }
 
@@ -86,10 +66,7 @@ impl Liveness {
     pub(super) fn new(options: &Options) -> Self {
         let has_majority = options.requires_progress();
         Self {
-            probes: Probes {
-                progress: has_majority.then(Arc::default),
-                may_split: options.splits.is_some(),
-            },
+            progress: has_majority.then(|| Progress::new(options)),
             checks_terms: options.trusts_clocks(),
             may_fail_one: has_majority && options.is_brief && !options.is_patient,
             has_right_walls: !options.faults.contains(&FaultKind::WallSkew),
@@ -99,8 +76,8 @@ impl Liveness {
         }
     }
 
-    pub(super) fn probes(&self) -> Probes {
-        self.probes.clone()
+    pub(super) fn probes(&self) -> Option<Probes> {
+        self.progress.as_ref().map(Progress::probes)
     }
 
     /// In some runs, kills the leader of a probed range, or makes it unreachable in one direction
@@ -150,16 +127,15 @@ impl Liveness {
 
     /// Runs the checks; must be called at every step, so that no short fault is missed.
     pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
-        self.check(cluster).map_err(|finding| Violation(format!("liveness: {finding}")))
+        let faults = cluster.faults();
+        self.progress.as_mut().map_or(Ok(()), |progress| progress.look(cluster, &faults))?;
+        let checked = self.check_terms(cluster, &faults);
+        checked.map_err(|finding| Violation(format!("liveness: {finding}")))
     }
 
-    fn check(&mut self, cluster: &Cluster) -> Result<(), Finding> {
+    fn check_terms(&mut self, cluster: &Cluster, faults: &Faults) -> Result<(), Finding> {
         let now = cluster.elapsed();
-        let faults = cluster.faults();
-        if let Some(progress) = &self.probes.progress {
-            progress.lock().note(now, &faults)?;
-        }
-        self.recent.note(now, &faults);
+        self.recent.note(now, faults);
         if now < self.next_look || !self.checks_terms {
             return Ok(());
         }
@@ -241,70 +217,4 @@ fn leads_probed_range(cluster: &Cluster, machine: usize) -> bool {
     let hosted = node.registry().hosted();
     let mut ranges = map.ranges_of(KEYSPACE).unwrap_or_default().into_iter();
     ranges.any(|range| hosted.get(&range.id).is_some_and(|hosted| hosted.replica.is_leader()))
-}
-
-impl Probes {
-    /// Keeps sending a write and a read to each range of the clients' keyspace through one node.
-    pub(super) async fn run(&self, process: &Process, clock: &dyn Clock) {
-        let Some(progress) = &self.progress else { return };
-        loop {
-            self.probe_until_split(progress, process, clock).await;
-        }
-    }
-
-    /// Probes the ranges that the keyspace has now, until one of them splits.
-    async fn probe_until_split(
-        &self,
-        progress: &Mutex<Progress>,
-        process: &Process,
-        clock: &dyn Clock,
-    ) {
-        let number = process.name[1..].parse::<usize>().expect("machines are numbered");
-        let machine = number - 1;
-        progress.lock().pending.retain(|(known, _), _| *known != machine);
-        let mut keys = BTreeMap::new();
-        while keys.is_empty() {
-            sleep(PROBE_PAUSE).await;
-            let map = process.node.map().load();
-            let range_of = |key: &String| map.lookup(KEYSPACE, position(key.as_bytes())).ok();
-            let all = (0..KEYS_MAX).map(|number| format!("probe/{number}"));
-            keys.extend(all.map_while(|key| Some((range_of(&key)?.id.0, key))));
-        }
-        let probes = keys.iter().map(|(range, key)| async move {
-            loop {
-                let began = clock.monotonic();
-                let note = |text| progress.lock().pending.insert((machine, *range), (began, text));
-                note("no response".to_owned());
-                while let Err(error) = probe(process, key).await {
-                    note(error.to_string());
-                    sleep(ATTEMPT.1).await;
-                }
-                progress.lock().pending.remove(&(machine, *range));
-                sleep(PROBE_PAUSE).await;
-            }
-        });
-        let ranges = || process.node.map().load().keyspace(KEYSPACE).map_or(0, |one| one.ranges);
-        let before = ranges();
-        let split = async {
-            if !self.may_split {
-                return std::future::pending().await;
-            }
-            while ranges() <= before {
-                sleep(PROBE_PAUSE).await;
-            }
-        };
-        select(pin!(join_all(probes)), pin!(split)).await;
-    }
-}
-
-/// Deletes a key that does not exist, which is committed but takes no revision, and reads it.
-async fn probe(process: &Process, key: &str) -> Result<(), ApiError> {
-    process.brakes.pass().await;
-    let gateway = process.node.gateway();
-    let deadline = || Deadline::after(ATTEMPT.0);
-    let call = || Call { identity: Identity::system(), deadline: deadline(), direct: false };
-    let operation = Delete { key: key.to_owned().into(), ..Delete::default() }.into();
-    gateway.write(&call(), Write { keyspace: KEYSPACE.into(), operation, session: None }).await?;
-    let get = Get { keyspace: KEYSPACE.into(), key: key.to_owned().into(), ..Get::default() };
-    gateway.get(&call(), get).await.map(drop)
 }

@@ -241,6 +241,10 @@ impl Machine {
         (state.zone, state.seeds) = (zone, seeds);
     }
 
+    pub(super) fn zone(&self) -> &'static str {
+        self.state.lock().zone
+    }
+
     /// From its next start on, the node asks `seeds` for a cluster while it is empty.
     pub(super) fn set_seeds(&self, seeds: Vec<String>) {
         self.state.lock().seeds = seeds;

@@ -69,6 +69,13 @@ pub struct Options {
     /// Machines that are empty and switched off at first. If there are any, they join during the
     /// run, and other nodes leave or are replaced.
     pub spares: usize,
+    /// The failure zone of each machine as one letter, or `-` for none. If this is empty, the
+    /// machines of a run with spares take turns in three zones, and others have none.
+    pub zones: &'static str,
+    /// The replication factor; 0 = the default.
+    pub replicas: u32,
+    /// Whether episodes of steady slowness and lasting failures precede the storm.
+    pub has_slowness: bool,
     /// The only fault of the run, in place of a storm, if it is a kill in a move.
     pub kill_in_move: Option<KillInMove>,
     /// Whether an automated operator works on the nodes, in place of a storm.
@@ -364,6 +371,9 @@ impl Options {
         Self {
             nodes,
             spares: 0,
+            zones: "",
+            replicas: 0,
+            has_slowness: false,
             kill_in_move: None,
             has_operator: false,
             ranges: 1 << random.below(5),
@@ -457,6 +467,13 @@ impl Options {
             tick: COARSE_TICK,
             ..plain
         }
+    }
+
+    /// Returns the failure zone of a machine, which is empty if it has none.
+    pub(super) fn zone(&self, machine: usize) -> &'static str {
+        let zones = if self.zones.is_empty() && self.spares > 0 { "abc" } else { self.zones };
+        let at = machine.checked_rem(zones.len());
+        at.map_or("", |at| zones[at..=at].trim_matches('-'))
     }
 
     /// Whether reads may rely on clocks; they may not if clocks can stop.

@@ -21,7 +21,9 @@ use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
 use super::process::Seeded;
+use super::slowness::Slowness;
 use super::splits::{self, Splitter, Splitting, Stage};
+use super::steady::Steady;
 use super::trace::Trace;
 use super::transactions::Transacting;
 use super::turnover::Turnover;
@@ -126,6 +128,7 @@ struct Storm {
     nemesis: Nemesis,
     invariants: Invariants,
     ledgers: Option<Ledgers>,
+    steady: Option<Steady>,
     backups: Option<Backups>,
     transactions: Option<Transacting>,
     script: Option<Script>,
@@ -156,6 +159,7 @@ impl Storm {
             trace: Trace::default(),
             invariants: Invariants::default(),
             ledgers: None,
+            steady: None,
             backups: None,
             transactions: None,
             history: History::default(),
@@ -213,11 +217,14 @@ impl Storm {
     }
 
     fn play(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        let has_turnover = self.options.spares > 0 && self.script.is_none();
+        let has_turnover =
+            self.options.spares > 0 && self.script.is_none() && !self.options.has_slowness;
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
         let is_audited = self.options.is_audited;
         self.ledgers = is_audited.then(|| Ledgers::install(cluster, self.seed, &self.options));
+        let has_slowness = self.options.has_slowness;
+        self.steady = has_slowness.then(|| Steady::install(cluster, self.seed, &self.options));
         self.nemesis.prepare_clocks(cluster, self.options.has_extreme_clocks);
         if self.options.has_bootstrap_faults {
             super::bootstrap::disturb(cluster, self.seed);
@@ -292,6 +299,9 @@ impl Storm {
         if let Some(turnover) = &mut turnover {
             turnover.finish(cluster, &mut self.invariants)?;
         }
+        if let Some(steady) = &mut self.steady {
+            steady.finish(cluster, &mut self.invariants)?;
+        }
         self.finish_splits(cluster)?;
         load.finish(cluster, HEALING_MAX)?;
         self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.finish(cluster))?;
@@ -335,7 +345,7 @@ impl Storm {
         cluster: &mut Cluster,
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
-        let Self { nemesis, invariants, ledgers, options, seed, script, .. } = self;
+        let Self { nemesis, invariants, ledgers, steady, options, seed, script, .. } = self;
         if let Some(script) = script.take() {
             cluster.run_for(options.calm_margin())?;
             let mut stage = Stage { cluster, invariants, ledgers: ledgers.as_mut() };
@@ -349,12 +359,14 @@ impl Storm {
         } else {
             cluster.run_for(options.calm_margin())?;
             ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.fail_one_node(cluster, *seed))?;
+            steady.as_mut().map_or(Ok(()), |steady| steady.play(cluster, invariants))?;
             nemesis.rage(cluster, options.storm, |cluster, nemesis| {
                 if let Some(turnover) = &mut turnover {
                     turnover.look(cluster, nemesis, invariants)?;
                 }
                 let cluster = &*cluster;
                 ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.look(cluster))?;
+                steady.as_mut().map_or(Ok(()), |steady| steady.look(cluster))?;
                 invariants.look(cluster, |machine| {
                     nemesis.is_suspect(machine) || cluster.is_excused(machine)
                 })
@@ -366,6 +378,9 @@ impl Storm {
     /// Ends every fault, then waits until all nodes serve.
     fn heal(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.say("everything is healed");
+        for machine in (0..cluster.nodes()).filter(|_| self.options.has_slowness) {
+            cluster.set_slowness(machine, Slowness::NONE);
+        }
         self.nemesis.end(cluster)?;
         // Replicas are replaced and added while the run continues.
         self.await_checks(cluster, HEALING_MAX, |check| !matches!(check, "repairs" | "growth"))
@@ -455,9 +470,10 @@ pub(super) fn found(cluster: &mut Cluster, ranges: u32, splits: Splits) -> Resul
     let done = founded.clone();
     let peers = cluster.peer_addresses();
     let trace = cluster.trace().clone();
+    let replicas = cluster.replicas;
     cluster.run_client("founder", DEADLINE, move |client| async move {
         for _ in 0..FOUNDING_TRIES {
-            match client.cluster().splits(Splits::Never).init(&peers, 0).await {
+            match client.cluster().splits(Splits::Never).init(&peers, replicas).await {
                 Ok(founded) => {
                     trace.say("", format_args!("founded {founded:?}"));
                     break;

@@ -29,10 +29,10 @@ impl Slowness {
         bytes_per_second: None,
     };
 
-    /// Returns the handicaps of the link between this machine and `other`.
-    pub(super) fn link_to(self, other: Self) -> Self {
+    /// Returns the worse of each handicap.
+    pub(super) fn and(self, other: Self) -> Self {
         Self {
-            sync: Duration::ZERO,
+            sync: self.sync.max(other.sync),
             round_trip: self.round_trip.max(other.round_trip),
             loss_percent: self.loss_percent.max(other.loss_percent),
             bytes_per_second: self.bytes_per_second.into_iter().chain(other.bytes_per_second).min(),

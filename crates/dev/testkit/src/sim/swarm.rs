@@ -25,9 +25,11 @@
 //! A third of the seeds replace most clients by [transactions across ranges](Options::transacting).
 //! They have more splits, fewer moves and no faults of the bootstrap, and some lose a majority.
 //!
+//! In the place of all this, 15 % of the seeds have [zones and steady slowness](Options::steady).
+//!
 //! Stalls affect the tasks that move, create or destroy replicas, and last for seconds between a
-//! read and the write that depends on it. When nodes join and leave, no move may needlessly remove
-//! a range from a zone. A range that loses a voter during a membership change must continue within
+//! read and the write that depends on it. When nodes join and leave, no move may needlessly give a
+//! zone a majority. A range that loses a voter during a membership change must continue within
 //! 10 s. Stalls between the steps of a split can block requests, so no progress is required while
 //! one lasts.
 //!
@@ -95,7 +97,7 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 /// One in this many seeds has transactions across ranges.
 const TRANSACTIONS_EVERY: u64 = 3;
 
-/// Whether tests replay `seed` of the swarm, which therefore has neither splits nor transactions.
+/// Whether tests replay `seed` of the swarm, which therefore has no splits, transactions or slowness.
 pub(super) fn is_replayed(seed: u64) -> bool {
     matches!(seed, 0..100 | 1_000..1_100)
 }
@@ -107,6 +109,9 @@ impl Options {
 
     /// Returns the configuration of `seed` for undirected runs, such as those of a campaign.
     pub fn swarm(seed: u64) -> Self {
+        if super::steady::is_in_swarm(seed) && !is_replayed(seed) {
+            return Self::steady(seed);
+        }
         let is_due = seed.is_multiple_of(TRANSACTIONS_EVERY) && !is_replayed(seed);
         if is_due { Self::transacting(seed) } else { Self::without_transactions(seed) }
     }
@@ -251,7 +256,7 @@ impl Options {
     }
 }
 
-fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
+pub(super) fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
     all[random.below(all.len() as u64) as usize]
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_kv::ScanRequest;
-use holdfast_model::{LogIndex, RangeId, ReplicaId};
+use holdfast_model::{LogIndex, Margin, RangeId, ReplicaId};
 use holdfast_wire::system::v1::{
     KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord, SplitRecord, node_record,
     replica_record,
@@ -16,8 +16,8 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::cluster::{Cluster, Violation};
+use super::margin::Spread;
 use super::members::Members;
-use super::zones::Spread;
 
 /// Prefix of the records, and the first key after them.
 const RECORDS: (&[u8], &[u8]) = (b"sys/", b"sys0");
@@ -136,33 +136,25 @@ impl System {
         Ok(())
     }
 
-    /// Returns the spread of each range over the zones. The nodes in `leaving` count as gone, and
-    /// others take no more replicas unless disks are known to have room. Those that are not in
-    /// `answering` may be silent.
-    pub(super) fn spreads(
-        &self,
-        leaving: &BTreeSet<u64>,
-        answering: &BTreeSet<u64>,
-        has_room: bool,
-    ) -> BTreeMap<u64, Spread> {
-        let zoned = |id: u64| Some((id, self.nodes.get(&id)?.node.as_ref()?.zone.clone()));
-        let active = self.nodes.iter().filter(|(_, n)| n.state() == node_record::State::Active);
-        let staying = active.map(|(id, _)| *id).filter(|id| !leaving.contains(id));
-        let staying: BTreeSet<u64> = staying.collect();
-        let spread = |id: u64, range: &v1::Range| {
-            let voters = range.replicas.iter().filter(|replica| replica.voter);
-            let voters: BTreeMap<_, _> = voters.filter_map(|voter| zoned(voter.node_id)).collect();
-            // A node has to destroy its old replica before it can take another.
-            let is_free = |node: &u64| {
-                has_room && !self.replicas.values().any(|r| r.range_id == id && r.node_id == *node)
-            };
-            let takers = staying.iter().filter(|node| voters.contains_key(node) || is_free(node));
-            let takers = takers.filter_map(|node| zoned(*node)).collect();
-            let has_silent = voters.keys().any(|node| !answering.contains(node));
-            let is_moving = self.moves.contains_key(&id);
-            Spread { voters, takers, staying: staying.clone(), is_moving, has_silent }
-        };
-        self.ranges.iter().map(|(id, range)| (*id, spread(*id, range))).collect()
+    /// Returns the spread of each range over the zones.
+    pub(super) fn spreads(&self) -> impl Iterator<Item = (u64, Spread)> {
+        self.ranges.iter().map(|(id, range)| (*id, self.spread(*id, range)))
+    }
+
+    fn spread(&self, id: u64, range: &v1::Range) -> Spread {
+        let voters = range.replicas.iter().filter(|replica| replica.voter);
+        let zoned = |node| Some((node, zone(self.nodes.get(&node)?)?.to_owned()));
+        let voters = voters.filter_map(|voter| zoned(voter.node_id)).collect();
+        Spread { voters, is_moving: self.moves.contains_key(&id) }
+    }
+
+    /// Returns the best margin of `voters` voters on the active nodes that are not `leaving`.
+    pub(super) fn margin_wanted(&self, voters: usize, leaving: &BTreeSet<u64>) -> Margin<&str> {
+        // The records of the initial nodes have no state.
+        let states = [node_record::State::Active, node_record::State::Unspecified];
+        let active = self.nodes.iter().filter(|(_, node)| states.contains(&node.state()));
+        let staying = active.filter(|(id, _)| !leaving.contains(id));
+        Margin::wanted(voters, staying.filter_map(|(_, node)| zone(node)))
     }
 
     /// Returns the first replica that the planned move of `range` adds, if there is one.
@@ -230,17 +222,16 @@ impl System {
         if !is_whole {
             return Some(format!("range {id} has {voters} voters: {range:?}"));
         }
-        let hosts = range.replicas.iter().filter_map(|replica| self.nodes.get(&replica.node_id));
-        let used = zones(hosts);
-        let all = zones(self.nodes.values());
-        (used.len() < voters.min(all.len())).then(|| format!("range {id} is in {used:?} alone"))
+        // Range 0 chooses its own number of voters.
+        let wanted = self.margin_wanted(if id == 0 { VOTERS } else { voters }, &BTreeSet::new());
+        let spread = self.spread(id, range);
+        let is_covered = spread.margin().covers(&wanted);
+        (!is_covered).then(|| format!("one zone has a majority of range {id}: {:?}", spread.voters))
     }
 }
 
-/// Returns the zones of the nodes that were not removed.
-fn zones<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> BTreeSet<&'a str> {
-    let present = nodes.filter(|node| !is_removed(node));
-    present.filter_map(|node| Some(node.node.as_ref()?.zone.as_str())).collect()
+fn zone(node: &NodeRecord) -> Option<&str> {
+    Some(&node.node.as_ref()?.zone)
 }
 
 fn is_removed(node: &NodeRecord) -> bool {

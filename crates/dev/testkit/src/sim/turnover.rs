@@ -21,15 +21,14 @@ use holdfast_wire::v1::{DrainNodeRequest, RemoveNodeRequest};
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, Violation};
-use super::faults::FaultKind;
 use super::invariants::Invariants;
 use super::joint::{self, Loss};
 use super::machine::{Companion, MachineState, Process};
+use super::margin::Moves;
 use super::nemesis::Nemesis;
 use super::options::Options;
 use super::system::System;
 use super::trace::Trace;
-use super::zones::Zones;
 
 /// Nodes that remain when others have left.
 const NODES_MIN: usize = 3;
@@ -53,8 +52,6 @@ const QUIET_BRIEF: Duration = Duration::from_secs(4);
 const CALM: Duration = Duration::from_secs(600);
 /// Longest time until that keyspace exists.
 const CREATION_MAX: Duration = Duration::from_secs(60);
-/// Time after a fault from which no node that runs counts as silent.
-const HEARD_AFTER: Duration = Duration::from_secs(5);
 /// Longest duration of a change of voters without faults.
 pub(super) const JOINT_MAX: Duration = Duration::from_secs(10);
 /// Number of times that a removed node is refused before its machine is taken away.
@@ -108,13 +105,9 @@ pub(super) struct Turnover {
     next_reading: Duration,
     /// The reason why the cluster is not calm; `None` if it is.
     unrest: Option<String>,
-    zones: Zones,
+    moves: Moves,
     /// The newest state of range 0 that was read. Later readings may come from replicas that lag.
     newest: LogIndex,
-    /// The last time at which a node may have been kept from answering.
-    disturbed: Duration,
-    /// Whether no fault fills a disk.
-    has_room: bool,
     /// Whether a voter is still to be lost in a change of voters after the storm.
     may_lose: bool,
     /// That voter, while it is down.
@@ -161,10 +154,8 @@ impl Turnover {
             joint: BTreeMap::new(),
             next_reading: Duration::ZERO,
             unrest: Some("range 0 was not read yet".into()),
-            zones: Zones::default(),
+            moves: Moves::default(),
             newest: LogIndex::default(),
-            disturbed: Duration::ZERO,
-            has_room: !options.faults.contains(&FaultKind::DiskFull),
             may_lose: !options.faults.is_empty(),
             loss: None,
             is_brief: options.is_brief,
@@ -178,7 +169,6 @@ impl Turnover {
         nemesis: &Nemesis,
         invariants: &mut Invariants,
     ) -> Result<(), Violation> {
-        self.disturbed = cluster.elapsed();
         self.strike(cluster, nemesis);
         self.go_on(cluster, invariants).map(drop)
     }
@@ -191,7 +181,6 @@ impl Turnover {
     ) -> Result<(), Violation> {
         // The end of the storm has started all machines.
         self.killed.clear();
-        self.disturbed = cluster.elapsed();
         let end = cluster.elapsed() + SETTLING_MAX;
         let mut quiet_since = cluster.elapsed();
         let mut before = BTreeMap::new();
@@ -263,7 +252,6 @@ impl Turnover {
     /// the range has gone on.
     fn lose_a_voter(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         if let Some(loss) = self.loss {
-            self.disturbed = cluster.elapsed();
             self.loss = (!loss.heal(cluster)?).then_some(loss);
         }
         if !self.may_lose {
@@ -342,18 +330,10 @@ impl Turnover {
         system.check(&mut invariants.members)?;
         if !invariants.members.has_damage && system.index >= self.newest {
             self.newest = system.index;
-            self.check_zones(cluster, &system)?;
+            self.moves.look(cluster, &system, &self.orders.lock().leaving)?;
         }
         self.unrest = system.unrest();
         Ok(true)
-    }
-
-    fn check_zones(&mut self, cluster: &Cluster, system: &System) -> Result<(), Violation> {
-        let are_heard = cluster.elapsed() >= self.disturbed + HEARD_AFTER;
-        let running = (0..cluster.nodes()).filter_map(|machine| id_of(cluster, machine));
-        let answering = running.filter(|_| are_heard).collect();
-        let leaving = self.orders.lock().leaving.clone();
-        self.zones.note(system.spreads(&leaving, &answering, self.has_room))
     }
 
     /// Starts removed nodes again, which must be refused every time, then takes them away.

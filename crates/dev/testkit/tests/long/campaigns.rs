@@ -45,6 +45,24 @@ fn run_transactions(seed: u64) {
     assert!(report.commits > 0, "no transaction had several ranges");
 }
 
+test_seeds! {
+    slow_clusters_make_progress_and_survive_what_their_status_promises, run_steady:
+    // Syncs of 1 s on all nodes.
+    seed_2041
+    // A distant node.
+    seed_2053
+    // Three zones that grow unequally, and a disk that hangs.
+    seed_2043
+}
+
+/// `make campaign` runs more seeds.
+fn run_steady(seed: u64) {
+    let report = run_with(seed, Options::steady(seed));
+    assert_good(&report);
+    let has_held = |line: &String| line.contains("the promise has held");
+    assert!(report.trace.lines().iter().any(has_held), "the status allowed no failure");
+}
+
 #[test]
 fn every_range_has_a_leader_again_within_ten_seconds_of_any_kill() {
     let options = Options { storm: Duration::from_secs(20), ..Options::harsh(1_002) };

@@ -150,8 +150,8 @@ impl Ledgers {
                         super::churn::visit(process, &**clock, &names, level).await;
                     }
                 };
-                let others =
-                    join3(probes.run(process, &**clock), laggards.run(process, &**clock), visits);
+                let probes = join_all(probes.iter().map(|probes| probes.run(process, &**clock)));
+                let others = join3(probes, laggards.run(process, &**clock), visits);
                 tokio::select! {
                     biased;
                     () = clients.record_logs() => {}
