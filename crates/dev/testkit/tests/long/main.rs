@@ -27,6 +27,7 @@ mod sim;
 mod skew;
 mod split_faults;
 mod splits;
+mod throttling;
 mod transactions;
 mod transfers;
 mod turnover;

@@ -171,8 +171,12 @@ impl TxnService {
             let call = Call { deadline, ..request.call.clone() };
             let prepare =
                 Prepare { attempt: plan.attempt, home: request.home, share: share.clone() };
+            let began = self.clock.monotonic();
             match self.execute(&call, Locator::Share(*part), prepare.into()).await {
-                Ok((_, kv::Outcome::Voted(vote))) => return Ok(*vote),
+                Ok((_, kv::Outcome::Voted(vote))) => {
+                    self.vote_latency.note(self.clock.monotonic().saturating_sub(began));
+                    return Ok(*vote);
+                }
                 Ok((_, other)) => break ApiError::unexpected("prepare", &other),
                 Err(error) if request.call.deadline.has_passed() => break error,
                 Err(error) if error.is_unknown() && defect!(PREPARE_RESENT) => {}

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use holdfast_env::defect;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation};
+use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
 use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
 use holdfast_runtime::{Deadline, sleep};
-use prost::Message;
 use tokio::sync::oneshot;
 
 use super::attempt::{Decided, Failure, Plan};
@@ -20,12 +19,6 @@ use crate::local::compare_epochs;
 use crate::router::{Backoff, Coordinated, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
 
-/// Time for the votes of the first attempt. It doubles after each timeout.
-const VOTE_WAIT: Duration = Duration::from_secs(1);
-/// Added to that time for each MiB of the request.
-const VOTE_WAIT_PER_MIB: Duration = Duration::from_millis(500);
-/// Added if the request deletes an interval, since a part tries that on up to 100,000 keys.
-const VOTE_WAIT_DELETION: Duration = Duration::from_secs(4);
 /// Growth of the pause with each conflict of a request. It is small, because only the first
 /// request in the queue retries, and the others wait for it.
 const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
@@ -125,7 +118,7 @@ impl TxnService {
         due: Deadline,
     ) -> Result<Decided, ApiError> {
         let deadline = request.call.deadline;
-        let mut vote_wait = first_vote_wait(&request.txn);
+        let mut vote_wait = self.vote_latency.first_wait(&request.txn);
         let mut backoff = Backoff::new(deadline);
         let mut may_provide = true;
         let (mut conflicts, mut contested) = (0_u32, None);
@@ -228,12 +221,6 @@ impl TxnService {
         }
         result
     }
-}
-
-fn first_vote_wait(txn: &Txn) -> Duration {
-    let mib = u32::try_from(txn.encoded_len() >> 20).unwrap_or(u32::MAX);
-    let deletes = txn.operations().any(|step| matches!(step, TxnOperation::DeleteRange(_)));
-    VOTE_WAIT + VOTE_WAIT_PER_MIB * mib + VOTE_WAIT_DELETION * u32::from(deletes)
 }
 
 /// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,
