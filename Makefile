@@ -187,8 +187,8 @@ transactions: ### simulate transactions across ranges under random faults (RUNS=
 determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=)
 	@$(call campaign,SEEDS SEED)
 
-availability: ### measure write downtime after each kind of fault (EVENTS= ONLY=)
-	@$(call campaign,EVENTS ONLY)
+availability: ### measure write downtime after each kind of fault (EVENTS= ONLY= PROGRAM=)
+	@$(call campaign,EVENTS ONLY PROGRAM)
 
 lifetimes: ### check that leases expire on time on real processes (GRANTS= SEED=)
 	@$(call campaign,GRANTS SEED)

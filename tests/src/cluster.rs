@@ -44,6 +44,7 @@ pub struct Options {
     kept: Option<PathBuf>,
     program: Option<PathBuf>,
     splits: Option<Splits>,
+    sync_delay: Duration,
 }
 
 impl Options {
@@ -125,6 +126,13 @@ impl Options {
         self
     }
 
+    /// Delays every `fsync` and `fdatasync` of every node; needs `strace`.
+    #[must_use]
+    pub fn sync_delay(mut self, delay: Duration) -> Self {
+        self.sync_delay = delay;
+        self
+    }
+
     /// Sets a configuration value for every node, as `section.key=value`.
     #[must_use]
     pub fn set(mut self, setting: impl Into<String>) -> Self {
@@ -186,6 +194,7 @@ impl Cluster {
             let ports = [addresses.client(i), addresses.peer(i), addresses.http(i)];
             let mut node = Node::new(root.join(format!("n{i}")), ports);
             node.is_caller(callers.clone(), i);
+            node.set_sync_delay(options.sync_delay);
             if let Some(program) = &options.program {
                 node.begins_with(program.clone());
             }

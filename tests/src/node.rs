@@ -45,6 +45,7 @@ pub struct Node {
     clock_offset_s: i64,
     wrong_clock: Option<WrongClock>,
     is_fragile: bool,
+    sync_delay: Duration,
     other_program: Option<PathBuf>,
     is_other: bool,
 }
@@ -64,6 +65,17 @@ fn with_clock(seconds: i64, program: &Path) -> Command {
     let seconds = seconds.to_string();
     command.args(["--time", "--boottime", &seconds, "--monotonic", &seconds, "--"]).arg(program);
     command
+}
+
+/// Returns a command that runs `command` under `strace`, which delays each of its syncs. The
+/// process remains the caller's child, and its other system calls are not intercepted.
+fn with_sync_delay(delay: Duration, command: &Command) -> Command {
+    let mut traced = Command::new("strace");
+    traced.args(["--daemonize", "--follow-forks", "--seccomp-bpf", "--output=/dev/null"]);
+    traced.arg("--trace=fsync,fdatasync");
+    traced.arg(format!("--inject=fsync,fdatasync:delay_enter={}", delay.as_micros()));
+    traced.arg(command.get_program()).args(command.get_args());
+    traced
 }
 
 /// Whether this system allows processes to have clocks of their own.
@@ -88,6 +100,7 @@ impl Node {
             clock_offset_s: 0,
             wrong_clock: None,
             is_fragile: false,
+            sync_delay: Duration::ZERO,
             other_program: None,
             is_other: false,
         }
@@ -264,6 +277,9 @@ impl Node {
             0 => Command::new(program),
             seconds => with_clock(seconds, &program),
         };
+        if !self.sync_delay.is_zero() {
+            command = with_sync_delay(self.sync_delay, &command);
+        }
         command.arg("--config").arg(self.config()).args(&self.arguments);
         for (name, _) in std::env::vars_os() {
             if crate::cli::is_option(&name) {
@@ -335,6 +351,11 @@ impl Node {
 
     fn defect(&self) -> PathBuf {
         self.folder.join("defect")
+    }
+
+    /// Delays every sync of the node from its next start on; needs `strace`.
+    pub(crate) fn set_sync_delay(&mut self, delay: Duration) {
+        self.sync_delay = delay;
     }
 
     /// Shifts the node's clocks by this many seconds from its next start on.

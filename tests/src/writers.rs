@@ -92,6 +92,11 @@ impl Writes {
         Duration::from_micros(self.now().saturating_sub(last))
     }
 
+    /// Returns the longest time without an acknowledgement since `moment`, even if it still lasts.
+    pub fn outage_since(&self, moment: u64) -> Duration {
+        self.quiet().max(self.longest_since(moment))
+    }
+
     /// Returns the longest gap between acknowledgements that ended after `moment`.
     fn longest_since(&self, moment: u64) -> Duration {
         let gaps = self.gaps.lock().unwrap_or_else(PoisonError::into_inner);

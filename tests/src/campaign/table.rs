@@ -1,5 +1,6 @@
 //! The table of campaigns: the name, purpose and defaults of each, and how it runs.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -100,6 +101,9 @@ pub(super) enum Campaign {
         #[arg(long, value_delimiter = ',', value_parser = one_of(&Event::ALL))]
         #[arg(default_values_t = Event::ALL)]
         only: Vec<Event>,
+        /// Another version of holdfastd to measure, such as a release for comparison
+        #[arg(long)]
+        program: Option<PathBuf>,
     },
     /// Look for leases that expire early or late while leaders are killed
     Lifetimes {
@@ -244,8 +248,8 @@ impl Campaign {
                 simulations::determinism(Seeds { runs: seeds, seed })
             }
             Self::Torture(torture) => with_processes(torture.run().boxed_local()),
-            Self::Availability { events, only } => {
-                with_processes(availability::run(only, events).boxed_local())
+            Self::Availability { events, only, program } => {
+                with_processes(availability::run(only, events, program).boxed_local())
             }
             Self::Lifetimes { grants, seed } => {
                 let trial = lifetimes::trial(grants, seed).map(|f| trials::or_missed("leases", f));

@@ -4,6 +4,7 @@
 //! acknowledgements, of any client, from the event until writes flow again.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -58,21 +59,30 @@ impl fmt::Display for Event {
     }
 }
 
-/// Causes each of `events` `count` times, and prints the figures.
-pub(crate) async fn run(events: Vec<Event>, count: usize) -> Result<Report> {
+/// Causes each of `events` `count` times, and prints the figures. With `program`, the nodes run
+/// that version of `holdfastd`.
+pub(crate) async fn run(
+    events: Vec<Event>,
+    count: usize,
+    program: Option<PathBuf>,
+) -> Result<Report> {
+    let mut options = Options::nodes(3).linked();
+    if let Some(program) = program {
+        options = options.program(program);
+    }
     let mut report = Report::new("availability");
     for event in events {
-        report.record(trial(event, count).await?);
+        report.record(trial(&options, event, count).await?);
     }
     Ok(report)
 }
 
-/// Causes `event` `count` times on three nodes with the default configuration.
+/// Causes `event` `count` times on nodes with the default configuration.
 ///
 /// # Errors
 /// If the cluster does not start or recover, or an event did not take effect.
-async fn trial(event: Event, count: usize) -> Result<Vec<Figure>> {
-    let mut cluster = Cluster::start(&Options::nodes(3).linked()).await?;
+async fn trial(options: &Options, event: Event, count: usize) -> Result<Vec<Figure>> {
+    let mut cluster = Cluster::start(options).await?;
     let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&client, "availability", 1).await?;
     let (writes, writers) = Writes::start(&client, "w")?;

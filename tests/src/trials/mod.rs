@@ -21,6 +21,7 @@ mod probe;
 mod recovery;
 mod removal;
 mod restore;
+mod slow_disks;
 mod space;
 mod splits;
 mod stall;
@@ -62,6 +63,8 @@ pub(crate) enum Trial {
     Memory,
     /// A volume is frozen for minutes, then full for as long; needs root.
     Stall,
+    /// Every sync of every node takes 400 ms, then 800 ms; needs strace.
+    SlowDisks,
     /// A range of 5 GB is transferred to a node that was down.
     Restore,
     /// Deleted data must free its disk space.
@@ -138,6 +141,7 @@ impl Trial {
             Self::Removal => removal::trial(scale).await,
             Self::Memory => memory::trial(scale).await,
             Self::Stall => stall::trial(scale).await,
+            Self::SlowDisks => slow_disks::trial(scale).await,
             Self::Restore => restore::trial(scale).await,
             Self::Space => space::trial(scale).await,
             Self::Links => links::trial(scale).await,
