@@ -215,11 +215,13 @@ groups:
           summary: "Keyspace {{ $labels.keyspace }} uses {{ $value | humanizePercentage }} of its quota; delete data, or raise the quota with `holdfast keyspace alter`."
 
       - alert: HoldfastDiskFillsUp
-        expr: predict_linear(holdfast_disk_available_bytes[6h], 24 * 3600) < 0
+        expr: >
+          predict_linear(holdfast_disk_available_bytes[6h], 24 * 3600) < 0
+          or predict_linear(holdfast_disk_available_inodes[6h], 24 * 3600) < 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} is predicted to be full within a day."
+          summary: "The disk of {{ $labels.instance }} is predicted to run out of space or inodes within a day."
 
       - alert: HoldfastJournalFillsUp
         # At 90 %, client writes are refused until space has been reclaimed.

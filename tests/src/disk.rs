@@ -54,6 +54,18 @@ impl SmallDisk {
         Self(Arc::new(Mounted { place: place.to_owned() }))
     }
 
+    /// Limits a file system in memory to the inodes that it uses now, and `free` more.
+    ///
+    /// # Errors
+    /// If the file system is a volume, or a file was created meanwhile.
+    pub fn leave_inodes(&self, free: u64) -> Result<()> {
+        let stat = statvfs(&self.0.place)?;
+        let options = format!("remount,nr_inodes={}", stat.f_files - stat.f_ffree + free);
+        let is_limited = succeeds(Command::new("mount").args(["-o", &options]).arg(&self.0.place));
+        ensure!(is_limited, "cannot limit the inodes of {}", self.0.place.display());
+        Ok(())
+    }
+
     /// Freezes the volume for `time`; processes that write to it wait.
     ///
     /// # Errors

@@ -51,6 +51,33 @@ fn a_full_disk_refuses_growth_allows_deletes_and_recovers_by_itself() {
     });
 }
 
+#[test]
+fn disk_without_inodes_rejects_writes_names_the_cause_and_recovers() {
+    let options = Options::single().small_disk(1, 2 << 30).set("disk.check_interval_ms=50");
+    scenario(options, async |cluster| {
+        let Some(disk) = cluster.node(1).small_disk() else {
+            println!("SKIPPED: no disk can be mounted here");
+            return Ok(());
+        };
+        let (client, node) = (cluster.client().await?, cluster.node(1));
+        client.put("disk/kept", "x").await?;
+        disk.leave_inodes(1_400)?;
+        node.logs("the disk is low on inodes").await?;
+        put(&client).await?;
+        until(async || disk.leave_inodes(0)).await?;
+        node.logs("the disk is almost out of inodes").await?;
+        let error = until(async || put(&client).await.err().context("a write is accepted")).await?;
+        ensure!(matches!(&error, Error::DiskFull(_)), "{error:?}");
+        ensure!(error.to_string().contains("node 1 is almost out of inodes"), "{error}");
+        cluster.cli().reports("cluster status", 3, "inodes free) until 2048 inodes are free")?;
+        ensure!(node.metric("holdfast_disk_full")? > 0.0);
+        ensure!(node.metric("holdfast_disk_available_inodes")? < 1_024.0);
+        ensure!(client.delete("disk/kept").await?.deleted == 1, "deletes end with the inodes");
+        disk.leave_inodes(10_000)?;
+        until(async || Ok(put(&client).await?)).await
+    });
+}
+
 /// Longer than the minimum time between two redistributions of leaderships.
 const SPREAD_AGAIN: Duration = Duration::from_secs(9);
 

@@ -19,10 +19,11 @@ use crate::support::put_batch;
 
 const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 /// Metrics that describe the setup; they must not be 0, and need not change.
-const CONSTANT: [&str; 8] = [
+const CONSTANT: [&str; 9] = [
     "holdfast_build",
     "holdfast_cluster_version",
     "holdfast_disk_total_bytes",
+    "holdfast_disk_total_inodes",
     "holdfast_journal_limit_bytes",
     "holdfast_newest_version",
     "process_max_fds",
@@ -220,10 +221,11 @@ async fn end_lease(client: &Client) -> Result<()> {
 }
 
 /// Metrics that change only on a busy node.
-const STORAGE: [&str; 32] = [
+const STORAGE: [&str; 33] = [
     "holdfast_blocking_queue",
     "holdfast_in_flight_bytes",
     "holdfast_disk_available_bytes",
+    "holdfast_disk_available_inodes",
     "holdfast_range_purged_index",
     "holdfast_journal_usage_bytes",
     "holdfast_journal_segments",

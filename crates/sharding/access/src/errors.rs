@@ -156,8 +156,13 @@ pub enum ApiError {
     #[error("the keyspace has a NOSPACE alarm; only deletes are accepted until it is disarmed")]
     DiskFull,
     /// The disks of these nodes are (almost) full, and the request needs one of them.
-    #[error("{} almost full; only deletes are accepted", disks_of(.0))]
-    DisksFull(Vec<NodeId>),
+    #[error("{}; only deletes are accepted", shortages(bytes, inodes))]
+    DisksFull {
+        /// The nodes that lack disk space.
+        bytes: Vec<NodeId>,
+        /// The nodes that lack inodes.
+        inodes: Vec<NodeId>,
+    },
     /// The keyspace has used up its quota; reads and deletes still work.
     #[error(
         "keyspace {keyspace:?} has reached its quota: it uses {used} of {quota} {unit}; only \
@@ -450,7 +455,9 @@ impl ApiError {
             Self::Auth(refusal) => code_of(*refusal),
             Self::Unimplemented(_) => ErrorCode::Unimplemented,
             Self::Overloaded { .. } | Self::GaveWay => ErrorCode::Overloaded,
-            Self::DiskFull | Self::DisksFull(_) | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
+            Self::DiskFull | Self::DisksFull { .. } | Self::QuotaUsedUp { .. } => {
+                ErrorCode::DiskFull
+            }
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NoQuorum(_) => ErrorCode::NoQuorum,
             Self::NotHere(_) | Self::Split { .. } => ErrorCode::NotHere,
@@ -564,6 +571,15 @@ fn brief(mut message: String) -> String {
         message.push_str(&format!("… ({bytes} bytes)"));
     }
     message
+}
+
+/// Describes the disks that lack `bytes`, and those that lack `inodes`.
+fn shortages(bytes: &[NodeId], inodes: &[NodeId]) -> String {
+    let kinds = [(bytes, "almost full"), (inodes, "almost out of inodes")];
+    let found = kinds.into_iter().filter(|(nodes, _)| !nodes.is_empty());
+    let clauses: Vec<_> =
+        found.map(|(nodes, what)| format!("{} {what}", disks_of(nodes))).collect();
+    clauses.join(", and ")
 }
 
 /// Returns the subject and the verb of a sentence about the disks of `nodes`.

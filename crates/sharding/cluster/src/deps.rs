@@ -215,6 +215,10 @@ pub struct Space {
     pub room_bytes: Option<u64>,
     /// Free bytes on the disk.
     pub available_bytes: u64,
+    /// Free inodes, if the disk is short of them rather than of bytes.
+    pub scarce_inodes: Option<u64>,
+    /// Free inodes from which a disk that had none left accepts writes again.
+    pub recover_above_inodes: u64,
     /// Free bytes from which a disk that was full accepts writes again.
     pub recover_above_bytes: u64,
     /// Whether writes are refused because the journal has no room.
@@ -229,6 +233,19 @@ pub struct Space {
     pub is_disk_silent: bool,
     /// Whether a memtable cannot be flushed, or could not until recently.
     pub do_flushes_fail: bool,
+}
+
+impl Space {
+    /// Describes a full disk: what it lacks, and how much of that it needs.
+    pub fn shortage(&self) -> String {
+        if let Some(free) = self.scarce_inodes {
+            let needed = self.recover_above_inodes;
+            return format!("disk full ({free} inodes free) until {needed} inodes are free");
+        }
+        let free = self.available_bytes / 1_000_000;
+        let needed = self.recover_above_bytes.div_ceil(1_000_000);
+        format!("disk full ({free} MB free) until {needed} MB are free")
+    }
 }
 
 /// The small files of this node: its identity, its copy of the map, its version, the plan of a
@@ -379,6 +396,11 @@ pub trait OtherNodes: Send + Sync + 'static {
 
     /// The room on the disk of `node`, as last reported; enough if it has reported none.
     fn room(&self, node: NodeId) -> Room;
+
+    /// Whether inodes limit that room, as last reported.
+    fn lacks_inodes(&self, _node: NodeId) -> bool {
+        false
+    }
 
     /// Whether the disk of `node` hangs or its logs stand still, as last reported. Nodes of an
     /// earlier release do not report it.

@@ -98,9 +98,9 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
-    /// The nodes whose full disks make this node's replica of `range` refuse growth.
-    fn full_disks(&self, _range: RangeId) -> Vec<NodeId> {
-        vec![self.node()]
+    /// The error that lists the full disks for which this node's replica of `range` refuses growth.
+    fn full_disks(&self, _range: RangeId) -> ApiError {
+        ApiError::DisksFull { bytes: vec![self.node()], inodes: Vec::new() }
     }
 
     /// The space that `keyspace` uses, if it has a quota.

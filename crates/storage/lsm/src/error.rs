@@ -52,7 +52,7 @@ pub enum Error {
     // Environment: the machine refused.
     /// The disk is full, or the process has no file descriptor left. The file being written is
     /// deleted; data in memory stays there.
-    #[error("not enough disk space or file descriptors for {path}: {source}")]
+    #[error("not enough disk space, inodes or file descriptors for {path}: {source}")]
     NoSpace {
         /// The file that could not grow.
         path: PathBuf,

@@ -97,6 +97,47 @@ fn a_node_with_a_full_disk_leads_nothing_and_everything_is_served() {
     });
 }
 
+/// Reduces the free inodes on a machine's disk to `count`.
+fn leave_inodes(cluster: &Cluster, machine: usize, count: u64) {
+    let disk = cluster.disk(machine);
+    disk.set_inodes(Some(1 << 30));
+    let inodes = disk.space(Path::new("/")).unwrap().inodes.unwrap();
+    disk.set_inodes(Some(inodes.total - inodes.available + count));
+}
+
+#[test]
+fn scarce_inodes_cost_leaderships_and_then_writes_but_not_deletes() {
+    play(|cluster| {
+        found(cluster)?;
+        let writes = write(cluster);
+        leave_inodes(cluster, 2, 1_400);
+        cluster.run_until("n3 leads nothing", HEALING_MAX, |c| c.led_by(2) == 0)?;
+        leave_inodes(cluster, 2, 0);
+        let says = |c: &Cluster| problems(c, 2).contains("disk full (0 inodes free) until 2048");
+        cluster.run_until("n3 says it", HEALING_MAX, says)?;
+        assert_eq!(writes[1].load(Ordering::Relaxed), 0, "a majority has room");
+        // The leaders have inodes themselves, so they must have heard of the cause.
+        cluster.leave_space(1, 20 << 20);
+        let is_refused = |_: &Cluster| writes[1].load(Ordering::Relaxed) > 20;
+        cluster.run_until("writes are rejected", HEALING_MAX, is_refused)?;
+        let is_done = Arc::new(AtomicBool::new(false));
+        let done = is_done.clone();
+        cluster.run_client("deleter", CALL_MAX, move |client| async move {
+            let error = client.put("full/0", "y").await.unwrap_err().to_string();
+            let causes = "node 2 is almost full, and the disk of node 3 is almost out of inodes";
+            assert!(error.contains(causes), "{error}");
+            assert_eq!(client.delete("full/0").await.unwrap().deleted, 1);
+            done.store(true, Ordering::Relaxed);
+        });
+        cluster.run_until("a key is deleted", CALL_MAX, |_| is_done.load(Ordering::Relaxed))?;
+        cluster.disk(2).set_inodes(None);
+        let before = writes[0].load(Ordering::Relaxed);
+        let resume = |_: &Cluster| writes[0].load(Ordering::Relaxed) > before + 20;
+        cluster.run_until("writes resume", HEALING_MAX, resume)?;
+        cluster.run_until("n3 leads again", HEALING_MAX, |c| c.led_by(2) > 1)
+    });
+}
+
 #[test]
 fn a_disk_that_is_full_all_at_once_refuses_nothing_that_others_have_room_for() {
     play(|cluster| {
@@ -374,7 +415,7 @@ fn start_without_descriptors(cluster: &mut Cluster) -> Result<FaultId, Violation
     let fault = Fault::new(Operation::Look, Effect::Emfile).forever();
     let fault = cluster.disk(2).inject(fault.on(|path| path.ends_with("CURRENT")));
     cluster.start(2);
-    let shortage = "not enough disk space or file descriptors";
+    let shortage = "not enough disk space, inodes or file descriptors";
     cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains(shortage))?;
     Ok(fault)
 }

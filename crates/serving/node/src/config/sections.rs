@@ -492,6 +492,8 @@ pub struct DiskSection {
     pub read_only_below_bytes: u64,
     /// Above this much it accepts growth again.
     pub recover_above_bytes: u64,
+    /// Below this many free inodes it refuses growth, until twice as many are free; 0 = never.
+    pub read_only_below_inodes: u64,
     /// Interval between two checks.
     pub check_interval_ms: u64,
 }
@@ -501,6 +503,7 @@ impl Default for DiskSection {
         Self {
             read_only_below_bytes: 512 * MIB,
             recover_above_bytes: 768 * MIB,
+            read_only_below_inodes: 1_024,
             check_interval_ms: 1_000,
         }
     }
@@ -508,6 +511,7 @@ impl Default for DiskSection {
 
 impl DiskSection {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        within("disk.read_only_below_inodes", self.read_only_below_inodes, 0, 1 << 40)?;
         within("disk.read_only_below_bytes", self.read_only_below_bytes, MIB, 1024 * TIB)?;
         within(
             "disk.recover_above_bytes",

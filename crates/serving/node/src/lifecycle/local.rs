@@ -122,7 +122,7 @@ impl LocalNode for ThisNode {
         self.system.transfers.is_leaving_for_room(range)
     }
 
-    fn full_disks(&self, range: RangeId) -> Vec<NodeId> {
+    fn full_disks(&self, range: RangeId) -> ApiError {
         self.system.fitness.full_disks(range)
     }
 

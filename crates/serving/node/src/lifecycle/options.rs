@@ -36,6 +36,7 @@ pub(super) fn registry_options(config: &Config) -> RegistryOptions {
         space: SpaceOptions {
             read_only_below_bytes: config.disk.read_only_below_bytes,
             recover_above_bytes: config.disk.recover_above_bytes,
+            read_only_below_inodes: config.disk.read_only_below_inodes,
             check_interval: Duration::from_millis(config.disk.check_interval_ms),
         },
     }

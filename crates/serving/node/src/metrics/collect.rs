@@ -224,6 +224,11 @@ impl Sources {
                 "Disk space available to this process",
                 space.available_bytes,
             )?;
+            if let Some(inodes) = space.inodes {
+                page.gauge("disk_total_inodes", "Inodes of the data file system", inodes.total)?;
+                let help = "Inodes available to this process";
+                page.gauge("disk_available_inodes", help, inodes.available)?;
+            }
         }
         Ok(())
     }

@@ -67,6 +67,10 @@ impl OtherNodes for Transport {
         self.is_reached()
     }
 
+    fn lacks_inodes(&self, node: NodeId) -> bool {
+        self.lacks_inodes(node)
+    }
+
     fn room(&self, node: NodeId) -> Room {
         self.room(node)
     }

@@ -60,6 +60,11 @@ pub trait InboundHandler: Send + Sync + 'static {
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, Refusal>>;
 
+    /// Whether inodes limit the room on the disk of this node, for the other nodes.
+    fn lacks_inodes(&self) -> bool {
+        false
+    }
+
     /// Returns the room on the disk of this node, for the other nodes.
     fn room(&self) -> Room {
         Room::Unspecified

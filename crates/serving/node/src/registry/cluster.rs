@@ -68,6 +68,8 @@ impl LocalReplicas for Registry {
         Space {
             room_bytes: self.room_bytes(),
             available_bytes: self.available_bytes(),
+            scarce_inodes: self.scarce_inodes(),
+            recover_above_inodes: self.inner.options.space.recover_above_inodes(),
             recover_above_bytes: self.inner.options.space.recover_above_bytes,
             is_journal_full: self.is_journal_full(),
             do_logs_stand_still: self.do_logs_stand_still(),

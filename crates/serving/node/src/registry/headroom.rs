@@ -79,6 +79,7 @@ mod tests {
         let options = SpaceOptions {
             read_only_below_bytes: 512 << 20,
             recover_above_bytes: 768 << 20,
+            read_only_below_inodes: 0,
             check_interval: Duration::ZERO,
         };
         let (held, data) = (Some(Headroom::Held(BYTES_MAX)), 5 << 30);

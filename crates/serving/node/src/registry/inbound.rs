@@ -125,6 +125,10 @@ impl InboundHandler for Inbound {
         })
     }
 
+    fn lacks_inodes(&self) -> bool {
+        self.registry().is_some_and(|registry| registry.scarce_inodes().is_some())
+    }
+
     fn room(&self) -> Room {
         self.registry().map(|registry| registry.room()).unwrap_or_default()
     }

@@ -39,6 +39,15 @@ pub struct SpaceOptions {
     pub read_only_below_bytes: u64,
     /// Growth is accepted again above this much free space.
     pub recover_above_bytes: u64,
+    /// Growth is refused below this many free inodes, and accepted again at twice as many.
+    pub read_only_below_inodes: u64,
     /// Interval between two checks.
     pub check_interval: Duration,
+}
+
+impl SpaceOptions {
+    /// Returns the number of free inodes from which growth is accepted again.
+    pub fn recover_above_inodes(&self) -> u64 {
+        self.read_only_below_inodes.saturating_mul(2)
+    }
 }

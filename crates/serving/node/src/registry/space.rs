@@ -1,9 +1,12 @@
 //! Monitors free disk space: leaderships are handed over before the disk is full, growth is refused
 //! when it is, and both end without a restart. Meanwhile the engines free dead data eagerly.
+//!
+//! A disk has a [`Supply`] of bytes, and usually one of inodes. The scarcer one decides.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_env::DiskSpace;
 use holdfast_env::lock::Mutex;
 use holdfast_lsm::Engine;
 use holdfast_model::millis;
@@ -40,6 +43,8 @@ pub(super) struct Space {
     /// A [`Room`].
     room: AtomicI32,
     available_bytes: AtomicU64,
+    /// The free inodes, if they limit the room. A lock, because any reactor reads it.
+    scarce_inodes: Mutex<Option<u64>>,
     /// Bytes that can be written before growth is refused, once `is_known`.
     room_bytes: AtomicU64,
     is_known: AtomicBool,
@@ -126,6 +131,11 @@ impl Registry {
     /// Returns the free bytes on the disk; 0 before the first check.
     pub fn available_bytes(&self) -> u64 {
         self.inner.space.available_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the free inodes if the disk is short of them rather than of bytes.
+    pub fn scarce_inodes(&self) -> Option<u64> {
+        *self.inner.space.scarce_inodes.lock()
     }
 
     /// Whether clients' writes have been refused for some seconds because the journal is full.
@@ -285,47 +295,120 @@ impl Registry {
             Ok::<_, std::io::Error>(space)
         };
         let Ok(space) = deps.pool.run(look).await else { return };
-        let available = match space {
-            Ok(space) => space.available_bytes,
-            Err(error) => {
-                tracing::warn!(%error, "cannot determine the free disk space");
-                return;
-            }
-        };
-        let space = &self.inner.space;
-        space.available_bytes.store(available, Ordering::Relaxed);
-        let room_bytes = available.saturating_sub(options.space.read_only_below_bytes);
-        space.room_bytes.store(room_bytes, Ordering::Relaxed);
+        match space {
+            Ok(space) => self.note_space(&space),
+            Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
+        }
+    }
+
+    fn note_space(&self, found: &DiskSpace) {
+        let (space, options) = (&self.inner.space, &self.inner.options.space);
+        let bytes = Supply::of_bytes(found, options);
+        let scarcest = Supply::scarcest(found, options);
+        let level = scarcest.level();
+        let lacks_inodes = scarcest.resource == Resource::Inodes;
+        *space.scarce_inodes.lock() = lacks_inodes.then_some(scarcest.available);
+        space.available_bytes.store(bytes.available, Ordering::Relaxed);
+        let usable = if level == Level::Exhausted { 0 } else { bytes.available };
+        space.room_bytes.store(usable.saturating_sub(bytes.full), Ordering::Relaxed);
         space.is_known.store(true, Ordering::Release);
         let before = self.measured_room();
         let now = self.now();
-        space.is_good.note(available >= options.space.recover_above_bytes, now);
-        let room = room(before, available, &options.space, space.is_good.has_lasted(GOOD_FOR, now));
+        space.is_good.note(level == Level::Plentiful, now);
+        let room = room(before, level, space.is_good.has_lasted(GOOD_FOR, now));
         self.memory().set_disk_low(room != Room::Unspecified);
         // The log has a copy of recent writes. Its space costs flushes, which need space first.
-        let can_flush = available >= options.space.read_only_below_bytes / 2;
+        // Without inodes the journal keeps its spare segments, since it could not create others.
+        let can_flush = !lacks_inodes && bytes.available >= bytes.full / 2;
         self.journal().want_space(room == Room::None && can_flush);
-        if room == before {
-            return;
+        if room != before {
+            space.room.store(room.into(), Ordering::Release);
+            self.inner.admission.refuse_growth(room == Room::None);
+            scarcest.log(before, room);
         }
-        space.room.store(room.into(), Ordering::Release);
-        self.inner.admission.refuse_growth(room == Room::None);
+    }
+}
+
+/// Something that a disk can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Resource {
+    Bytes,
+    Inodes,
+}
+
+/// The free amount of a resource, and its thresholds.
+#[derive(Clone, Copy, Debug)]
+struct Supply {
+    resource: Resource,
+    available: u64,
+    /// Growth is refused below this.
+    full: u64,
+    /// Growth is accepted again from this on.
+    good: u64,
+}
+
+/// The position of a supply among its thresholds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Exhausted,
+    /// In the lower half between the thresholds.
+    Low,
+    /// In the upper half.
+    Sufficient,
+    Plentiful,
+}
+
+impl Supply {
+    fn of_bytes(space: &DiskSpace, options: &SpaceOptions) -> Self {
+        let (full, good) = (options.read_only_below_bytes, options.recover_above_bytes);
+        Self { resource: Resource::Bytes, available: space.available_bytes, full, good }
+    }
+
+    /// Returns the supply with the lowest level; that of bytes if they are equal.
+    fn scarcest(space: &DiskSpace, options: &SpaceOptions) -> Self {
+        let bytes = Self::of_bytes(space, options);
+        let inodes = space.inodes.map(|inodes| Self {
+            resource: Resource::Inodes,
+            available: inodes.available,
+            full: options.read_only_below_inodes,
+            good: options.recover_above_inodes(),
+        });
+        inodes.filter(|inodes| inodes.level() < bytes.level()).unwrap_or(bytes)
+    }
+
+    fn level(&self) -> Level {
+        match self.available {
+            available if available < self.full => Level::Exhausted,
+            available if available < self.full.midpoint(self.good) => Level::Low,
+            available if available < self.good => Level::Sufficient,
+            _ => Level::Plentiful,
+        }
+    }
+
+    /// Logs that this supply has changed the room from `before` to `room`.
+    fn log(&self, before: Room, room: Room) {
+        let Self { available, good, .. } = *self;
+        let (low, gone, remedy) = match self.resource {
+            Resource::Bytes => (
+                "disk space is low",
+                "the disk is almost full",
+                "free up space until disk.recover_above_bytes are available".to_owned(),
+            ),
+            Resource::Inodes => (
+                "the disk is low on inodes",
+                "the disk is almost out of inodes",
+                format!("delete files of other programs until {good} inodes are free"),
+            ),
+        };
         match room {
-            Room::None => {
-                tracing::error!(
-                    available,
-                    "the disk is almost full: only deletes are accepted; free up space until \
-                     disk.recover_above_bytes are available"
-                );
-            }
+            Room::None => tracing::error!(available, "{gone}: only deletes are accepted; {remedy}"),
             Room::Scarce if before == Room::None => {
                 tracing::info!(available, "disk space is available again: writes are accepted");
             }
             Room::Scarce => {
                 tracing::warn!(
                     available,
-                    "disk space is low: transferring leadership to other nodes; free up space \
-                     until disk.recover_above_bytes are available"
+                    "{low}: transferring leadership to other nodes; {remedy}"
                 );
             }
             Room::Unspecified => {
@@ -338,19 +421,17 @@ impl Registry {
     }
 }
 
-/// Returns the room of a disk with `available` bytes whose room was `before`.
+/// Returns the room of a disk whose scarcest supply is at `level`, and whose room was `before`.
 ///
 /// Room becomes scarce halfway between the two thresholds, so that a disk that fills up slowly has
 /// lost its leaderships before anything is refused. Above the higher threshold growth is accepted
 /// again, and there is enough room once that has lasted (`is_good`).
-fn room(before: Room, available: u64, options: &SpaceOptions, is_good: bool) -> Room {
-    let SpaceOptions { read_only_below_bytes: full, recover_above_bytes: good, .. } = *options;
-    let scarce = full.midpoint(good);
+fn room(before: Room, level: Level, is_good: bool) -> Room {
     match before {
-        _ if available < full => Room::None,
+        _ if level == Level::Exhausted => Room::None,
         _ if is_good => Room::Unspecified,
-        Room::None if available >= good => Room::Scarce,
-        Room::Unspecified if available >= scarce => Room::Unspecified,
+        Room::None if level == Level::Plentiful => Room::Scarce,
+        Room::Unspecified if level >= Level::Sufficient => Room::Unspecified,
         Room::Unspecified | Room::Scarce => Room::Scarce,
         Room::None => Room::None,
     }
@@ -379,6 +460,7 @@ mod tests {
         let options = SpaceOptions {
             read_only_below_bytes: 100,
             recover_above_bytes: 200,
+            read_only_below_inodes: 100,
             check_interval: Duration::from_secs(1),
         };
         let steps = [
@@ -393,10 +475,20 @@ mod tests {
             (200, true, Room::Unspecified),
             (99, false, Room::None),
         ];
-        let mut now = Room::Unspecified;
-        for (available, is_good, expected) in steps {
-            now = room(now, available, &options, is_good);
-            assert_eq!(now, expected, "{available}");
+        let by_bytes =
+            |available_bytes| DiskSpace { total_bytes: 900, available_bytes, inodes: None };
+        let by_inodes = |available| DiskSpace {
+            inodes: Some(holdfast_env::Inodes { total: 900, available }),
+            ..by_bytes(900)
+        };
+        for disk in [&by_bytes as &dyn Fn(u64) -> DiskSpace, &by_inodes] {
+            let mut now = Room::Unspecified;
+            for (available, is_good, expected) in steps {
+                now = room(now, Supply::scarcest(&disk(available), &options).level(), is_good);
+                assert_eq!(now, expected, "{:?}", disk(available));
+            }
         }
+        let disabled = SpaceOptions { read_only_below_inodes: 0, ..options };
+        assert_eq!(Supply::scarcest(&by_inodes(0), &disabled).level(), Level::Plentiful);
     }
 }

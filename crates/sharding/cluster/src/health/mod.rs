@@ -326,9 +326,7 @@ impl Health {
         let megabytes = |bytes: u64| bytes / 1_000_000;
         let space = self.registry.space();
         let what = if self.fitness.is_disk_full() {
-            let free = megabytes(space.available_bytes);
-            let needed = space.recover_above_bytes.div_ceil(1_000_000);
-            format!("disk full ({free} MB free) until {needed} MB are free")
+            space.shortage()
         } else if space.is_journal_full {
             let (used, limit) = self.registry.journal_bytes();
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))

@@ -170,17 +170,28 @@ impl Fitness {
         let answering = self.answering();
         let full = answering.iter().copied().filter(|node| self.room(*node) == Room::None);
         let full: Vec<NodeId> = full.collect();
-        if 2 * full.len() > answering.len() { Err(ApiError::DisksFull(full)) } else { Ok(()) }
+        if 2 * full.len() > answering.len() { Err(self.error_for_full(full)) } else { Ok(()) }
     }
 
-    /// Returns the nodes with a voter of `range` whose disks are full. If there is none, growth was
-    /// refused by this node's journal, and this node is returned.
-    pub fn full_disks(&self, range: RangeId) -> Vec<NodeId> {
+    /// Returns the error that lists the voters of `range` whose disks are full. If there is none,
+    /// growth was refused by this node's journal, and this node is listed.
+    pub fn full_disks(&self, range: RangeId) -> ApiError {
         let hosted = self.registry.hosted();
         let mut voters = hosted.get(&range).map(|hosted| other_voters(hosted)).unwrap_or_default();
         voters.insert(self.own.id());
         voters.retain(|node| self.room(*node) == Room::None);
-        if voters.is_empty() { vec![self.own.id()] } else { voters.into_iter().collect() }
+        voters.extend(voters.is_empty().then(|| self.own.id()));
+        self.error_for_full(voters.into_iter().collect())
+    }
+
+    fn error_for_full(&self, nodes: Vec<NodeId>) -> ApiError {
+        let (inodes, bytes) = nodes.into_iter().partition(|node| {
+            if *node == self.own.id() {
+                return self.registry.space().scarce_inodes.is_some();
+            }
+            self.transport.lacks_inodes(*node)
+        });
+        ApiError::DisksFull { bytes, inodes }
     }
 
     /// Returns a node with a voter of the range whose disk is full or nearly so. A disk that hangs

@@ -7,6 +7,7 @@ use holdfast_kv as kv;
 use holdfast_model::{LeaseId, RangeEpoch, RangeId};
 use holdfast_replica::{ProposeError, Recheck, Replica, Waited, ends_transactions};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages;
 
 use super::backup::is_fill;
 use super::bulk::{is_bulk, is_etcd};
@@ -29,6 +30,7 @@ impl Executor {
         command: &mut kv::Command,
         deadline: Deadline,
     ) -> Result<Proposed, ApiError> {
+        let _attempt = stages::attempt(replica.options().range.0, 0);
         if is_fill(command) {
             // In a box, because it is rare.
             return Box::pin(self.fill(replica, who, command, deadline)).await;
@@ -193,7 +195,7 @@ impl Executor {
                 range.0
             ));
         }
-        ApiError::DisksFull(self.topology.local.full_disks(range))
+        self.topology.local.full_disks(range)
     }
 
     /// The reason why a range led by this node takes no writes until its disk has caught up.

@@ -420,6 +420,7 @@ impl Transport {
             boot_id: AtomicU64::default(),
             is_present: AtomicBool::new(false),
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
+            lacks_inodes: AtomicBool::default(),
             room: AtomicI32::default(),
             disk_hangs: AtomicBool::default(),
             flushes_fail: AtomicBool::default(),
@@ -520,6 +521,12 @@ impl Transport {
         let sending = &self.inner.sending;
         let free = |slots: &Semaphore| u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
         Slots { incoming: free(&sending.receiving), outgoing: free(&sending.slots) }
+    }
+
+    /// Whether inodes limit the room on the disk of `node`, as last reported.
+    pub fn lacks_inodes(&self, node: NodeId) -> bool {
+        let nodes = self.inner.nodes.load();
+        nodes.get(&node).is_some_and(|node| node.lacks_inodes.load(Ordering::Relaxed))
     }
 
     /// Returns the room on the disk of `node`, as last reported; enough if it has reported none.
