@@ -97,7 +97,11 @@ pub enum SealedError {
         found: u32,
     },
     /// The file is not what was written.
-    #[error("{file} is corrupt: {problem}")]
+    #[error(
+        "{file} is corrupt: {problem}; do not delete or replace only this file: move the data \
+         directory aside, and start the node with an empty one; if it has the only copy of any \
+         data, see \"A small file is corrupt\" in docs/how-to/handle-failures.md"
+    )]
     Damaged {
         /// Its name.
         file: &'static str,

@@ -6,10 +6,15 @@ use std::path::{Path, PathBuf};
 use holdfast_cluster::versions::{OLDEST, Versions, outdated};
 use holdfast_env::{Disk, FileLock, create_durably, is_volume_entry};
 
+use crate::sealed::Kind;
+
 /// The file with the cluster version that the directory has reached.
 const VERSION: &str = "VERSION";
 /// Its first words; the version follows.
 const VERSION_PREFIX: &str = "holdfast data format ";
+/// The remedy for a corrupt one. It cannot be rebuilt: a newer program may have written it.
+const VERSION_REMEDY: &str = "replace its content with the line \"holdfast data format N\", where \
+                              N is the cluster version, as in the VERSION file of any other node";
 /// The files that a crash during the first start may leave.
 const OF_FIRST_START: [&str; 2] = ["LOCK", "VERSION.tmp"];
 /// Entries by which the remains of a node's data are recognized.
@@ -26,7 +31,7 @@ pub enum DataDirError {
     /// Written by a newer version of the program.
     #[error(
         "{dir} has data format {found}, but this binary reads formats up to {known}: {}; if no \
-         newer binary has used this directory, its VERSION file is corrupt",
+         newer binary has used this directory, its VERSION file is corrupt: {VERSION_REMEDY}",
         outdated(*found, *known)
     )]
     Newer {
@@ -61,6 +66,9 @@ pub enum DataDirError {
         /// The first names in it.
         entries: String,
     },
+    /// The directory is that of a node, and its `VERSION` file cannot be parsed.
+    #[error("the VERSION file in {0} is corrupt: {VERSION_REMEDY}")]
+    CorruptVersion(PathBuf),
     /// The directory has a `VERSION` file of another program.
     #[error("{0} is not a holdfastd data directory: {1}")]
     Foreign(PathBuf, &'static str),
@@ -100,7 +108,8 @@ impl DataDir {
             _ => io(error),
         })?;
         let current = if was_used || disk.exists(&version).map_err(io)? {
-            check(dir, &disk.read(&version).map_err(io)?, newest)?
+            let is_of_node = disk.exists(&dir.join(Kind::Identity.file_name())).map_err(io)?;
+            check(dir, &disk.read(&version).map_err(io)?, newest, is_of_node)?
         } else {
             write(disk, dir, OLDEST).map_err(io)?;
             OLDEST
@@ -156,10 +165,11 @@ fn write(disk: &dyn Disk, dir: &Path, version: u32) -> io::Result<()> {
     disk.replace(&dir.join(VERSION), format!("{VERSION_PREFIX}{version}\n").as_bytes())
 }
 
-fn check(dir: &Path, content: &[u8], known: u32) -> Result<u32, DataDirError> {
+fn check(dir: &Path, content: &[u8], known: u32, is_of_node: bool) -> Result<u32, DataDirError> {
     let text = String::from_utf8_lossy(content);
     let found = text.strip_prefix(VERSION_PREFIX).and_then(|rest| rest.trim().parse::<u32>().ok());
     match found {
+        None if is_of_node => Err(DataDirError::CorruptVersion(dir.to_owned())),
         None => Err(DataDirError::Foreign(
             dir.to_owned(),
             "its VERSION file cannot be parsed; check that node.data_dir is the right directory",
@@ -254,7 +264,7 @@ mod tests {
         let expected = "/d has data format 3, but this binary reads formats up to 2: this cluster \
                         is at version 3, but this binary only supports up to version 2; if no \
                         newer binary has used this directory, its VERSION file is corrupt";
-        assert_eq!(error, expected);
+        assert_eq!(error, format!("{expected}: {VERSION_REMEDY}"));
         put(&disk, "/d/VERSION", "something else\n");
         assert!(matches!(open(&disk, "/d").unwrap_err(), DataDirError::Foreign(..)));
         disk.create_dir_all("/e".as_ref()).unwrap();

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use holdfast_env::Disk;
 use holdfast_gateway::audit::Audit;
 use holdfast_gateway::users::HASH_THREADS_MAX;
 use holdfast_gateway::{DiskReader, READS_MAX, WatchBudget};
@@ -18,7 +19,7 @@ use super::{DataDir, StartError, World, formats};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::registry::{Environment, has_forked_system_range};
-use crate::sealed::{self, Kind};
+use crate::sealed::{self, Kind, SealedError};
 
 /// Threads for small work that waits for a disk: cold reads, files of the node.
 const POOL_THREADS: usize = 4;
@@ -142,20 +143,39 @@ fn open_directory(
     Ok((lock, Arc::new(identity), map))
 }
 
+/// Reads the node's copy of the map, or returns an empty one that range 0 will replace.
 fn load_map(
     environment: &Environment,
     data_dir: &std::path::Path,
     identity: &Identity,
 ) -> Result<ClusterMap, StartError> {
     let Some((cluster, _)) = identity.membership() else { return Ok(ClusterMap::default()) };
-    let saved: Option<v1::MapResponse> = sealed::load(&*environment.disk, data_dir, Kind::Map)?;
+    let saved = saved_map(&*environment.disk, data_dir)?;
     // It may be of the lost history. At the lowest revision, any other map replaces it.
     let is_suspect = has_forked_system_range(&*environment.disk, data_dir);
     let revision_max = if is_suspect { 1 } else { u64::MAX };
     let saved =
         saved.map(|map| v1::MapResponse { revision: map.revision.min(revision_max), ..map });
     let map = saved.and_then(|m| ClusterMap::try_from(m).ok()).filter(|m| m.cluster == cluster);
-    Ok(map.unwrap_or_else(|| ClusterMap::new(cluster, holdfast_model::Revision(0))))
+    Ok(map.unwrap_or_else(|| {
+        tracing::warn!("MAP is corrupt or missing; rebuilding it from the system range (range 0)");
+        let mut map = ClusterMap::new(cluster, holdfast_model::Revision(0));
+        // Only the lost copy said whether callers have to authenticate. So the node serves none
+        // until it has read the users.
+        map.has_users = true;
+        map
+    }))
+}
+
+/// Reads the file `MAP`; `None` if it is missing or corrupt, since it is only a cache.
+pub(super) fn saved_map(
+    disk: &dyn Disk,
+    data_dir: &std::path::Path,
+) -> Result<Option<v1::MapResponse>, SealedError> {
+    match sealed::load(disk, data_dir, Kind::Map) {
+        Err(SealedError::Damaged { .. }) => Ok(None),
+        loaded => loaded,
+    }
 }
 
 fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<(), StartError> {
@@ -188,7 +208,29 @@ fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<()
 
 #[cfg(test)]
 mod tests {
+    use holdfast_env::create_durably;
+    use holdfast_env::real::{RealClock, RealEntropy};
+    use holdfast_env::sim::SimDisk;
+    use holdfast_model::{ClusterId, NodeId, Revision};
+
     use super::*;
+
+    #[test]
+    fn node_that_lost_its_map_assumes_that_callers_must_authenticate() {
+        let (disk, dir) = (Arc::new(SimDisk::new()), std::path::Path::new("/n"));
+        create_durably(&*disk, dir).unwrap();
+        let identity = Identity::open(disk.clone(), &RealEntropy, dir.into()).unwrap();
+        identity.join(ClusterId(7), NodeId(1)).unwrap();
+        let (clock, entropy) = (Arc::new(RealClock), Arc::new(RealEntropy));
+        let environment = Environment { disk: disk.clone(), clock, entropy };
+        let has_users = || load_map(&environment, dir, &identity).unwrap().has_users;
+        assert!(has_users(), "it is missing");
+        let open = v1::MapResponse::from(&ClusterMap::new(ClusterId(7), Revision(3)));
+        sealed::store(&*disk, dir, Kind::Map, &open).unwrap();
+        assert!(!has_users());
+        disk.replace(&dir.join("MAP"), b"other bytes").unwrap();
+        assert!(has_users(), "it is corrupt");
+    }
 
     #[test]
     fn an_empty_node_with_founders_cannot_be_single() {

@@ -10,6 +10,7 @@ use holdfast_env::Disk;
 use holdfast_wire::system::v1::{Identity, KnownNode};
 use holdfast_wire::v1::MapResponse;
 
+use super::prepare::saved_map;
 use super::{DataDir, StartError};
 use crate::sealed::{self, Kind};
 
@@ -32,7 +33,7 @@ pub fn clear_refusal(
     let mut record = load()?;
     // The node may have adopted the map of a copy of the cluster, and would spread it as the newer
     // one. With the lowest revision after the bootstrap, any other map replaces it.
-    if let Some(map) = sealed::load::<MapResponse>(disk, dir, Kind::Map)? {
+    if let Some(map) = saved_map(disk, dir)? {
         sealed::store(disk, dir, Kind::Map, &MapResponse { revision: map.revision.min(1), ..map })?;
     }
     let refusal = std::mem::take(&mut record.refusal);
