@@ -60,6 +60,15 @@ pub fn http_post(address: &str, path: &str, body: &str) -> Result<HttpAnswer> {
     ask(address, &format!("POST {path}"), &headers, body)
 }
 
+/// Sends `what`, a method and a path, with the lines of `headers` and with `body`.
+///
+/// # Errors
+/// There is no connection or no answer, or the answer is not HTTP.
+pub fn http_send(address: &str, what: &str, headers: &[&str], body: &str) -> Result<HttpAnswer> {
+    let length = format!("content-length: {}", body.len());
+    ask(address, what, &[headers, &[&length]].concat().join("\r\n"), body)
+}
+
 fn ask(address: &str, what: &str, header: &str, body: &str) -> Result<HttpAnswer> {
     let mut stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
     stream.set_read_timeout(Some(crate::wait::extended(TIMEOUT)))?;

@@ -46,7 +46,9 @@ pub use cli::{Cli, Finished, Running};
 pub use cluster::{Cluster, Options};
 pub use disk::SmallDisk;
 pub use fleet::{Dialer, Fleet};
-pub use http::{HttpAnswer, http_get, http_get_as, http_get_showing, http_post, http_status};
+pub use http::{
+    HttpAnswer, http_get, http_get_as, http_get_showing, http_post, http_send, http_status,
+};
 pub use link::{Count, Links, Rule};
 pub use load::{
     DEMANDED, Load, PUNCTUALITY, Seen, Stopped, busy, failures, fault, gets_at, punctuality,

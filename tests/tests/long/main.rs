@@ -68,6 +68,8 @@ mod roles;
 mod runbook;
 mod sdks;
 mod semaphores;
+mod slow_requests;
+mod small_files;
 mod snapshots;
 mod splits;
 mod stale_survivors;

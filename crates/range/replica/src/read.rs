@@ -6,6 +6,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv::{ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Revision, Term};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use crate::error::ReadError;
@@ -167,6 +168,7 @@ impl Replica {
     ) -> Result<ReadIndex, ReadError> {
         let deadline = request.deadline;
         let mut last = ReadError::Deadline;
+        let _wait = stages::wait(Stage::Replication);
         loop {
             match deadline.limit(rounds.join()).await {
                 Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
@@ -204,6 +206,7 @@ impl Replica {
     ) -> Result<(), ReadError> {
         let mut applied = self.inner.progress.applied.subscribe();
         let stop = self.inner.stop_signal();
+        let _wait = stages::wait(Stage::Apply);
         tokio::select! {
             biased;
             waited = deadline.limit(applied.wait_for(is_enough)) => match waited {

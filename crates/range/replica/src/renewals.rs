@@ -26,6 +26,7 @@ use holdfast_kv::{
 };
 use holdfast_lsm::Cached;
 use holdfast_model::{LeaseId, RangeEpoch, Term};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 use tokio::sync::{mpsc, oneshot};
 
@@ -171,6 +172,7 @@ impl Replica {
                 },
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
             })?;
+            let _wait = inner.network.tail.wait();
             match deadline.limit(renewed).await {
                 Ok(Ok(renewed)) => renewed,
                 Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
@@ -188,6 +190,7 @@ impl Inner {
     async fn renewed_lately(&self, leases: &[LeaseId], deadline: Deadline) -> Option<Renewed> {
         // Joining a round is only worth it if the leases are fresh.
         self.fresh(leases)?;
+        let _wait = stages::wait(Stage::Replication);
         let found = deadline.limit(self.lease_rounds.join()).await.ok()?.ok()?;
         if *self.progress.applied.borrow() < found.index && !defect!(LEASE_READ_SKIPS_APPLY) {
             // Renewing by an entry instead would make the next caller find one in flight too.

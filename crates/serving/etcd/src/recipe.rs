@@ -17,6 +17,7 @@ use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Event};
 use holdfast_model::Revision;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::spawn;
+use holdfast_runtime::stages;
 
 use crate::call::{Failure, KeyspaceCall, Service, read_options, unexpected};
 
@@ -93,6 +94,7 @@ impl Queue {
 
     /// Waits until all keys that were created before `revision` are gone.
     pub async fn turn(&self, revision: Revision) -> Result<(), Failure> {
+        stages::waits_by_design();
         let before = i64::try_from(revision.0).unwrap_or(i64::MAX) - 1;
         loop {
             let range = self.at_the_end(EtcdOrder::Descend);

@@ -14,9 +14,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Gateway};
-use holdfast_gateway::{Arrival, answer_by, limits, origin};
+use holdfast_gateway::{Arrival, Outcome, RequestName, answer_by, limits, origin};
 use holdfast_runtime::request::{Panicked, contain};
-use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on};
+use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
 use tokio::sync::Semaphore;
 
 use crate::asked::{ApiRequest, accepts_json, effect_of_write, is_json};
@@ -126,6 +126,7 @@ impl Api {
                 body
             }
         };
+        let arrived = gateway.arrival(RequestName::Route(route.method, route.path), &head.headers);
         let asked = ApiRequest {
             gateway: gateway.clone(),
             call,
@@ -138,7 +139,7 @@ impl Api {
             places: self.places.clone(),
             names: self.names.clone(),
         };
-        let handled = Box::pin(handle(route.endpoint, asked));
+        let handled = arrived.serve(Box::pin(handle(route.endpoint, asked)), outcome);
         let defect = |Panicked(id)| Problem::of(&ApiError::Defect(id), effect);
         let response = match is_long {
             true => self.apart(handled, effect).await?,
@@ -227,7 +228,10 @@ async fn handle(endpoint: Endpoint, asked: ApiRequest) -> Result<Response, Probl
         Endpoint::Transaction => txn::run(asked).await,
         Endpoint::ReadMany => batch::read(asked).await,
         Endpoint::WriteMany => batch::write(asked).await,
-        Endpoint::Watch => watch::open(asked).await,
+        Endpoint::Watch => {
+            stages::waits_by_design();
+            watch::open(asked).await
+        }
         Endpoint::History => keys::history(asked).await,
         Endpoint::ListLocks => locks::list(asked).await,
         Endpoint::ReadLock => locks::read(asked).await,
@@ -237,6 +241,10 @@ async fn handle(endpoint: Endpoint, asked: ApiRequest) -> Result<Response, Probl
         Endpoint::ListLeases => locks::leases(asked).await,
         Endpoint::Describe => Err(Problem::defect("no handler for the OpenAPI document")),
     }
+}
+
+fn outcome(result: &Result<Response, Problem>) -> Outcome {
+    Outcome::Http(result.as_ref().map_or_else(Problem::status, Response::status).as_u16())
 }
 
 /// Whether a request can have a long document in JSON as its body or answer.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use crate::api::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
@@ -69,6 +70,7 @@ impl Admission {
         if is_known || call.direct || keyspace_name(keyspace).is_err() {
             return Ok(());
         }
+        let _wait = stages::wait(Stage::Admission);
         self.cluster.look_for_keyspace(call, keyspace).await.map_err(|error| {
             ApiError::NotReady(format!(
                 "cannot determine whether keyspace {keyspace:?} exists: {error}"

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_runtime::request::RequestId;
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, Pool, PoolError, Priority, Wanted, Workers};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -102,6 +103,7 @@ impl DiskReader {
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
         let turn = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
         let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
+        let _wait = stages::wait(Stage::Admission);
         // The semaphore is never closed.
         Ok(deadline.limit(turn).await.map_err(late)?.ok())
     }
@@ -142,6 +144,7 @@ impl DiskReader {
     ) -> BoxFuture<'_, Result<T, ApiError>> {
         let reader = reader.clone();
         let read = async move {
+            let _wait = stages::wait(Stage::Read);
             let job = move |wanted: &Wanted| {
                 let wanted = wanted.clone();
                 job(&reader.while_wanted(move || wanted.is_wanted()))

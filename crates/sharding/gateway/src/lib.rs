@@ -74,5 +74,6 @@ pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
 pub use map_feed::MapUpdate;
 pub use router::{ShownRevisions, answer_by};
+pub use timing::{Arrived, Outcome, RequestName, TimedRequest};
 pub use transactions::{BlockedPart, BlockedParts};
 pub use watch_budget::WatchBudget;

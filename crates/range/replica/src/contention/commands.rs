@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_env::{defect, sometimes};
 use holdfast_kv::command::{Attempt, Finish};
 use holdfast_kv::{Claims, Command, Operation, Outcome, Refusal};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, stall_point};
 
 use super::waiter::{Interruption, RECHECK, Waiter};
@@ -183,6 +184,7 @@ impl Inner {
                 }
                 Step::AwaitAttempt(holder) => holder,
                 Step::AwaitCut(end) => {
+                    let _wait = stages::wait(Stage::Admission);
                     let released =
                         end.limit(contention.until(|state| state.drain_end() != Some(end)));
                     let released = waiter.in_turn(deadline.limit(released)).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use holdfast_kv::Claims;
 use holdfast_kv::command::Attempt;
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, timeout};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
@@ -94,6 +95,7 @@ impl<'a> Waiter<'a> {
     /// Waits for its turn. Returns false after [`RECHECK`], and keeps its place then.
     pub(super) async fn wait(&mut self) -> Result<bool, Interruption> {
         let Some((holder, mut place)) = self.place.take() else { return Ok(true) };
+        let _wait = stages::wait(Stage::Claim);
         let began = self.inner.clock.monotonic();
         let limit = RECHECK.min(self.deadline.remaining());
         let turn = self.in_turn(timeout(limit, &mut place)).await;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use holdfast_kv::command::Split;
 use holdfast_kv::{Command, Operation, Outcome, ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Term};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, Pool, sleep};
 use openraft::errors::ForwardToLeader;
 use tokio::sync::mpsc::error::TrySendError;
@@ -27,6 +28,7 @@ use crate::admission::{Admission, Permit};
 use crate::error::ProposeError;
 use crate::leadership::{Leadership, Role};
 use crate::options::PROPOSALS_WAITING_MAX;
+use crate::raft::tail::Tail;
 use crate::raft::types::TypeConfig;
 use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
 use crate::request_queue;
@@ -131,6 +133,7 @@ pub(crate) struct Proposer {
     intervals: IntervalKeys,
     /// Threads that may wait for the disk.
     reads: Pool,
+    tail: Arc<Tail>,
     pub(crate) unapplied: Arc<Unapplied>,
 }
 
@@ -141,6 +144,7 @@ impl Proposer {
         node_budget: Arc<Admission>,
         growth: Arc<Growth>,
         (reader, reads): (Reader, Pool),
+        tail: Arc<Tail>,
     ) -> (Self, mpsc::Receiver<Box<Proposal>>) {
         let (queue, proposals) = request_queue::channel(PROPOSALS_WAITING_MAX);
         let intervals = IntervalKeys::default();
@@ -153,6 +157,7 @@ impl Proposer {
             reader,
             intervals,
             reads,
+            tail,
             unapplied: Arc::default(),
         };
         (proposer, proposals)
@@ -188,20 +193,20 @@ impl Proposer {
             Some(keys) => keys,
             None => {
                 let read = read_keys_removed(command, &self.reader, &self.intervals, &self.reads);
+                let _wait = stages::wait(Stage::Read);
                 deadline.limit(read).await.map_err(|_| ProposeError::Deadline)?
             }
         };
-        let encoded = command.to_bytes();
-        let claimed = claim.clone();
         let proposal = Proposal {
-            command: encoded,
+            command: command.to_bytes(),
             keys_removed,
             lifetime_ms: shortest_lifetime_ms(command),
             gate: None,
             split: None,
-            claim: claimed,
+            claim: claim.clone(),
             answer,
         };
+        let _wait = self.tail.wait();
         match request_queue::try_send(&self.queue, &self.reader, Box::new(proposal)) {
             Ok(()) => {}
             Err(TrySendError::Full(proposal)) if ends_transactions(command) => {
@@ -291,6 +296,7 @@ impl Proposer {
             NoGrowth::Full => ProposeError::DiskFull,
         })?;
         holdfast_env::sometimes!(WRITE_SLOWED);
+        let _wait = stages::wait(Stage::Admission);
         deadline.limit(sleep(pause(overload))).await.map_err(|_| ProposeError::Deadline)
     }
 

@@ -34,6 +34,7 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::raft::codec;
 use crate::raft::snapshot::SnapshotPayload;
+use crate::raft::tail::Tail;
 use crate::raft::types::{
     Applied, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -304,6 +305,7 @@ pub(crate) struct Machine {
     pub(crate) engine_work: Arc<dyn Fn() + Send + Sync>,
     pub(crate) health: Arc<Health>,
     pub(crate) seeder: Seeder,
+    pub(crate) tail: Arc<Tail>,
 }
 
 impl Machine {
@@ -417,6 +419,7 @@ impl Machine {
         }
         self.progress.leadership.applied_lag(result.lag_ms);
         self.progress.published(point);
+        self.tail.applied(point.index.0);
         self.progress.note_due(result.due_ms, result.urgent_due_ms);
         if result.has_ended_parts {
             self.progress.contention.release(&self.reader);

@@ -117,12 +117,12 @@ impl Stores {
         let log = new_log(&journal, &health);
         let state = StateMachine::open(engine.clone()).unwrap();
         let reader = state.reader();
-        let last = Box::new(LastStamp::default);
-        let leadership =
-            Leadership::new(clock.clone(), NodeId(1), Timings::default(), Box::new(|| None), last);
+        let (wall, last) = (Box::new(|| None), Box::new(LastStamp::default));
+        let leadership = Leadership::new(clock.clone(), NodeId(1), Timings::default(), wall, last);
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(WATCHES, history, reader.point());
         let machine = Machine {
+            tail: Tail::new(0),
             seeder: new_seeder(clock),
             state: SharedMachine::new(state),
             reader,

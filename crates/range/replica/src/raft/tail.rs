@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use holdfast_env::lock::Mutex;
+use holdfast_runtime::stages::{Stage, StageClock, Wait};
 
 /// Last appended and last committed index of one replica's log.
 #[derive(Default)]
@@ -23,6 +24,10 @@ pub(crate) struct Tail {
     committed: AtomicU64,
     /// Index of the last entry that is durable here.
     synced: AtomicU64,
+    /// Index of the last entry that was applied since the replica was opened.
+    applied: AtomicU64,
+    /// The time that the log spends in each [stage](Self::stage).
+    stages: Arc<StageClock>,
     /// Index of the last `Split` that was appended; 0 if there was none. It may have been cut off.
     split: AtomicU64,
     /// Index of the last entry when the replica was opened.
@@ -71,6 +76,7 @@ impl Tail {
     pub(crate) fn ends_at(&self, index: u64) {
         self.appended.store(index, Ordering::Release);
         self.synced.fetch_min(index, Ordering::AcqRel);
+        self.stages.update(|| self.stage());
         self.sessions.lock().iter().for_each(|session| session.waker.wake());
     }
 
@@ -78,6 +84,7 @@ impl Tail {
     pub(crate) fn committed(&self, index: u64) {
         let before = self.committed.fetch_max(index, Ordering::AcqRel);
         assert!(before <= index, "what is committed stays committed");
+        self.stages.update(|| self.stage());
         if self.is_settled() {
             // The others have a timer.
             let sessions = self.sessions.lock();
@@ -89,6 +96,33 @@ impl Tail {
     /// Notes that everything up to `index` is durable here.
     pub(crate) fn synced(&self, index: u64) {
         self.synced.store(index, Ordering::Release);
+        self.stages.update(|| self.stage());
+    }
+
+    /// Notes that everything up to `index` is applied.
+    pub(crate) fn applied(&self, index: u64) {
+        self.applied.store(index, Ordering::Release);
+        self.stages.update(|| self.stage());
+    }
+
+    /// Begins a wait of the current request for the log.
+    pub(crate) fn wait(&self) -> Wait {
+        self.stages.wait(self.stage())
+    }
+
+    /// Returns the stage of the oldest entry that is not applied, for which all later entries and
+    /// the commands in the queue wait as well. Without such an entry, they wait for admission.
+    fn stage(&self) -> Stage {
+        let committed = self.last_committed();
+        if self.applied.load(Ordering::Acquire) < committed {
+            Stage::Apply
+        } else if self.end() <= committed {
+            Stage::Admission
+        } else if self.synced.load(Ordering::Acquire) <= committed {
+            Stage::Sync
+        } else {
+            Stage::Replication
+        }
     }
 
     /// Returns for how long entries have waited without any sync of the journal, whose end is
@@ -168,5 +202,31 @@ impl Follow {
 impl Drop for Follow {
     fn drop(&mut self) {
         self.tail.sessions.lock().retain(|one| !Arc::ptr_eq(one, &self.listener));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_runtime::sleep;
+    use holdfast_runtime::stages::{Timed, Timeline};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_the_log_is_divided_by_the_progress_of_its_oldest_entry() {
+        let tail = Tail::new(0);
+        let steps: [fn(&Tail, u64); 4] =
+            [Tail::ends_at, Tail::synced, Tail::committed, Tail::applied];
+        let request = Box::pin(async {
+            let _wait = tail.wait();
+            for (ms, step) in (1..).zip(steps) {
+                sleep(Duration::from_millis(ms)).await;
+                step(&tail, 1);
+            }
+        });
+        let mut timed = Timed::new(Timeline::begin(None), request);
+        (&mut timed).await;
+        let stages = [Stage::Admission, Stage::Sync, Stage::Replication, Stage::Apply];
+        assert_eq!(stages.map(|stage| timed.timeline().times.of(stage).as_millis()), [1, 2, 3, 4]);
     }
 }

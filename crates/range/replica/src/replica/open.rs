@@ -164,7 +164,7 @@ async fn open_here(
     let waiting = network.waiting.clone();
     let log = new_log(group, &deps, &health, (&network.tail, &waiting));
     let tasks = Tasks::new();
-    let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks);
+    let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks, &network.tail);
     let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
     let factory = Factory(network.clone());
     let built = apart(pin!(Group::build(options.replica, config, factory, log, machine))).await;
@@ -172,7 +172,7 @@ async fn open_here(
     let (rounds, reads) = Rounds::new(reader.clone());
     let (lease_rounds, lease_reads) = Rounds::new(reader.clone());
     let (renewals, renewing) = Renewals::new();
-    let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader);
+    let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader, &network.tail);
     let inner = Arc::new(Inner {
         group,
         sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
@@ -334,6 +334,7 @@ fn new_machine(
     progress: &Arc<Progress>,
     health: &Arc<Health>,
     tasks: &Tasks,
+    tail: &Arc<Tail>,
 ) -> Machine {
     progress.note_membership(&state.applied());
     let seeder = Seeder {
@@ -345,6 +346,7 @@ fn new_machine(
         is_open: Arc::default(),
     };
     Machine {
+        tail: tail.clone(),
         seeder,
         reader: state.reader(),
         state: SharedMachine::new(state),
@@ -401,6 +403,7 @@ fn new_proposer(
     deps: &Deps,
     leadership: &Arc<Leadership>,
     reader: &Reader,
+    tail: &Arc<Tail>,
 ) -> (Proposer, mpsc::Receiver<Box<crate::proposer::Proposal>>) {
     let range_budget =
         Admission::new("too many bytes are in flight in the range", options.in_flight_bytes_max);
@@ -422,7 +425,7 @@ fn new_proposer(
     let is_system = options.range == RangeId(0);
     let growth = if is_system { Growth::of_system() } else { Growth::new(look) };
     let reading = (reader.clone(), deps.apply_pools.reads.clone());
-    Proposer::new(leadership.clone(), range_budget, node_budget, growth, reading)
+    Proposer::new(leadership.clone(), range_budget, node_budget, growth, reading, tail.clone())
 }
 
 impl Inner {

@@ -25,7 +25,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::audit::Steps;
-use holdfast_gateway::origin;
+use holdfast_gateway::{Outcome, RequestName, origin};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
@@ -236,6 +236,8 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
         Err(error) => return json::refusal(&crate::error_of(&error)),
     };
     let routes = node.routes.clone();
+    let name = RequestName::Path(head.uri.path_and_query().cloned());
+    let arrived = node.gateway.arrival(name, &head.headers);
     let asked = async move {
         let request = json::request_of(method, &head.headers, &body).map(|mut request| {
             request.extensions_mut().insert(Translated);
@@ -247,8 +249,9 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
         drop((body, arrival));
         json::ask(routes, method, request, head.extensions.get().cloned()).await
     };
+    let asked = arrived.serve(Box::pin(asked), |it| Outcome::Http(it.status().as_u16()));
     let thread = pages.threads.json().next_handle();
-    let mut serving = Serving(spawn_on(thread, contain(Box::pin(asked))));
+    let mut serving = Serving(spawn_on(thread, contain(asked)));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,
         Ok(Err(Panicked(id))) => json::refusal(&crate::error_of(&ApiError::Defect(id))),

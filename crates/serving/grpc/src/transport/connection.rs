@@ -123,7 +123,7 @@ mod tests {
             sleep(takes).await;
             Ok(Status::unavailable("no quorum").into_http())
         };
-        let answer = in_time(Serving::begin(|| Box::pin(service)), limit);
+        let answer = in_time(Serving::begin(None, || Box::pin(service)), limit);
         sleep(LIMIT / 2).await;
         let Ok(answer) = answer.await;
         Status::from_header_map(answer.headers()).unwrap().code()

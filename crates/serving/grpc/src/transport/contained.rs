@@ -9,8 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_gateway::{Arrived, Outcome, TimedRequest};
 use holdfast_runtime::request::{Contained, Panicked, RequestId, contained};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -23,19 +24,26 @@ use super::splice::Splice;
 /// The future of a service's answer.
 pub(super) type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
+/// The future of a service's answer, which is logged if it is slow.
+type Served = Either<TimedRequest<Answer>, Answer>;
+
 /// An answer that a panic turns into a status.
 pub(super) struct Serving {
     request: RequestId,
-    answer: Result<Contained<Answer>, Panicked>,
+    answer: Result<Contained<Served>, Panicked>,
     /// Whether the client expects plain HTTP, and would take the status 200 of gRPC for success.
     is_page: bool,
     reconnect: Option<Reconnect>,
 }
 
 impl Serving {
-    /// Begins to serve a new request by calling `service`.
-    pub(super) fn begin(service: impl FnOnce() -> Answer) -> Self {
+    /// Begins to serve a new request by calling `service`. It is timed if it has `arrived`.
+    pub(super) fn begin(arrived: Option<Arrived>, service: impl FnOnce() -> Answer) -> Self {
         let request = RequestId::current_or_new();
+        let service = || match arrived {
+            Some(arrived) => Either::Left(arrived.serve(service(), outcome)),
+            None => Either::Right(service()),
+        };
         let answer = contained(request, service).map(|answer| Contained::new(request, answer));
         Self { request, answer, is_page: false, reconnect: None }
     }
@@ -61,6 +69,12 @@ impl Serving {
         *response.status_mut() = code;
         response
     }
+}
+
+/// Returns the outcome that the head of a response shows. gRPC sends an error there.
+fn outcome(answer: &Result<Response<tonic::body::Body>, Infallible>) -> Outcome {
+    let status = answer.as_ref().ok().and_then(|it| Status::from_header_map(it.headers()));
+    Outcome::Grpc(status.map_or(tonic::Code::Ok, |status| status.code()))
 }
 
 fn status(panicked: Panicked) -> Status {
@@ -193,8 +207,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_service_that_panics_at_once_or_later_is_answered_with_a_status() {
-        let at_once = Serving::begin(|| panic!("at once"));
-        let later = Serving::begin(|| Box::pin(async { panic!("later") }));
+        let at_once = Serving::begin(None, || panic!("at once"));
+        let later = Serving::begin(None, || Box::pin(async { panic!("later") }));
         for serving in [at_once, later] {
             let response = serving.await;
             is_defect(&Status::from_header_map(response.headers()).unwrap());
@@ -203,14 +217,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_page_that_panics_has_an_http_error_status() {
-        let response = Serving::begin(|| panic!("at once")).of_page().await;
+        let response = Serving::begin(None, || panic!("at once")).of_page().await;
         assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[tokio::test]
     async fn an_answer_that_breaks_off_ends_with_a_status() {
         let body = tonic::body::Body::new(Breaks(false));
-        let serving = Serving::begin(|| Box::pin(async { Ok(Response::new(body)) }));
+        let serving = Serving::begin(None, || Box::pin(async { Ok(Response::new(body)) }));
         let response = serving.await;
         let mut body = response.into_body();
         let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;

@@ -12,9 +12,9 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
-use holdfast_gateway::Lingering;
 use holdfast_gateway::api::Gateway;
 use holdfast_gateway::roles::is_for_tenants;
+use holdfast_gateway::{Lingering, RequestName};
 use holdfast_runtime::Stop;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::kv_server::KvServer;
@@ -178,10 +178,13 @@ impl Router {
             self.precedes_tenants = false;
             self.reconnect.request();
         }
-        match is_grpc(&request) || is_probe(&request) {
-            true => Serving::begin(|| self.route(request)).on(self.reconnect.clone()),
-            false => Serving::begin(|| self.page(request)).of_page(),
+        if !is_grpc(&request) && !is_probe(&request) {
+            // Pages time their requests themselves, on the threads that serve them.
+            return Serving::begin(None, || self.page(request)).of_page();
         }
+        let name = RequestName::Path(request.uri().path_and_query().cloned());
+        let arrived = self.port.gateway.arrival(name, request.headers());
+        Serving::begin(Some(arrived), || self.route(request)).on(self.reconnect.clone())
     }
 
     /// Answers a request that is not gRPC.

@@ -6,6 +6,7 @@ use holdfast_kv::command::{
     LockAcquire as AcquireCommand, LockKeepAlive as KeepCommand, LockRelease as ReleaseCommand,
 };
 use holdfast_model::{limits as ceiling, position};
+use holdfast_runtime::stages;
 
 use super::CoordinationService;
 use crate::api::{
@@ -50,6 +51,7 @@ impl CoordinationService {
             value: request.value,
         };
         let (header, lock) = if request.wait {
+            stages::waits_by_design();
             self.router.acquire_waiting(call, place, operation).await?
         } else {
             lock_outcome(self.router.execute_operation(call, place, None, operation).await?)?

@@ -17,6 +17,7 @@ use crate::api::{
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Begun, Recorded, done_at, done_if};
+use crate::timing::Outcome;
 use crate::topology::Locator;
 
 /// Concurrent renewals of a batch that was refused because of its caller. Anyone can cause that,
@@ -198,6 +199,20 @@ impl Gateway {
     /// Returns the result of [`api::Lease::renew`] for each of `ids`, usually at the cost of one.
     /// They must [renew together](Self::renews_together).
     pub async fn renew_batch(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        ids: &[LeaseId],
+    ) -> Vec<Result<Answer<LeaseRemaining>, ApiError>> {
+        let outcome = |results: &Vec<Result<_, ApiError>>| {
+            let failed = results.iter().find(|result| result.is_err());
+            failed.map_or(Outcome::Grpc(tonic::Code::Ok), Outcome::of)
+        };
+        let renewals = self.renew_each(call, keyspace, ids);
+        self.shared.timer.step(("renewal of leases", None), renewals, outcome).await
+    }
+
+    async fn renew_each(
         &self,
         call: &Call,
         keyspace: &str,

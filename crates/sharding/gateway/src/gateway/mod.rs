@@ -26,10 +26,12 @@ use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
+use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{
     ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, KeyspacePort,
 };
 use tokio::sync::Semaphore;
+use tonic::codegen::http::HeaderMap;
 
 use crate::admin::{AdminService, COUNTS_MAX, KeyCounter};
 use crate::admission::Admission;
@@ -54,7 +56,7 @@ use crate::permissions::Authorizer;
 use crate::roles::Roles;
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
-use crate::timing::RequestTimer;
+use crate::timing::{Arrived, Outcome, RequestName, RequestTimer, forwarded_trace_id, trace_id_in};
 use crate::topology::Topology;
 use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService, VoteLatency};
 use crate::validation::Validator;
@@ -211,7 +213,12 @@ impl Gateway {
         self.shared.timer.now()
     }
 
-    /// Reports a finished call to metrics and, if it was slow, to the log.
+    /// Begins to time a request with these `headers`, for the log of slow requests.
+    pub fn arrival(&self, name: RequestName, headers: &HeaderMap) -> Arrived {
+        self.shared.timer.arrival(name, trace_id_in(headers))
+    }
+
+    /// Reports a finished call to metrics.
     pub fn finished(
         &self,
         operation: Operation,
@@ -348,18 +355,27 @@ impl ForwardHandler for Gateway {
     }
 
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
+        let name = RequestName::Internal(match request.work {
+            _ if request.coordinate => "forwarded transaction",
+            Some(Work::Read(_)) => "forwarded read",
+            _ => "forwarded write",
+        });
+        let arrived = self.shared.timer.arrival(name, forwarded_trace_id(&request));
         let serving = contain(if request.coordinate {
             self.services.kv.transactions.clone().serve_forwarded(request).boxed()
         } else {
             let router = self.services.router.clone();
             async move { router.serve_forwarded(request).await }.boxed()
         });
+        let defect = |Panicked(id)| Err(ApiError::Defect(id));
+        let serving = serving.map(move |served| served.unwrap_or_else(defect));
+        let mut serving = arrived.serve(serving, Outcome::of);
         async move {
-            let served = serving.await.unwrap_or_else(|Panicked(id)| Err(ApiError::Defect(id)));
-            served.unwrap_or_else(|error| ForwardResponse {
+            let response = (&mut serving).await.unwrap_or_else(|error| ForwardResponse {
                 error: Some(error.info()),
                 ..ForwardResponse::default()
-            })
+            });
+            ForwardResponse { stages: serving.report(), ..response }
         }
         .boxed()
     }

@@ -11,6 +11,8 @@ use futures_util::{StreamExt, stream};
 use holdfast_access::Interval;
 use holdfast_model::KeyspaceId;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages;
+use tonic::Code;
 
 use super::KvService;
 use super::folding::{Folding, beyond};
@@ -20,6 +22,7 @@ use crate::api::{ApiError, Call, Items, Operation, Scan, ScanPage};
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::monitoring::Measured;
+use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
 use crate::validation::check_options;
@@ -32,38 +35,51 @@ impl KvService {
         let call = call.clone();
         let time = call.deadline.remaining();
         let begin = Stage::Begin(Box::new(request));
+        let name = ("page of a scan", stages::trace_id());
         stream::unfold(begin, move |stage| {
             let service = service.clone();
             let mut call = call.clone();
             async move {
                 call.deadline = Deadline::after(time);
-                let started = service.timer.now();
-                let timed = service.meter.read(&call, stage.keyspace()?);
-                let mut scan = match stage {
-                    Stage::Begin(request) => match Paging::begin(&service, &call, *request).await {
-                        Ok(scan) => scan,
-                        Err(error) => {
-                            service.timer.finished(Operation::Scan, None, Some(&error), started);
-                            if let Some(timed) = timed {
-                                timed.finish(Some(&error));
-                            }
-                            return Some((Err(error), Stage::End));
-                        }
-                    },
-                    Stage::Going(scan) => *scan,
-                    Stage::End => return None,
+                let outcome = |next: &Option<(Result<ScanPage, ApiError>, Stage)>| {
+                    next.as_ref().map_or(Outcome::Grpc(Code::Ok), |(page, _)| Outcome::of(page))
                 };
-                let level = Some(scan.request.read.level);
-                let page = scan.page(&service, &call).measured(timed).await;
-                service.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
-                match page {
-                    Ok(page) if scan.merge.is_over() => Some((Ok(page), Stage::End)),
-                    Ok(page) => Some((Ok(page), Stage::Going(Box::new(scan)))),
-                    Err(error) => Some((Err(error), Stage::End)),
-                }
+                service.timer.step(name, service.next_page(&call, stage), outcome).await
             }
         })
         .boxed()
+    }
+
+    /// Returns the next page of a scan, and the stage after it.
+    async fn next_page(
+        self: &Arc<Self>,
+        call: &Call,
+        stage: Stage,
+    ) -> Option<(Result<ScanPage, ApiError>, Stage)> {
+        let started = self.timer.now();
+        let timed = self.meter.read(call, stage.keyspace()?);
+        let mut scan = match stage {
+            Stage::Begin(request) => match Paging::begin(self, call, *request).await {
+                Ok(scan) => scan,
+                Err(error) => {
+                    self.timer.finished(Operation::Scan, None, Some(&error), started);
+                    if let Some(timed) = timed {
+                        timed.finish(Some(&error));
+                    }
+                    return Some((Err(error), Stage::End));
+                }
+            },
+            Stage::Going(scan) => *scan,
+            Stage::End => return None,
+        };
+        let level = Some(scan.request.read.level);
+        let page = scan.page(self, call).measured(timed).await;
+        self.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
+        match page {
+            Ok(page) if scan.merge.is_over() => Some((Ok(page), Stage::End)),
+            Ok(page) => Some((Ok(page), Stage::Going(Box::new(scan)))),
+            Err(error) => Some((Err(error), Stage::End)),
+        }
     }
 
     pub(super) fn source(&self) -> Source<'_> {

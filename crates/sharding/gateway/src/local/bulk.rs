@@ -10,6 +10,7 @@ use holdfast_model::RangeId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_RAISED_MAX;
 use holdfast_replica::{BULK_THREADS, Replica};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
 use crate::api::ApiError;
@@ -33,7 +34,7 @@ impl BulkQueue {
     ) -> Result<impl Send, ApiError> {
         let turn = async { (self.ranges.take(range).await, self.node.take(()).await) };
         let late = |_| ApiError::Deadline("waiting for other large transactions".into());
-        deadline.limit(turn).await.map_err(late)
+        during(Stage::Admission, deadline.limit(turn)).await.map_err(late)
     }
 }
 

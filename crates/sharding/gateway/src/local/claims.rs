@@ -7,6 +7,7 @@ use holdfast_kv::command::LeaseRevoke;
 use holdfast_kv::{Claims, ReadPoint};
 use holdfast_replica::{ClaimWait, Replica};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages::{Stage, during};
 
 use super::Executor;
 use crate::api::{ApiError, ReadLevel, TxnEvent};
@@ -36,7 +37,8 @@ impl Executor {
             spec.is_one_of_many || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
         let mode = if is_weak { ClaimWait::FoundFirst } else { ClaimWait::All };
         let mut waited = Duration::ZERO;
-        let point = replica.unclaimed_point(claims, mode, deadline, &mut waited).await;
+        let point = replica.unclaimed_point(claims, mode, deadline, &mut waited);
+        let point = during(Stage::Claim, point).await;
         self.note_wait(waited);
         point.map_err(|error| self.read_error(replica.options().range, error, spec))
     }

@@ -20,6 +20,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::RangeId;
 use holdfast_replica::{ReadError, ReadRequest, ReadView, Replica};
 use holdfast_runtime::request::contain;
+use holdfast_runtime::stages::{self, Stage, StageTimes, Timed, Timeline};
 use holdfast_runtime::{Deadline, spawn, yield_now};
 use tokio::sync::oneshot;
 
@@ -37,6 +38,9 @@ const ALONE_MIN: Duration = Duration::from_millis(100);
 
 /// The answer of a replica to a read that waits.
 pub(super) type Permission = Result<ReadView, ReadError>;
+
+/// The answer to gathered reads, and the stages in which it was awaited.
+pub(super) type CommonAnswer = (Permission, StageTimes);
 
 /// The reads that can have a common answer: those of a range at a level.
 type Kind = (RangeId, ReadLevel);
@@ -166,7 +170,7 @@ fn can_gather(request: &ReadRequest) -> bool {
 
 /// Returns the answer to all reads that have gathered; `None` if the read has to ask alone.
 async fn common(
-    gatherings: &Arc<Gatherings<Permission>>,
+    gatherings: &Arc<Gatherings<CommonAnswer>>,
     replica: &Replica,
     request: &ReadRequest,
 ) -> Option<Permission> {
@@ -176,16 +180,19 @@ async fn common(
         // A task, because the caller may go while the others wait.
         spawn(contain(Box::pin(ask(gathering, replica.clone()))));
     }
-    let permission = answer.await.ok()?;
+    let wait = stages::wait(Stage::Replication);
+    let (permission, times) = answer.await.ok()?;
+    wait.end_with(times);
     let is_over = permission.is_ok() || request.deadline.remaining() < ALONE_MIN;
     is_over.then_some(permission)
 }
 
-async fn ask(gathering: Gathering<Permission>, replica: Replica) {
+async fn ask(gathering: Gathering<CommonAnswer>, replica: Replica) {
     let (_, level) = gathering.kind;
     if let Some(gathered) = gathering.complete().await {
         let request = ReadRequest::new(level, gathered.deadline);
-        gathered.answer_with(replica.read(&request)).await;
+        let mut read = Timed::new(Timeline::begin(None), replica.read(&request));
+        gathered.answer_with(async { ((&mut read).await, read.timeline().times) }).await;
     }
 }
 

@@ -28,7 +28,7 @@ use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
 use bulk::BulkQueue;
-use gathering::{Gatherings, Permission};
+use gathering::{CommonAnswer, Gatherings};
 use pace::Pace;
 use rates::RateLimiter;
 
@@ -53,7 +53,7 @@ pub(crate) struct Executor {
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
     /// The reads that are about to ask their replicas; `None` if each asks alone.
-    gatherings: Option<Arc<Gatherings<Permission>>>,
+    gatherings: Option<Arc<Gatherings<CommonAnswer>>>,
 }
 
 impl Executor {

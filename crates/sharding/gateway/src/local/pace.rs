@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -65,6 +66,7 @@ impl Pace {
             ),
             retry_after,
         };
+        let _wait = stages::wait(Stage::Admission);
         let permit = deadline.limit(self.turns.acquire()).await.ok().and_then(Result::ok);
         let permit = permit.ok_or_else(|| limited(RETRY_AFTER))?;
         let debt = self.paid_at.lock().saturating_sub(self.clock.monotonic());

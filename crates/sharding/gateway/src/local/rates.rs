@@ -16,6 +16,7 @@ use holdfast_model::RangeId;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_replica::grows;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages::{self, Stage};
 use prost::Message;
 use tokio::sync::SemaphorePermit;
 
@@ -111,6 +112,7 @@ impl RateLimiter {
         deadline: Deadline,
     ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
         let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
+        let _wait = stages::wait(Stage::Admission);
         let turn = deadline.limit(budget.list_turn()).await.map_err(late)?;
         if !spec.is_admitted {
             self.admit(budget, [0, 0])?;

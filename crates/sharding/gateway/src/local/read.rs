@@ -10,6 +10,7 @@ use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages;
 
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
@@ -53,6 +54,7 @@ impl Executor {
         deadline: Deadline,
         gives_up: impl Future<Output = ApiError>,
     ) -> Result<ReadAnswer, ApiError> {
+        let _attempt = stages::attempt(replica.options().range.0, 0);
         if switch::refuses(replica, query) {
             Box::pin(switch::wait(replica, deadline, || false)).await;
         }

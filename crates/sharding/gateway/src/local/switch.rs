@@ -9,6 +9,7 @@ use holdfast_kv as kv;
 use holdfast_model::LeaseId;
 use holdfast_model::migration::Switch;
 use holdfast_replica::Replica;
+use holdfast_runtime::stages::{Stage, during};
 use holdfast_runtime::{Deadline, sleep};
 
 use super::Executor;
@@ -78,7 +79,7 @@ pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
 pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl Fn() -> bool) {
     let until = Deadline::after(deadline.remaining() / 4 * 3);
     while switch(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
-        sleep(RECHECK_PAUSE).await;
+        during(Stage::Admission, sleep(RECHECK_PAUSE)).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::tls::Tenants;
 use tokio::sync::Semaphore;
 
@@ -54,6 +55,7 @@ impl Pool {
         };
         let late = |_| ApiError::Deadline("other large responses are still being sent".into());
         let closed = || ApiError::NotReady("the node is stopping".into());
+        let _wait = stages::wait(Stage::Admission);
         deadline.limit(taken).await.map_err(late)?.ok_or_else(closed)
     }
 

@@ -5,6 +5,7 @@ use holdfast_kv as kv;
 use holdfast_kv::AuthStore;
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
 use holdfast_model::RangeId;
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use super::Authorizer;
@@ -52,6 +53,7 @@ impl Authorizer {
         let pool = &self.password_pool;
         let clock = &*self.clock;
         let entropy = &*self.entropy;
+        let _wait = stages::wait(Stage::Admission);
         if !self.users.is_right(auth, caller, password, pool, entropy, deadline).await? {
             return Ok(None);
         }
@@ -76,6 +78,7 @@ impl Authorizer {
         let users = &self.users;
         let checked =
             users.is_right_in_cluster(&rules, caller, password, pool, entropy, call.deadline);
+        let _wait = stages::wait(Stage::Admission);
         if !checked.await? {
             return Ok(None);
         }

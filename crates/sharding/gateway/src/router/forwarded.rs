@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
+use holdfast_runtime::stages;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 use prost::Message;
@@ -37,6 +38,7 @@ impl Router {
                 proposed.map(proposed_message)
             }
             Some(Work::LockWait(bytes)) => {
+                stages::waits_by_design();
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
                 // The maximum does not apply: a wait that began again would lose its place.

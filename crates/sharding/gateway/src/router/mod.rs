@@ -34,6 +34,7 @@ use holdfast_env::Entropy;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
 use holdfast_replica::{Replica, ReplicationState, Role};
+use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, apart};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -48,6 +49,7 @@ use crate::memory::{Room, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::query::{Proposed, Query, ReadAnswer, ReadSpec, Reply};
+use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::validation::Validator;
 use failures::Failures;
@@ -258,7 +260,9 @@ impl Router {
         }
         assert!(!error.is_unknown(), "an operation that may have happened is retried: {error}");
         self.topology.local.admit()?;
-        if error == ApiError::Suspended {
+        let is_suspended = error == ApiError::Suspended;
+        let _wait = stages::wait(if is_suspended { Stage::Admission } else { Stage::Forwarding });
+        if is_suspended {
             // A refusal that reached the caller late would leave the outcome unknown to it.
             if !backoff.is_within(SUSPENDED_WAIT.min(call.deadline.remaining() / 2)) {
                 return Err(error);
@@ -489,13 +493,18 @@ impl Router {
     fn send_request(
         &self,
         node: NodeId,
-        request: peer::ForwardRequest,
+        mut request: peer::ForwardRequest,
         left: Duration,
     ) -> impl Future<Output = Result<peer::ForwardResponse, ForwardError>> {
         let attempt = self.failures.attempt(RangeId(request.range_id));
+        let range = request.range_id;
+        add_trace_id(&mut request);
         let sent = self.forward.forward(node, request, left);
         async move {
+            let _attempt = stages::attempt(range, node.0);
+            let wait = stages::wait(Stage::Forwarding);
             let response = sent.await;
+            wait.end_with(reported_times(response.as_ref().ok().and_then(|it| it.stages)));
             attempt.finish(response.as_ref().is_ok_and(|response| response.error.is_none()));
             response
         }

@@ -8,6 +8,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
 use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
+use holdfast_runtime::stages::{self, Stage, during};
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::oneshot;
 
@@ -151,7 +152,7 @@ impl TxnService {
                     if pause >= deadline.remaining() {
                         break;
                     }
-                    sleep(pause).await;
+                    during(Stage::Claim, sleep(pause)).await;
                     continue;
                 }
                 Err(Failure::Split) => {
@@ -206,6 +207,7 @@ impl TxnService {
         let listed = self.running.begin(plan.attempt.id)?;
         let (report, reported) = oneshot::channel();
         let running = self.clone().run_attempt(request.clone(), Arc::new(plan), listed, report);
+        let (_delegation, running) = stages::delegate(Stage::Forwarding, Box::pin(running));
         let task = self.tasks.spawn_until_stop(running);
         let Ok(Ok(result)) = due.limit(reported).await else {
             let reason = "not all ranges of the transaction have confirmed it".into();

@@ -13,6 +13,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
 use holdfast_model::{ClientId, KeyspaceId};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::stages::{self, Stage};
 use tokio::sync::Semaphore;
 
 use super::coordinator::Request;
@@ -91,6 +92,7 @@ impl Place<'_> {
         let mut stall = Deadline::after(STALL_MAX);
         while let Some(ahead) = self.ahead() {
             self.join();
+            let _wait = stages::wait(Stage::Claim);
             let _ = deadline.min(stall).limit(ahead.presence.acquire()).await;
             if deadline.has_passed() {
                 return false;

@@ -15,6 +15,7 @@ mod recovery;
 mod requests;
 mod scene;
 mod sessions;
+mod slow_log;
 mod slow_nodes;
 mod slow_votes;
 mod snapshots;

@@ -9,7 +9,9 @@ use holdfast_client::{Client, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_node::versions::NEWEST;
 use holdfast_replica::Hosted;
 use holdfast_runtime::{net, sleep};
-use holdfast_testkit::sim::{Barrier, Cluster, LinkState, Options, Violation, id_of, scheduled};
+use holdfast_testkit::sim::{
+    Barrier, Cluster, LinkState, Options, Trace, Violation, id_of, scheduled,
+};
 use tonic::transport::{Channel, Endpoint};
 
 use super::point;
@@ -50,11 +52,16 @@ pub fn play(script: impl FnOnce(&mut Scene<'_>) + Send + 'static) {
 
 /// Like [`play`], with a release that supports cluster versions up to `version`.
 pub fn play_at(version: u32, script: impl FnOnce(&mut Scene<'_>) + Send + 'static) {
+    trace_at(version, script);
+}
+
+/// Like [`play_at`], and returns the trace, which includes the logs of the nodes.
+pub fn trace_at(version: u32, script: impl FnOnce(&mut Scene<'_>) + Send + 'static) -> Trace {
     let script = |scene: &mut Scene<'_>| {
         ALL.into_iter().enumerate().for_each(|(machine, key)| scene.lead(key, machine));
         script(scene);
     };
-    run(3, version, Box::new(script));
+    run(3, version, Box::new(script))
 }
 
 /// Runs `script` on five nodes. The range of `apart` is on the machines 2, 3 and 4, and led by 3.
@@ -70,7 +77,7 @@ pub fn play_apart(apart: Key, script: impl FnOnce(&mut Scene<'_>) + Send + 'stat
     run(5, NEWEST, Box::new(script));
 }
 
-fn run(nodes: usize, version: u32, script: Box<dyn FnOnce(&mut Scene<'_>) + Send>) {
+fn run(nodes: usize, version: u32, script: Box<dyn FnOnce(&mut Scene<'_>) + Send>) -> Trace {
     let seed = std::env::var("SCENE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let options = Options {
         nodes,
@@ -100,6 +107,7 @@ fn run(nodes: usize, version: u32, script: Box<dyn FnOnce(&mut Scene<'_>) + Send
         let (place, message) = violation.split_once(":\n").unwrap_or(("", &violation));
         panic!("{message}\n{place}\n{}", trace.tail(TAIL_LINES));
     }
+    trace
 }
 
 /// Time and clients.
