@@ -31,7 +31,7 @@ fn leaders_follow_the_preferences_and_wrong_ones_change_nothing() {
         ] {
             cli.reports(&format!("cluster leaders {options}"), 2, text)?;
         }
-        ensure_eventually!(matches!(leads(cluster).await?, [0, 1.., 0]));
+        ensure_eventually!(matches!(leads(cluster).await?, [0, led, 0] if led > 0));
         let shown = cli.ok("cluster leaders")?.text();
         let summary = format!("preferred zone: \"east\"; avoided nodes: {first}");
         for text in ["is avoided by", "is outside the preferred zone", &summary] {
@@ -54,7 +54,7 @@ fn leaders_follow_the_preferences_and_wrong_ones_change_nothing() {
         cluster.start_node(2).await?;
         let cleared = cli.json("cluster leaders --clear")?;
         ensure!(cleared == json!({"preferred_zone": null, "avoided": []}), "{cleared}");
-        ensure_eventually!(matches!(leads(cluster).await?, [1.., 1.., 1..]));
+        ensure_eventually!(!leads(cluster).await?.contains(&0));
         Ok(())
     });
 }
@@ -93,7 +93,7 @@ mod extended {
             return;
         }
         scenario(Options::nodes(3), async |cluster| {
-            ensure_eventually!(matches!(leads(cluster).await?, [1.., 1.., 1..]));
+            ensure_eventually!(!leads(cluster).await?.contains(&0));
             let pid = cluster.node(3).pid().context("node 3 does not run")?.to_string();
             let mut strace = Command::new("strace");
             strace.args(["-f", "-o", "/dev/null", "-p", &pid, "--trace=fsync,fdatasync"]);
@@ -105,7 +105,7 @@ mod extended {
 
     fn with_links(rule: Rule, cause: &'static str) {
         scenario(Options::nodes(3).linked(), async |cluster| {
-            ensure_eventually!(matches!(leads(cluster).await?, [1.., 1.., 1..]));
+            ensure_eventually!(!leads(cluster).await?.contains(&0));
             let set = |rule| {
                 for (from, to) in [(1, 3), (2, 3), (3, 1), (3, 2)] {
                     cluster.links().set(from, to, rule);
@@ -146,7 +146,7 @@ mod extended {
 
         repair();
         let repaired = Instant::now();
-        ensure_eventually!(matches!(leads(cluster).await?, [1.., 1.., 1..]));
+        ensure_eventually!(!leads(cluster).await?.contains(&0));
         println!(
             "{}{}leads nothing after {left:.1?}; {writes} writes, the slowest in {slowest:.1?}; \
              leads again after {:.1?}",
