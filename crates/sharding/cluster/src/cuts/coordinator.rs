@@ -13,7 +13,7 @@ use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::pace::{Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros, step_timeout};
+use super::pace::{HOLD_MAX, Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros, step_timeout};
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
 use crate::backups::marks_kept_ms;
@@ -86,7 +86,12 @@ struct Marks {
 impl Job<'_> {
     /// Returns the deadline of a step that begins now.
     fn step(&self) -> Deadline {
-        self.deadline.min(Deadline::after(step_timeout(self.failures)))
+        self.step_with(Duration::ZERO)
+    }
+
+    /// Returns the deadline of a step that begins now, and may have to `wait` for commits.
+    fn step_with(&self, wait: Duration) -> Deadline {
+        self.deadline.min(Deadline::after(step_timeout(self.failures) + wait))
     }
 
     /// Counts a failed attempt, and returns the pause before the next one.
@@ -230,7 +235,7 @@ impl Coordinator {
         let cut_id = self.entropy.u64().max(1);
         let drain_us = micros(hold.for_drain());
         let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
-        let leaders = self.steps.prepare(scope, prepare, job.step()).await;
+        let leaders = self.steps.prepare(scope, prepare, job.step_with(hold.for_drain())).await;
         let assignment = leaders.assignment();
         let mut held = hold.for_attempt(leaders.round_trip);
         if job.purpose == Purpose::Scan {
@@ -255,12 +260,14 @@ impl Coordinator {
             keep_ms,
             retain_cut_id: request.retain_cut_id,
         };
-        let closed = self.steps.close(&assignment, &close, job.step()).await;
+        let closed = self.steps.close(&assignment, &close, job.step_with(held)).await;
         // If no gate has failed to close, this is the instant of the cut.
         let wall = self.transport.agreed_wall().unwrap_or_else(|| self.clock.wall());
         let mark = closed.failures.is_empty();
-        // After the hold, no writer is left to release.
-        let deadline = if mark { job.step() } else { job.step().min(Deadline::after(held)) };
+        // Writers do not wait for the marks to commit, so another attempt would gain nothing.
+        // Without marks, no writer is left to release after the hold.
+        let deadline =
+            if mark { job.step_with(HOLD_MAX) } else { job.step().min(Deadline::after(held)) };
         let opened = self.steps.open(&assignment, CutOpen { cut_id, mark }, deadline).await;
         job.paused_us = job.paused_us.max(opened.paused_us);
         scope.check_step(&closed.failures)?;

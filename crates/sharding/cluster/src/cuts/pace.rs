@@ -6,8 +6,10 @@ use holdfast_runtime::Deadline;
 
 /// Shortest time after which a gate opens by itself.
 const HOLD_MIN: Duration = Duration::from_millis(10);
-/// Longest time for which a cut can hold back writes.
-pub(super) const HOLD_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which a gate holds before any has opened too early.
+const FIRST_HOLD_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which a cut can hold back writes. It allows for a few commits on slow disks.
+pub(super) const HOLD_MAX: Duration = Duration::from_secs(8);
 /// Shortest time after which the decisions of transactions continue by themselves.
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// A gate holds for at least this many round trips.
@@ -38,7 +40,8 @@ pub(super) struct Hold {
 impl Hold {
     /// Returns the hold for an attempt whose slowest node is `round_trip` away.
     pub(super) fn for_attempt(self, round_trip: Duration) -> Duration {
-        round_trip.saturating_mul(HOLD_ROUND_TRIPS).max(self.learned).clamp(HOLD_MIN, HOLD_MAX)
+        let measured = round_trip.saturating_mul(HOLD_ROUND_TRIPS).min(FIRST_HOLD_MAX);
+        measured.max(self.learned).clamp(HOLD_MIN, HOLD_MAX)
     }
 
     /// Notes that gates opened by themselves after `hold`.

@@ -1,7 +1,5 @@
 //! Commands to all ranges of a keyspace: suspending, advancing and resuming them.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
@@ -15,12 +13,10 @@ use holdfast_wire::v1;
 use super::dropping::id_of;
 use crate::system_range::POLL;
 use crate::system_range::layout::Records;
-use crate::system_range::store::SystemStore;
+use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore};
 
 /// Maximum number of ranges that are asked at the same time.
 pub(super) const AT_ONCE: usize = 64;
-/// Time limit of a command to one range.
-pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// An order below that of all real commands, which follow the records of the bootstrap.
 const PROBE_ORDER: u64 = 2;
 
@@ -48,7 +44,7 @@ impl Commands<'_> {
     /// Suspends the ranges of a keyspace, and waits until its transactions have finished: until
     /// then, they can still change it.
     pub(super) async fn suspend(&self, keyspace: &KeyspaceRecord) -> Result<Summary, ApiError> {
-        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
         loop {
             let suspend = Suspend { order: self.order }.into();
             let summary = self.send(keyspace, suspend, Some(true)).await?;
@@ -109,7 +105,7 @@ impl Commands<'_> {
         operation: Operation,
         expected: Option<bool>,
     ) -> Result<Summary, ApiError> {
-        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
         let outcome = self.store.command_range(range, operation, deadline).await;
         let failed = |why: String| ApiError::NoQuorum(format!("range {} {why}", range.0));
         match outcome.map_err(|error| failed(format!("is unavailable ({error})")))? {

@@ -47,7 +47,7 @@ pub(super) struct LeaderView {
     pub(super) copy: RangeRecords,
     /// The other replicas, those to add included.
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
-    /// The last entry that was committed a second ago.
+    /// The last entry that was committed a second ago, or that a slow replica has which keeps pace.
     pub(super) committed_before: LogIndex,
     /// Whether this node may send one more snapshot.
     pub(super) has_slot: bool,

@@ -33,7 +33,7 @@ use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
 
 /// Time a node has to create a replica, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Age of the entries that a replica must have to count as caught up.
+/// Age of the entries that a replica must have to count as caught up, unless it keeps pace.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Time for which steps fail before operators are told: many fail only while the leader changes.
@@ -287,13 +287,16 @@ impl MovingRange for LocalRange<'_> {
         let peers = others.map(peer).collect();
         let committed = status.committed.map_or(LogIndex(0), |position| position.index);
         let now = self.executor.clock.monotonic();
+        let recent = self.memory.commits.lock().note(now, committed);
+        let steady = status.followers.iter().filter(|(id, _)| self.hosted.replica.keeps_pace(**id));
+        let committed_before = steady.filter_map(|(_, matched)| *matched).fold(recent, Ord::min);
         Some(LeaderView {
             replica: self.hosted.group.replica,
             position,
             is_committed: status.membership.committed,
             copy: self.copy.clone(),
             peers,
-            committed_before: self.memory.commits.lock().note(now, committed),
+            committed_before,
             has_slot: self.executor.transport.free_slots().outgoing > 0,
             membership: Membership {
                 position: position.index,

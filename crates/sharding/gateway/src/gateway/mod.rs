@@ -58,7 +58,7 @@ use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::timing::{Arrived, Outcome, RequestName, RequestTimer, forwarded_trace_id, trace_id_in};
 use crate::topology::Topology;
-use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService, VoteLatency};
+use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
 use crate::validation::Validator;
 use crate::watch::{Sharing, WatchService, serve_forwarded};
 
@@ -85,7 +85,6 @@ pub(crate) struct Shared {
     arrivals: Arrivals,
     attempts: Arc<RunningAttempts>,
     conflicts: Arc<ConflictQueue>,
-    vote_latency: Arc<VoteLatency>,
     blocked: BlockedParts,
     sharing: Arc<Sharing>,
     /// The places of the counts of keys that are in progress.
@@ -406,7 +405,6 @@ impl Shared {
             arrivals: Arrivals::new(parts.arriving_bytes_max),
             attempts: Arc::default(),
             conflicts: Arc::default(),
-            vote_latency: Arc::default(),
             blocked: BlockedParts::default(),
             sharing: Arc::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
@@ -450,7 +448,6 @@ impl Shared {
             validator: self.validator.clone(),
             running: self.attempts.clone(),
             queue: self.conflicts.clone(),
-            vote_latency: self.vote_latency.clone(),
             blocked: self.blocked.clone(),
             tasks: self.parts.tasks.clone(),
             observer: self.parts.observer.clone(),

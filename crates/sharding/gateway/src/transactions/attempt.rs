@@ -17,10 +17,13 @@ use super::coordinator::Request;
 use super::running::Listed;
 use super::shares::PlacedShare;
 use super::{TxnService, is_unavailable, system_call};
-use crate::api::{Answer, ApiError, Call, Header, TxnEvent};
+use crate::api::{Answer, ApiError, Header, ReadLevel, TxnEvent};
+use crate::query::{Query, ReadSpec};
 use crate::router::Coordinated;
 use crate::topology::{Locator, Part};
 
+/// Pause before each check of a part that has not voted yet.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
 /// Time for aborting parts, and the least time for finishing them. The resolver does the rest.
 const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 /// Time limit of one `Finish` of a decision.
@@ -38,7 +41,8 @@ pub(super) struct Plan {
     pub epoch: RangeEpoch,
     pub home: PlacedShare,
     pub parts: Vec<PlacedShare>,
-    pub vote_wait: Duration,
+    /// Time limit of each check of a part that has not voted yet.
+    pub probe_wait: Duration,
     /// The range at which the previous attempt gave way. It votes before the other parts, which
     /// would otherwise be stored and aborted for as long as that conflict lasts.
     pub contested: Option<RangeId>,
@@ -60,7 +64,7 @@ pub(super) enum Failure {
     GaveWay(Option<RangeId>),
     /// The shares have to be divided again.
     Split,
-    /// The range of this position did not vote in time.
+    /// The range of this position is unavailable.
     NoVote(u64, ApiError),
     /// The request ends with this error. If that is an unknown outcome, `Decide` may be applied.
     Final(ApiError),
@@ -167,16 +171,15 @@ impl TxnService {
         PlacedShare { part, share }: &PlacedShare,
     ) -> Result<Vote, (Failure, Option<RangeId>)> {
         let error = loop {
-            let deadline = request.call.deadline.min(Deadline::after(plan.vote_wait));
-            let call = Call { deadline, ..request.call.clone() };
             let prepare =
                 Prepare { attempt: plan.attempt, home: request.home, share: share.clone() };
-            let began = self.clock.monotonic();
-            match self.execute(&call, Locator::Share(*part), prepare.into()).await {
-                Ok((_, kv::Outcome::Voted(vote))) => {
-                    self.vote_latency.note(self.clock.monotonic().saturating_sub(began));
-                    return Ok(*vote);
-                }
+            let voted = tokio::select! {
+                biased;
+                voted = self.execute(&request.call, Locator::Share(*part), prepare.into()) => voted,
+                error = self.outage(Locator::Share(*part), plan.probe_wait) => Err(error),
+            };
+            match voted {
+                Ok((_, kv::Outcome::Voted(vote))) => return Ok(*vote),
                 Ok((_, other)) => break ApiError::unexpected("prepare", &other),
                 Err(error) if request.call.deadline.has_passed() => break error,
                 Err(error) if error.is_unknown() && defect!(PREPARE_RESENT) => {}
@@ -190,6 +193,22 @@ impl TxnService {
             }
             Failure::GaveWay(_) => Err((Failure::GaveWay(refused_by), refused_by)),
             failure => Err((failure, refused_by)),
+        }
+    }
+
+    /// Returns once the range of `place` has no leader with a quorum, as the unknown outcome of a
+    /// command to it. A range that is only slow to sync or to apply still has one.
+    async fn outage(&self, place: Locator<'_>, probe_wait: Duration) -> ApiError {
+        let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
+        let query = Query::GetMany(Vec::new());
+        loop {
+            sleep(PROBE_PAUSE).await;
+            let call = system_call(probe_wait);
+            if let Err(error) = Box::pin(self.router.read(&call, place, &spec, &query)).await
+                && is_unavailable(&error)
+            {
+                return ApiError::OutcomeUnknown { reason: error.to_string(), deadline: false };
+            }
         }
     }
 

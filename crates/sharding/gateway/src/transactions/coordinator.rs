@@ -20,6 +20,9 @@ use crate::local::compare_epochs;
 use crate::router::{Backoff, Coordinated, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
 
+/// Time in which a part that has not voted yet must show that it has a leader with a quorum. It
+/// doubles with each attempt that fails for that reason.
+const PROBE_WAIT: Duration = Duration::from_secs(1);
 /// Growth of the pause with each conflict of a request. It is small, because only the first
 /// request in the queue retries, and the others wait for it.
 const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
@@ -119,13 +122,13 @@ impl TxnService {
         due: Deadline,
     ) -> Result<Decided, ApiError> {
         let deadline = request.call.deadline;
-        let mut vote_wait = self.vote_latency.first_wait(&request.txn);
+        let mut probe_wait = PROBE_WAIT;
         let mut backoff = Backoff::new(deadline);
         let mut may_provide = true;
         let (mut conflicts, mut contested) = (0_u32, None);
         let mut place = self.queue.place(request);
         while place.await_turn().await {
-            let plan = Plan { contested, ..self.plan(request, vote_wait)? };
+            let plan = Plan { contested, ..self.plan(request, probe_wait)? };
             let began = self.clock.monotonic();
             let result = match place.is_queued() && is_behind_older(&request.replica, &plan) {
                 true => Err(Failure::GaveWay(contested)),
@@ -160,7 +163,7 @@ impl TxnService {
                 }
                 Err(Failure::NoVote(position, error)) => {
                     place.leave();
-                    vote_wait = vote_wait.saturating_mul(2);
+                    probe_wait = probe_wait.saturating_mul(2);
                     // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
                     if !deadline.has_passed() {
                         self.probe(request.at(position), deadline).await.map_err(not_committed)?;
@@ -176,7 +179,7 @@ impl TxnService {
     }
 
     /// Plans the next attempt, if this replica can still decide it.
-    fn plan(&self, request: &Request, vote_wait: Duration) -> Result<Plan, ApiError> {
+    fn plan(&self, request: &Request, probe_wait: Duration) -> Result<Plan, ApiError> {
         let replica = &request.replica;
         self.topology.local.admit()?;
         let term = self.term_of(replica)?.0;
@@ -194,7 +197,7 @@ impl TxnService {
         compare_epochs(range, epoch, planned).map_err(|e| self.router.note_refusal(range, e))?;
         // The ID 0 stands for no attempt.
         let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
-        Ok(Plan { attempt, epoch: planned, home, parts, vote_wait, contested: None })
+        Ok(Plan { attempt, epoch: planned, home, parts, probe_wait, contested: None })
     }
 
     /// Runs one attempt in a task of its own, which continues if the client disconnects.

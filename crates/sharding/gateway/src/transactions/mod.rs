@@ -21,7 +21,6 @@ mod results;
 mod running;
 mod sessions;
 mod shares;
-mod vote_wait;
 mod wide_reads;
 mod workarounds;
 
@@ -47,7 +46,6 @@ pub(crate) use queue::ConflictQueue;
 pub use resolver::{BlockedPart, BlockedParts};
 pub(crate) use running::RunningAttempts;
 pub(crate) use shares::{Extent, check_flat};
-pub(crate) use vote_wait::VoteLatency;
 
 /// The first cluster version that has transactions across ranges.
 pub(crate) const TRANSACTIONS_VERSION: u32 = 6;
@@ -59,7 +57,6 @@ pub(crate) struct TxnService {
     pub validator: Arc<Validator>,
     pub running: Arc<RunningAttempts>,
     pub queue: Arc<ConflictQueue>,
-    pub vote_latency: Arc<VoteLatency>,
     pub blocked: BlockedParts,
     pub tasks: Tasks,
     pub observer: Arc<dyn Observer>,

@@ -15,7 +15,8 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::KeyspaceRecord;
 
 use crate::keyspaces::dropping::id_of;
-use crate::keyspaces::ranges::{AT_ONCE, COMMAND_TIMEOUT, Commands, ranges_of};
+use crate::keyspaces::ranges::{AT_ONCE, Commands, ranges_of};
+use crate::system_range::store::ACCESS_TIMEOUT;
 
 /// Maximum number of leases of a keyspace that are compared. Each takes 24 bytes.
 const LEASES_MAX: usize = 1_000_000;
@@ -111,7 +112,7 @@ async fn send(
 ) -> Result<Outcome, ApiError> {
     let mut attempts = 1;
     loop {
-        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
         match commands.store.command_range(range, operation.clone(), deadline).await {
             Err(_) if attempts < ATTEMPTS_MAX => attempts += 1,
             result => return result,
