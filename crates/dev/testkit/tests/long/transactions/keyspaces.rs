@@ -14,10 +14,10 @@ use super::scene::{BANK, PAUSE, SECOND, play, play_at};
 /// The last cluster version without transactions across ranges.
 const VERSION_BEFORE: u32 = 5;
 /// The keyspace that takes the place of [`BANK`].
-const OTHER: &str = "other";
+pub const OTHER: &str = "other";
 
 /// Swaps the names of the two keyspaces.
-pub async fn swap(client: Client) {
+async fn swap(client: Client) {
     let with_id = client.cluster().map().await.unwrap().keyspace(OTHER).unwrap().id.0;
     let (name, with) = (BANK.into(), OTHER.into());
     let request = ReplaceKeyspaceRequest { name, with, with_id, ..Default::default() };

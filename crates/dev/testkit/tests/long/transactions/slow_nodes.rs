@@ -5,15 +5,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_client::{Client, Operation};
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_runtime::sleep;
 use holdfast_testkit::sim::{Cluster, Slowness};
 use holdfast_wire::v1::cluster_client::ClusterClient;
-use holdfast_wire::v1::{CutRequest, MoveReplicaRequest, SplitRangeRequest};
+use holdfast_wire::v1::kv_client::KvClient;
+use holdfast_wire::v1::txn_operation::Operation;
+use holdfast_wire::v1::{
+    CutRequest, MoveReplicaRequest, ReplaceKeyspaceRequest, SplitRangeRequest, TxnIncrement,
+    TxnOperation, TxnRequest,
+};
+use tonic::Request;
 
-use super::keyspaces::{create_other, swap};
+use super::keyspaces::{OTHER, create_other};
 use super::point;
-use super::requests::{A, ALL, B, C, increment, sums};
+use super::requests::{A, ALL, B, C, Key, increment, sums};
 use super::scene::{BANK, PAUSE, Pending, SECOND, Scene, map, play, play_apart};
 
 const SLOW_DISK: Slowness = Slowness { sync: SECOND, ..Slowness::NONE };
@@ -22,6 +28,10 @@ const DISTANT: Slowness = Slowness { round_trip: Duration::from_millis(400), ..S
 const WRITERS: u32 = 6;
 const WRITER_GAP: Duration = Duration::from_millis(700);
 
+/// Writes to three ranges: separately, and in one transaction.
+const SEPARATE: &[&[Key]] = &[&[A], &[B], &[C]];
+const TOGETHER: &[&[Key]] = &[&ALL];
+
 /// Clients that keep writing.
 struct Load {
     is_over: Rc<Cell<bool>>,
@@ -29,15 +39,20 @@ struct Load {
 }
 
 impl Load {
-    /// Starts clients that repeat `write` with their number, and lets them get going.
-    fn start(scene: &mut Scene<'_>, write: impl AsyncFn(&Client, u32) + 'static) -> Self {
+    /// Starts clients that each repeat the transactions on `groups`, all at once, with counters of
+    /// their own. These may fail, as while a keyspace is replaced.
+    fn start(scene: &mut Scene<'_>, groups: &'static [&'static [Key]]) -> Self {
         let is_over = Rc::new(Cell::new(false));
         let has_ended = is_over.clone();
-        let clients = scene.begin(async move |client| {
+        let clients = scene.connect(0, async move |channel| {
+            let write = async |keys: &[Key], number: u32| {
+                let names = keys.iter().map(|key| format!("{}{number}", key.name()));
+                KvClient::new(channel.clone()).txn(patient(increment_named(names))).await
+            };
             let writer = async |number: u32| {
                 sleep(number * WRITER_GAP).await;
                 while !has_ended.get() {
-                    write(&client, number).await;
+                    join_all(groups.iter().map(|keys| write(keys, number))).await;
                     sleep(PAUSE).await;
                 }
             };
@@ -54,16 +69,18 @@ impl Load {
     }
 }
 
-/// Writes a key in each of three ranges. It may fail, as while a keyspace is replaced.
-async fn put(client: &Client, number: u32) {
-    let puts = ALL.map(|key| client.put(format!("{}{number}", key.name()), "1").into_future());
-    join_all(puts).await;
+fn increment_named(names: impl Iterator<Item = String>) -> TxnRequest {
+    let step = |name: String| TxnOperation {
+        operation: Some(Operation::Increment(TxnIncrement { key: name.into(), delta: 1 })),
+    };
+    TxnRequest { keyspace: BANK.into(), success: names.map(step).collect(), ..<_>::default() }
 }
 
-/// Does the same in one transaction.
-async fn transact(client: &Client, number: u32) {
-    let steps = ALL.map(|key| Operation::put(format!("{}{number}", key.name()), "1"));
-    let _ = steps.into_iter().fold(client.txn(), |txn, step| txn.then(step)).await;
+/// Returns a request with the longest deadline. The SDK would give up its attempts much sooner.
+fn patient<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(REQUEST_DEADLINE_MAX);
+    request
 }
 
 fn slow_down(scene: &mut Scene<'_>, slowness: Slowness) {
@@ -87,24 +104,21 @@ fn transaction_prepares_each_part_once_although_its_vote_takes_seconds() {
 fn transaction_on_slow_disks_takes_only_the_time_of_its_commits() {
     play(|scene| {
         slow_down(scene, SLOW_DISK);
-        let load = Load::start(scene, put);
+        let load = Load::start(scene, SEPARATE);
         let sent = scene.send_within(12 * SECOND, 0, increment(&ALL));
         assert_eq!(sums(scene.finish(sent)), [2, 2, 2]);
         load.stop(scene);
     });
 }
 
-/// Takes a cut while transactions never pause. A client may have to ask twice.
+/// Takes a cut while transactions never pause.
 fn cut_succeeds(slowness: Slowness) {
     play(move |scene| {
         slow_down(scene, slowness);
-        let load = Load::start(scene, transact);
-        scene.ask(async |client| {
-            let request = CutRequest { keyspaces: vec![BANK.into()], ..CutRequest::default() };
-            if client.backups().cut(request.clone()).await.is_err() {
-                client.backups().cut(request).await.expect("the cut succeeds");
-            }
-        });
+        let load = Load::start(scene, TOGETHER);
+        let request = CutRequest { keyspaces: vec![BANK.into()], ..CutRequest::default() };
+        let taken = scene.connect(0, async |to| ClusterClient::new(to).cut(patient(request)).await);
+        scene.finish(taken).expect("the cut succeeds");
         load.stop(scene);
     });
 }
@@ -123,12 +137,11 @@ fn cut_succeeds_between_distant_nodes() {
 fn split_finishes(slowness: Slowness) {
     play(move |scene| {
         slow_down(scene, slowness);
-        let load = Load::start(scene, transact);
+        let load = Load::start(scene, TOGETHER);
         let parent = scene.range(B);
         let request = SplitRangeRequest { range_id: parent.0, ..SplitRangeRequest::default() };
-        // The SDK would give up its attempts sooner than a commit takes.
-        let requested =
-            scene.connect(0, async move |to| ClusterClient::new(to).split_range(request).await);
+        let requested = scene
+            .connect(0, async move |to| ClusterClient::new(to).split_range(patient(request)).await);
         scene.finish(requested).expect("the split is accepted");
         scene.await_split(B, parent);
         load.stop(scene);
@@ -150,8 +163,13 @@ fn keyspace_is_replaced_on_slow_disks() {
     play(|scene| {
         scene.ask(create_other);
         slow_down(scene, SLOW_DISK);
-        let load = Load::start(scene, put);
-        scene.ask(swap);
+        let load = Load::start(scene, SEPARATE);
+        let with_id = map(scene.cluster).keyspace(OTHER).unwrap().id.0;
+        let (name, with) = (BANK.into(), OTHER.into());
+        let request = patient(ReplaceKeyspaceRequest { name, with, with_id, ..<_>::default() });
+        let replaced =
+            scene.connect(0, async |to| ClusterClient::new(to).replace_keyspace(request).await);
+        scene.finish(replaced).expect("the replacement finishes");
         load.stop(scene);
     });
 }
@@ -160,7 +178,7 @@ fn keyspace_is_replaced_on_slow_disks() {
 fn move_finishes(slow: &'static [usize], slowness: Slowness) {
     play_apart(C, move |scene| {
         slow.iter().for_each(|machine| scene.cluster.set_slowness(*machine, slowness));
-        let load = Load::start(scene, async |client, _| drop(client.put(A, "1").await));
+        let load = Load::start(scene, &[&[A]]);
         let range = scene.range(A);
         let (from, to) = (scene.id(2), scene.id(3));
         let request =
