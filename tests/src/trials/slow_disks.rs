@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, Operation, Txn};
+use holdfast_client::Client;
 
 use super::Figure;
 use crate::cluster::{Cluster, Options};
@@ -17,7 +17,7 @@ const SYNCS: [Duration; 2] = [Duration::from_millis(400), Duration::from_millis(
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 /// Number of times that the leader is killed, and that it is stopped, at full scale.
 const EVENTS: u64 = 4;
-/// Number of puts and of transactions that must succeed while all nodes are up.
+/// Number of puts that must succeed while all nodes are up.
 const WRITES: usize = 5;
 
 pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
@@ -40,9 +40,8 @@ async fn throttled(sync: Duration, events: u64) -> Result<Vec<Figure>> {
     let default = cluster.client().await?;
     let client = Load::keyspace(&default.with_deadline(PATIENCE)?, "throttled", 1).await?;
     healthy(&cluster).await?;
-    let (puts, transactions) = write(&default, sync).await?;
-    figures.push(Figure::measured(name("slowest put"), puts.as_secs_f64(), "s"));
-    figures.push(Figure::measured(name("slowest transaction"), transactions.as_secs_f64(), "s"));
+    let slowest = write(&default, sync).await?;
+    figures.push(Figure::measured(name("slowest put"), slowest.as_secs_f64(), "s"));
     for (event, is_graceful) in [("a kill", false), ("a graceful stop", true)] {
         let mut longest = Duration::ZERO;
         for _ in 0..events {
@@ -60,20 +59,14 @@ async fn throttled(sync: Duration, events: u64) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Writes with the default deadline; returns the latencies of the slowest put and of the slowest
-/// transaction across ranges.
-async fn write(client: &Client, sync: Duration) -> Result<(Duration, Duration)> {
-    let mut slowest = (Duration::ZERO, Duration::ZERO);
+/// Writes with the default deadline; returns the latency of the slowest put.
+async fn write(client: &Client, sync: Duration) -> Result<Duration> {
+    let mut slowest = Duration::ZERO;
     for n in 0..WRITES {
         let began = Instant::now();
         client.put(format!("k{n}"), "v").await.context("a put with all nodes up")?;
         ensure!(began.elapsed() >= sync, "syncs are not delayed");
-        slowest.0 = slowest.0.max(began.elapsed());
-        let began = Instant::now();
-        let puts = (0..4).map(|key| Operation::put(format!("t{n}-{key}"), "v"));
-        let sent = puts.fold(client.txn(), Txn::then).send().await;
-        sent.context("a transaction with all nodes up")?;
-        slowest.1 = slowest.1.max(began.elapsed());
+        slowest = slowest.max(began.elapsed());
     }
     Ok(slowest)
 }

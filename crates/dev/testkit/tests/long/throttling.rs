@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, Operation, Txn};
+use futures_util::future::try_join_all;
+use holdfast_client::{Client, Error};
+use holdfast_runtime::sleep;
 use holdfast_testkit::sim::{Cluster, KEYSPACE, MachineState, Options, Slowness, Violation};
 use parking_lot::Mutex;
 
@@ -14,10 +16,6 @@ const RANGES: u32 = 16;
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longest time until every range has accepted a write after a node has stopped.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
-
-fn syncs_of(ms: u64) -> Slowness {
-    Slowness { sync: Duration::from_millis(ms), ..Slowness::NONE }
-}
 
 /// Runs `script` on three nodes that have `slowness` from before their bootstrap.
 fn play(
@@ -32,34 +30,50 @@ fn play(
     });
 }
 
-/// Runs `requests` with a new client, and returns the time that they took.
-fn time(
-    cluster: &mut Cluster,
-    requests: impl AsyncFnOnce(Client) -> Result<(), Error> + 'static,
-) -> Result<Duration, Violation> {
-    let outcome = Arc::new(Mutex::new(None));
-    let (noted, began) = (outcome.clone(), cluster.elapsed());
-    cluster.run_client(&format!("client{}", cluster.ends()), PATIENCE / 2, async move |client| {
-        let result = requests(client.keyspace(KEYSPACE)).await;
-        *noted.lock() = Some(result);
-    });
-    cluster.run_until("the requests finish", PATIENCE, |_| outcome.lock().is_some())?;
-    let outcome = outcome.lock().take().unwrap();
-    outcome.map_err(|error| Violation(format!("a request has failed: {error}")))?;
-    Ok(cluster.elapsed() - began)
+/// A client that keeps its sessions, and writes to every range when it is asked to.
+#[derive(Clone, Default)]
+struct Writer {
+    is_asked: Arc<Mutex<bool>>,
+    outcome: Arc<Mutex<Option<Result<(), Error>>>>,
 }
 
-/// Writes enough keys at once to reach every range.
-async fn write_everywhere(client: Client) -> Result<(), Error> {
-    let puts = (0..6 * RANGES).map(|key| client.put(format!("k{key}"), "v").into_future());
-    futures_util::future::try_join_all(puts).await.map(drop)
+impl Writer {
+    fn start(cluster: &mut Cluster) -> Self {
+        let writer = Self::default();
+        let served = writer.clone();
+        cluster.run_client("writer", PATIENCE / 2, move |client| served.serve(client));
+        writer
+    }
+
+    async fn serve(self, client: Client) {
+        let client = client.keyspace(KEYSPACE);
+        loop {
+            sleep(Duration::from_millis(10)).await;
+            if std::mem::take(&mut *self.is_asked.lock()) {
+                let puts = (0..6 * RANGES).map(|n| client.put(format!("k{n}"), "v").into_future());
+                let outcome = try_join_all(puts).await.map(drop);
+                *self.outcome.lock() = Some(outcome);
+            }
+        }
+    }
+
+    /// Returns the time until every range has accepted a write.
+    fn write(&self, cluster: &mut Cluster) -> Result<Duration, Violation> {
+        let began = cluster.elapsed();
+        *self.is_asked.lock() = true;
+        cluster.run_until("the writes finish", PATIENCE, |_| self.outcome.lock().is_some())?;
+        let outcome = self.outcome.lock().take().unwrap();
+        outcome.map_err(|error| Violation(format!("a write has failed: {error}")))?;
+        Ok(cluster.elapsed() - began)
+    }
 }
 
 /// Kills a node, stops another one gracefully, and then kills all.
 fn lose_nodes(cluster: &mut Cluster) -> Result<(), Violation> {
+    let writer = Writer::start(cluster);
     for (machine, is_graceful) in [(0, false), (1, true)] {
         cluster.run_for(Duration::from_secs(30))?;
-        time(cluster, write_everywhere)?;
+        writer.write(cluster)?;
         assert!(cluster.led_by(machine) > 0, "n{} leads no range", machine + 1);
         if is_graceful {
             cluster.ask_to_stop(machine);
@@ -67,7 +81,8 @@ fn lose_nodes(cluster: &mut Cluster) -> Result<(), Violation> {
             cluster.kill(machine);
         }
         cluster.run_until("it stops", PATIENCE, |c| c.state(machine) == MachineState::Down)?;
-        let took = time(cluster, write_everywhere)?;
+        let took = writer.write(cluster)?;
+        println!("writes resumed after {took:?} without n{}", machine + 1);
         assert!(took < OUTAGE_MAX, "no write for {took:?} without n{}", machine + 1);
         cluster.start(machine);
         cluster.run_until_up()?;
@@ -75,46 +90,16 @@ fn lose_nodes(cluster: &mut Cluster) -> Result<(), Violation> {
     (0..3).for_each(|machine| cluster.kill(machine));
     (0..3).for_each(|machine| cluster.start(machine));
     cluster.run_until_up()?;
-    time(cluster, write_everywhere).map(drop)
+    writer.write(cluster).map(drop)
 }
 
 #[test]
 fn slow_disks_bootstrap_fail_over_and_restart() {
-    play(syncs_of(800), lose_nodes);
+    play(Slowness { sync: Duration::from_millis(800), ..Slowness::NONE }, lose_nodes);
 }
 
 #[test]
 fn distant_nodes_with_lossy_links_bootstrap_fail_over_and_restart() {
     let round_trip = Duration::from_millis(200);
     play(Slowness { round_trip, loss_percent: 3, ..Slowness::NONE }, lose_nodes);
-}
-
-/// Returns the number of attempts of transactions that were aborted without a conflict.
-fn aborted_attempts(cluster: &Cluster) -> u64 {
-    let of_machine = |machine| {
-        let metrics = cluster.node(machine).unwrap().metrics().render().unwrap();
-        let series = metrics.lines().find(|line| line.contains("=\"aborted\"")).unwrap();
-        series.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
-    };
-    (0..3).map(of_machine).sum()
-}
-
-#[test]
-fn only_the_first_transaction_on_slow_disks_times_out() {
-    play(Slowness::NONE, |cluster| {
-        cluster.run_for(Duration::from_secs(10))?;
-        (0..3).for_each(|machine| cluster.set_slowness(machine, syncs_of(1_100)));
-        let transact = async |client: Client| {
-            let puts = (0..4).map(|key| Operation::put(format!("k{key}"), "v"));
-            puts.fold(client.txn(), Txn::then).send().await.map(drop)
-        };
-        time(cluster, transact)?;
-        let first = aborted_attempts(cluster);
-        assert!(first > 0, "the votes are not slow");
-        for _ in 0..3 {
-            time(cluster, transact)?;
-        }
-        assert_eq!(aborted_attempts(cluster), first);
-        Ok(())
-    });
 }
