@@ -24,7 +24,7 @@ use crate::topology::{Locator, Part};
 
 /// Pause before each check of a part that has not voted yet.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
-/// The least time for finishing parts. The resolver does the rest.
+/// Time for aborting parts, and the least time for finishing them. The resolver does the rest.
 const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 /// Time limit of one `Finish` of a decision.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
@@ -114,7 +114,7 @@ impl TxnService {
         // A duplicate need not wait: its votes prove that the first attempt's writes are finished.
         let _ = report.send(result);
         if !is_unknown || defect!(ABORT_AFTER_UNKNOWN) {
-            self.abort(&request, &plan, &asked).await;
+            self.abort(&request, plan.attempt.id, &asked).await;
         }
     }
 
@@ -275,10 +275,8 @@ impl TxnService {
     }
 
     /// Aborts the parts that may be stored.
-    async fn abort(&self, request: &Request, plan: &Plan, parts: &[Part]) {
-        // An abort may wait for the commit of its part, which has outlasted the wait for votes.
-        let call = system_call(plan.vote_wait.saturating_mul(2).min(FINISH_WAIT));
-        let attempt = plan.attempt.id;
+    async fn abort(&self, request: &Request, attempt: u64, parts: &[Part]) {
+        let call = system_call(CLEANUP_WAIT);
         let mut aborts = Vec::new();
         for part in parts {
             let position = part.span.start;

@@ -32,17 +32,14 @@ fn aborted_attempts(scene: &Scene<'_>) -> u64 {
 }
 
 #[test]
-fn only_the_first_transaction_on_slow_disks_times_out() {
+fn transactions_on_slow_disks_need_one_attempt() {
     play(|scene| {
         let slow = Slowness { sync: SECOND * 11 / 10, ..Slowness::NONE };
         (0..3).for_each(|machine| scene.cluster.set_slowness(machine, slow));
-        assert_eq!(sums(scene.execute(0, increment(&ALL))), [2, 2, 2]);
-        let first = aborted_attempts(scene);
-        assert!(first > 0, "the votes are not slow");
-        for sum in [3, 4, 5] {
+        for sum in [2, 3, 4] {
             assert_eq!(sums(scene.execute(0, increment(&ALL))), [sum; 3]);
         }
-        assert_eq!(aborted_attempts(scene), first);
+        assert_eq!(aborted_attempts(scene), 0);
         (0..3).for_each(|machine| scene.cluster.set_slowness(machine, Slowness::NONE));
     });
 }
