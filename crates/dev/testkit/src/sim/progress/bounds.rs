@@ -10,8 +10,9 @@
 //! | after a change | [`STALL_MAX`] + [`ROUNDS`] worst rounds of the slowest machines | |
 //! | once settled | [`STALL_MAX`] + [`ROUNDS`] worst rounds of a good leader | [`WRITE`] + 2 usual rounds of a good leader |
 //!
-//! A leader is *good* if its usual commit takes at most [`TOLERANCE`] more than twice that of the
-//! best one. Without handicaps a round counts as zero, because the constants cover it.
+//! A leader is *good* if its usual commit of a single sync takes at most [`TOLERANCE`] more than
+//! three times the worst such commit of the best leader. Without handicaps a round counts as zero,
+//! because the constants cover it.
 
 use std::time::Duration;
 
@@ -20,8 +21,9 @@ use holdfast_checkers::liveness::STALL_MAX;
 use crate::sim::links::{LOSSES_MAX, TIMEOUT_MIN, backoff};
 use crate::sim::slowness::Slowness;
 
-/// Syncs for which an entry waits at a voter: the one in progress, and its own.
-const SYNCS: u32 = 2;
+/// Syncs for which an entry waits at a voter: the one in progress, that of the journal's witness,
+/// and its own.
+const SYNCS: u32 = 3;
 /// Rounds from a failure to the response: two elections of two rounds each, the first entry of the
 /// leader, an attempt that was in progress, the write, and the read.
 const ROUNDS: u32 = 8;
@@ -76,16 +78,17 @@ impl Path<'_> {
     /// Returns the longest round of a good leader.
     fn round(&self, case: Case) -> Duration {
         let leaders = || self.quorums.iter().flat_map(|(voters, _)| voters).copied();
-        let usual = |leader: usize| self.commit(leader, Case::Usual);
-        let best = leaders().map(usual).min().unwrap_or_default();
-        let good = leaders().filter(|leader| usual(*leader) <= 2 * best + TOLERANCE);
-        let round = |leader| self.round_trip(self.entry, leader, case) + self.commit(leader, case);
+        let best = leaders().map(|leader| self.commit(leader, Case::Worst, 1)).min();
+        let tolerated = 3 * best.unwrap_or_default() + TOLERANCE;
+        let good = leaders().filter(|leader| self.commit(*leader, Case::Usual, 1) <= tolerated);
+        let round =
+            |leader| self.round_trip(self.entry, leader, case) + self.commit(leader, case, SYNCS);
         good.map(round).max().unwrap_or_default()
     }
 
-    fn commit(&self, leader: usize, case: Case) -> Duration {
+    fn commit(&self, leader: usize, case: Case, syncs: u32) -> Duration {
         let acknowledgement = |voter: &usize| {
-            self.round_trip(leader, *voter, case) + SYNCS * self.slowness[*voter].sync
+            self.round_trip(leader, *voter, case) + syncs * self.slowness[*voter].sync
         };
         let of_majority = |(voters, majority): &(Vec<usize>, usize)| {
             let mut times: Vec<Duration> = voters.iter().map(acknowledgement).collect();
@@ -139,13 +142,13 @@ mod tests {
     fn slowness_counts_where_a_request_cannot_avoid_it() {
         assert_eq!(usual_ms([FAR, FAST, FAST], &[0, 1, 2]), 100 + 2 * 160);
         assert_eq!(usual_ms([FAST, FAST, FAR], &[0, 2]), 100 + 2 * (160 + 160));
-        assert_eq!(usual_ms([SLOW, SLOW, SLOW], &[0, 1, 2]), 100 + 2 * 2_000);
+        assert_eq!(usual_ms([SLOW, SLOW, SLOW], &[0, 1, 2]), 100 + 2 * 3_000);
     }
 
     #[test]
     fn limit_after_a_change_grows_with_the_handicaps() {
         assert_eq!(limit(FAST), STALL_MAX);
-        assert_eq!(limit(SLOW), 21_000 * MS);
+        assert_eq!(limit(SLOW), 29_000 * MS);
         assert_eq!(limit(FAR), 7_560 * MS);
     }
 }
