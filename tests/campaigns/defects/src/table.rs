@@ -85,6 +85,10 @@ impl fmt::Display for Scenario {
     }
 }
 
+const fn swarm(seed: u64) -> Scenario {
+    Scenario::Swarm { first: seed, last: seed }
+}
+
 const fn disasters(seed: u64) -> Scenario {
     Scenario::Disasters { seed }
 }
@@ -270,7 +274,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::EXPIRED_KEY_STILL_COUNTED, &or_simulations(EXPIRED_COUNTS)),
     (d::HIDDEN_KEYS_COUNTED, &[EXPIRED_COUNTS]),
     (d::EXPIRY_INDEX_KEPT, &[kv("model", "keys_behave_like_a_map_with_a_clock"), SCRIPTS]),
-    (d::CAMPAIGN_ABANDONED, &[replica("slowness", "slow_disks_on_all_nodes_elect_a_leader")]),
+    (
+        d::CAMPAIGN_ABANDONED,
+        &[replica("slowness", "slow_disks_on_all_nodes_elect_a_leader"), swarm(2_041)],
+    ),
     (
         d::VOTER_FORGETS_LEASE,
         &[
@@ -362,9 +369,15 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::READY_WITHOUT_DATA, &[Scenario::Swarm { first: 1_039, last: 1_079 }]),
     (
         d::HUNG_DISK_COUNTS,
-        &[testkit("margins", "node_whose_disk_hangs_leaves_the_margin_until_the_disk_responds")],
+        &[
+            testkit("margins", "node_whose_disk_hangs_leaves_the_margin_until_the_disk_responds"),
+            swarm(2_006),
+        ],
     ),
-    (d::SLOW_NODE_LEADS, &[testkit("leaders", "a_distant_node_leads_nothing_until_it_is_near")]),
+    (
+        d::SLOW_NODE_LEADS,
+        &[testkit("leaders", "a_distant_node_leads_nothing_until_it_is_near"), swarm(2_053)],
+    ),
     (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
         d::NAME_FREED_BEFORE_CLOSE,
@@ -491,6 +504,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[
             placement("margins", "no_zone_holds_a_majority_once_a_lost_zone_has_returned"),
             health("zone_with_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better"),
+            swarm(2_043),
         ],
     ),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),

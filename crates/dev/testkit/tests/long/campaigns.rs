@@ -51,8 +51,10 @@ test_seeds! {
     seed_2041
     // A distant node.
     seed_2053
-    // Three zones that grow unequally, and a disk that hangs.
+    // Three zones that grow unequally.
     seed_2043
+    // A disk that hangs.
+    seed_2296
 }
 
 /// `make campaign` runs more seeds.
