@@ -4,11 +4,12 @@
 //! | messages to each peer, per second | |
 //! |---|--:|
 //! | heartbeat that all ranges share, or ping, and its answer, every 250 ms | 8 |
+//! | probe of the round trip, and its answer, every 500 ms | 4 |
 //! | pings on the four other streams between two nodes, every 750 ms | 6 |
 //! | heartbeats of range 0, which the nodes use themselves | 10 |
 //! | all loops of a node that look for work | 1 |
 //!
-//! A message is up to two writes to its connection. The limit leaves room for twice as much. A node
+//! A message is up to two writes to its connection. The limit leaves room for 70 % more. A node
 //! of three wakes up some 320 times a second; the limit leaves room for half as many again.
 
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! Measures the round trips to a node on its lead stream.
 //!
-//! The probe is a shared heartbeat for no range, which a node answers without its disk. It takes
-//! the place of the stream's ping. TCP hides a lost packet behind a retransmission of 200 ms or
-//! more, so a high percentile shows packet loss although most round trips are fast.
+//! The probe is a shared heartbeat for no range, which a node answers without its disk. It is sent
+//! when the reactor wakes up for its pings. TCP hides a lost packet behind a retransmission of
+//! 200 ms or more, so a high percentile shows packet loss although most round trips are fast.
 
 use std::convert::Infallible;
 use std::sync::Arc;

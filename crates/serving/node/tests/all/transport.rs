@@ -159,7 +159,8 @@ async fn a_node_that_falls_silent_is_lost_after_three_heartbeats() {
     net.set(Weather::Frozen);
     one.until(2, false).await;
     let waited = started.elapsed();
-    assert!((500..1100).contains(&waited.as_millis()), "{waited:?}");
+    // The silence began with the last frame, up to two heartbeats before the freeze.
+    assert!((250..1100).contains(&waited.as_millis()), "{waited:?}");
     net.set(Weather::Fine);
     one.until(2, true).await;
 }
@@ -195,9 +196,10 @@ async fn streams_open_on_demand_for_each_pair_of_reactors_and_close_when_unused(
         holdfast_runtime::sleep(7 * WHILE).await;
         one.heard.frames.store(0, Ordering::Relaxed);
         holdfast_runtime::sleep(WHILE).await;
-        // The node has one end of two lead streams, and pings on each twice a second.
+        // The node has one end of two lead streams, pings on each twice a second, and measures the
+        // round trip as often.
         let sent = one.heard.frames.load(Ordering::Relaxed);
-        assert!((38..=42).contains(&sent), "{sent} frames");
+        assert!((58..=62).contains(&sent), "{sent} frames");
         assert_eq!(net.connections(), connections);
     }
 }
