@@ -13,7 +13,8 @@ use crate::replica::{Inner, Replica};
 
 /// Time for which `Prepare`s give way to a split at first. It doubles with each failure.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
-const SPLIT_HOLD_MAX: Duration = Duration::from_secs(1);
+/// The most that it grows to. A part needs three commits in a row, which may be on slow disks.
+const SPLIT_HOLD_MAX: Duration = Duration::from_secs(15);
 
 /// Holds back the `Decide`s of a range until it is dropped, or its time is up.
 pub struct DecisionHold {

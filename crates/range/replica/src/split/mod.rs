@@ -35,7 +35,7 @@ use crate::raft::staging::StagingDir;
 use crate::raft::types::{Membership, RaftNode};
 use crate::replica::Replica;
 
-/// Longest wait for a `Split` to be applied.
+/// Longest wait for a `Split` to be applied, and for the entry before it.
 const SPLIT_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for the reads ahead of a split.
 const READ_AHEAD_MAX: Duration = Duration::from_secs(3);
@@ -140,8 +140,7 @@ impl Replica {
         if !inner.leadership.is_leader() {
             return Err(Error::NotLeader { leader: inner.leadership.leader() });
         }
-        let deadline = Deadline::after(SPLIT_MAX);
-        let turn = deadline.limit(inner.take_turn()).await;
+        let turn = Deadline::after(SPLIT_MAX).limit(inner.take_turn()).await;
         let turn = turn.map_err(|_| Error::Timeout("an earlier entry is not applied yet"))??;
         if inner.reader.lineage().child == Some(RangeId(split.child_range)) {
             return Ok(());
@@ -155,6 +154,7 @@ impl Replica {
             self.check_members(&split, planned_on)?;
         }
         let _hold = inner.exclude_parts().await?;
+        let deadline = Deadline::after(SPLIT_MAX);
         let committed = inner.proposer.submit_split(split, turn, deadline).await;
         match committed.map_err(split_error)?.outcomes.first() {
             Some(Outcome::Split { .. }) => Ok(()),
