@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_env::defect;
-use holdfast_model::{NodeId, Revision};
+use holdfast_model::{NodeId, Revision, millis};
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Code;
 
@@ -34,7 +34,9 @@ pub(crate) const ATTEMPT_MIN: Duration = Duration::from_millis(20);
 /// Time limit of the first attempt if another may follow. It doubles with each time-out, including
 /// those the server reports: a limit that is too short for one attempt would be too short for all.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The same for a read that any replica answers by itself, without a round among the replicas.
+/// Longest such limit of a mutation in a range whose last mutation was slow.
+const PATIENCE_SLOW_MAX: Duration = Duration::from_secs(4);
+/// The first limit of a read that any replica answers by itself, without a round among them.
 const PATIENCE_NEAREST: Duration = Duration::from_millis(250);
 /// Added to an attempt's time per MiB sent.
 const PATIENCE_PER_MIB: Duration = Duration::from_millis(500);
@@ -157,6 +159,22 @@ impl Attempts {
     /// Sets the time limit of the first attempt, for a request that is expected to be slow.
     pub(crate) fn beginning_with(self, first: Duration) -> Self {
         Self { first, ..self }
+    }
+
+    /// Allows a mutation twice the latency of the last one in `range`. With slow syncs, every call
+    /// would otherwise abandon its first attempts, and the later ones would queue behind them.
+    pub(crate) fn adapt_to(&mut self, range: &Range) {
+        if self.kind == Kind::Recognised && self.count == 0 {
+            let last = Duration::from_millis(range.state.mutation_ms.load(Ordering::Relaxed));
+            self.first = self.first.max(last.saturating_mul(2).min(PATIENCE_SLOW_MAX));
+        }
+    }
+
+    /// Notes that an attempt in `range` has succeeded after `latency`.
+    pub(crate) fn note_latency(&self, range: &Range, latency: Duration) {
+        if self.kind != Kind::Read && !self.waits {
+            range.state.mutation_ms.store(millis(latency), Ordering::Relaxed);
+        }
     }
 
     /// Time limit of the next attempt, whose request has `bytes`; `is_only`: no other follows,

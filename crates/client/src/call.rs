@@ -309,12 +309,15 @@ impl Inner {
                     }
                 }
                 let asked = self.route(asked, range.as_deref(), attempts, Traffic::Calls).await;
+                range.iter().for_each(|range| attempts.adapt_to(range));
                 let patience = attempts.patience(messages.request_bytes(), self.config.direct);
+                let due = Deadline::after(patience);
                 let answer = asked.ask(path, &|| messages.request(), patience).await;
                 let failure = match answer.and_then(|answer| messages.receive(answer)) {
                     Ok(()) => {
                         if let (Some(range), Some(header)) = (&range, messages.header()) {
                             range.learn(header);
+                            attempts.note_latency(range, patience.saturating_sub(due.remaining()));
                             if header.range_epoch > range.descriptor.epoch.0 {
                                 self.notice_split(range, header, path);
                             }

@@ -62,6 +62,8 @@ pub(crate) struct RangeState {
     pub(crate) session: RangeSessions,
     /// Whether the range used up the time of its last part of a batch.
     pub(crate) is_late: AtomicBool,
+    /// The latency of the last attempt of a mutation that succeeded, milliseconds.
+    pub(crate) mutation_ms: AtomicU64,
 }
 
 impl RangeState {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 
-use super::Figure;
+use super::{Figure, or_missed};
 use crate::cluster::{Cluster, Options};
 use crate::load::Load;
 use crate::wait::{PATIENCE, WAIT_MAX, eventually};
@@ -24,7 +24,7 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for sync in SYNCS {
         let measured = throttled(sync, (EVENTS * scale).div_ceil(100)).await;
-        figures.extend(measured.with_context(|| format!("with syncs of {sync:?}"))?);
+        figures.extend(or_missed(&format!("syncs of {sync:?}"), measured));
     }
     Ok(figures)
 }

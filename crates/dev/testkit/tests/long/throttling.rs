@@ -103,3 +103,26 @@ fn distant_nodes_with_lossy_links_bootstrap_fail_over_and_restart() {
     let round_trip = Duration::from_millis(200);
     play(Slowness { round_trip, loss_percent: 3, ..Slowness::NONE }, lose_nodes);
 }
+
+#[test]
+fn sdk_abandons_no_put_once_it_knows_that_its_range_is_slow() {
+    play(Slowness::NONE, |cluster| {
+        let slow = Slowness { sync: Duration::from_millis(800), ..Slowness::NONE };
+        (0..3).for_each(|machine| cluster.set_slowness(machine, slow));
+        let latencies = Arc::new(Mutex::new(Vec::new()));
+        let (noted, clock) = (latencies.clone(), cluster.client_parts().0.clock);
+        cluster.run_client("writer", PATIENCE / 2, move |client| async move {
+            for _ in 0..5 {
+                let began = clock.monotonic();
+                client.keyspace(KEYSPACE).put("k", "v").await.unwrap();
+                noted.lock().push(clock.monotonic() - began);
+            }
+        });
+        cluster.run_until("the puts finish", PATIENCE, |_| latencies.lock().len() == 5)?;
+        let latencies = latencies.lock();
+        // The first one also opens the session, within the default deadline.
+        assert!(latencies[0] < Duration::from_secs(10), "{latencies:?}");
+        assert!(latencies[1..].iter().all(|took| *took < 3 * slow.sync), "{latencies:?}");
+        Ok(())
+    });
+}
