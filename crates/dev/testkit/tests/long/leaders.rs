@@ -7,9 +7,9 @@ use holdfast_client::{Client, Error, PreferenceChanges};
 use holdfast_env::lock::Mutex;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_runtime::sleep;
-use holdfast_testkit::sim::{Cluster, KEYSPACE, Options, Slowness, Violation, id_of};
+use holdfast_testkit::sim::{Cluster, KEYSPACE, Options, Slowness, Violation, id_of, run_with};
 
-use crate::runs::assert_holds;
+use crate::runs::{assert_good, assert_holds};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -130,6 +130,11 @@ fn preferences_are_refused_before_the_upgrade_is_finalized() {
         assert!(refusal.contains("require cluster version 7"), "{refusal}");
         Ok(())
     });
+}
+
+#[test]
+fn measurements_leave_an_idle_cluster_at_rest() {
+    assert_good(&run_with(1, Options { must_rest: true, ..Options::calm(1) }));
 }
 
 mod extended {
