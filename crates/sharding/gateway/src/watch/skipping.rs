@@ -85,7 +85,10 @@ async fn behind(
         reverse: false,
     });
     let halves = service.router.read_in(call, keyspace, part, &first_key).await?;
-    let is_empty = |reply: &Reply| matches!(reply, Reply::Page(page) if page.entries.is_empty() && page.resume.is_none());
+    let is_empty = |reply: &Reply| match reply {
+        Reply::Page(page) => page.entries.is_empty() && page.resume.is_none(),
+        _ => false,
+    };
     let has_keys = !halves.iter().all(|half| is_empty(&half.reply));
     let newest = halves.iter().map(|half| half.header.revision).min();
     Ok(newest.filter(|newest| *newest < needed).map(|newest| Behind { newest, has_keys }))
