@@ -1,6 +1,7 @@
 //! Corrupt small files of a node, and the remedies that its messages and the manual give.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -29,27 +30,42 @@ async fn has_its_key(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Corrupts the maps of `nodes` at once, and requires that they are rebuilt.
+fn maps_are_rebuilt(options: Options, nodes: RangeInclusive<usize>) {
+    scenario(options, async move |cluster| {
+        cluster.client().await?.put("kept", "x").await?;
+        cluster.kill(nodes.clone())?;
+        for i in nodes.clone() {
+            corrupt(&cluster.node(i).data().join("MAP"))?;
+            cluster.node_mut(i).start()?;
+        }
+        has_its_key(cluster).await?;
+        for node in nodes.map(|i| cluster.node(i)) {
+            node.logs("MAP is corrupt or missing; rebuilding it").await?;
+            until(async || {
+                ensure!(fs::read(node.data().join("MAP"))?.starts_with(b"HFMP"));
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    });
+}
+
 #[test]
-fn corrupt_maps_are_rebuilt_even_on_all_nodes_at_once() {
-    for options in [Options::single(), Options::nodes(3)] {
-        scenario(options, async |cluster| {
-            cluster.client().await?.put("kept", "x").await?;
-            let nodes = 1..=cluster.size();
-            cluster.kill(nodes.clone())?;
-            nodes.clone().try_for_each(|i| corrupt(&cluster.node(i).data().join("MAP")))?;
-            cluster.start_all().await?;
-            has_its_key(cluster).await?;
-            for node in nodes.map(|i| cluster.node(i)) {
-                node.logs("MAP is corrupt or missing; rebuilding it").await?;
-                until(async || {
-                    ensure!(fs::read(node.data().join("MAP"))?.starts_with(b"HFMP"));
-                    Ok(())
-                })
-                .await?;
-            }
-            Ok(())
-        });
-    }
+fn only_node_rebuilds_its_corrupt_map() {
+    maps_are_rebuilt(Options::single(), 1..=1);
+}
+
+#[test]
+fn node_rebuilds_its_corrupt_map_while_the_others_run() {
+    maps_are_rebuilt(Options::nodes(3), 3..=3);
+}
+
+#[test]
+fn corrupt_maps_are_rebuilt_on_all_nodes_at_once() {
+    // One of them has no replica of range 0.
+    maps_are_rebuilt(Options::nodes(4), 1..=4);
 }
 
 #[test]

@@ -7,7 +7,10 @@ use holdfast_env::Disk;
 use holdfast_gateway::audit::Audit;
 use holdfast_gateway::users::HASH_THREADS_MAX;
 use holdfast_gateway::{DiskReader, READS_MAX, WatchBudget};
-use holdfast_model::ClusterMap;
+use holdfast_model::{
+    ClusterId, ClusterMap, KeyspaceDescriptor, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch,
+    RangeId, RequestLimits, Revision, SYSTEM_KEYSPACE, Span,
+};
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{Pool, Priority, Reactors};
 use holdfast_wire::v1;
@@ -143,13 +146,13 @@ fn open_directory(
     Ok((lock, Arc::new(identity), map))
 }
 
-/// Reads the node's copy of the map, or returns an empty one that range 0 will replace.
+/// Reads the node's copy of the map, or returns a provisional one.
 fn load_map(
     environment: &Environment,
     data_dir: &std::path::Path,
     identity: &Identity,
 ) -> Result<ClusterMap, StartError> {
-    let Some((cluster, _)) = identity.membership() else { return Ok(ClusterMap::default()) };
+    let Some((cluster, own)) = identity.membership() else { return Ok(ClusterMap::default()) };
     let saved = saved_map(&*environment.disk, data_dir)?;
     // It may be of the lost history. At the lowest revision, any other map replaces it.
     let is_suspect = has_forked_system_range(&*environment.disk, data_dir);
@@ -159,12 +162,44 @@ fn load_map(
     let map = saved.and_then(|m| ClusterMap::try_from(m).ok()).filter(|m| m.cluster == cluster);
     Ok(map.unwrap_or_else(|| {
         tracing::warn!("MAP is corrupt or missing; rebuilding it from the system range (range 0)");
-        let mut map = ClusterMap::new(cluster, holdfast_model::Revision(0));
-        // Only the lost copy said whether callers have to authenticate. So the node serves none
-        // until it has read the users.
-        map.has_users = true;
-        map
+        provisional_map(cluster, own, identity.known_addresses())
     }))
+}
+
+/// Returns a map with which node `own` can read range 0, and which any other map replaces.
+///
+/// It lists the nodes that were `met`, so that this one does not trust its clock as if it were
+/// alone. It says that callers must authenticate, so that none is served until the users are known.
+fn provisional_map(cluster: ClusterId, own: NodeId, met: Vec<(NodeId, String)>) -> ClusterMap {
+    let mut map = ClusterMap::new(cluster, Revision(0));
+    map.has_users = true;
+    for (id, peer_address) in met.into_iter().filter(|(id, _)| *id != own) {
+        let node = NodeDescriptor {
+            id,
+            peer_address,
+            client_address: String::new(),
+            http_address: String::new(),
+            zone: String::new(),
+            weight_milli: 0,
+        };
+        map.nodes.insert(id, node);
+    }
+    let name = SYSTEM_KEYSPACE.to_owned();
+    let system = KeyspaceDescriptor { name, ranges: 1, ..KeyspaceDescriptor::default() };
+    // Without replicas, requests go to that of this node. A node that has none adopts the map of
+    // another one.
+    map.put_range(RangeDescriptor {
+        id: RangeId(0),
+        keyspace: system.id,
+        span: Span::ALL,
+        epoch: RangeEpoch(0),
+        membership_log: (0, 0),
+        replicas: Vec::new(),
+        leader: None,
+        child: None,
+    });
+    map.put_keyspace(system, RequestLimits::default());
+    map
 }
 
 /// Reads the file `MAP`; `None` if it is missing or corrupt, since it is only a cache.
@@ -211,7 +246,6 @@ mod tests {
     use holdfast_env::create_durably;
     use holdfast_env::real::{RealClock, RealEntropy};
     use holdfast_env::sim::SimDisk;
-    use holdfast_model::{ClusterId, NodeId, Revision};
 
     use super::*;
 
