@@ -302,7 +302,7 @@ fn forked_replicas_are_replaced_and_reported_until_their_files_are_deleted() {
         ensure!(cluster.cli().ok("cluster wait --timeout 2s").is_err(), "the loss is not reported");
         directories.iter().try_for_each(fs::remove_dir_all)?;
         until(async || cluster.cli().ok("cluster wait").map(drop)).await?;
-        let listed = cluster.cli_at(1).ok("auth user list")?.text();
+        let listed = cluster.cli_at(1).ok("auth list")?.text();
         ensure!(!listed.contains("lost"), "{listed}");
         cluster.cli().ok("check").map(drop)
     });
