@@ -97,7 +97,7 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 /// One in this many seeds has transactions across ranges.
 const TRANSACTIONS_EVERY: u64 = 3;
 
-/// Whether tests replay `seed` of the swarm, which therefore has no splits, transactions or slowness.
+/// Whether tests replay `seed` of the swarm, which then has no splits, transactions or slowness.
 pub(super) fn is_replayed(seed: u64) -> bool {
     matches!(seed, 0..100 | 1_000..1_100)
 }

@@ -5,10 +5,10 @@
 //! received the request. A round trip includes the queue of a narrow link, and the retransmissions
 //! of a lossy one: their mean in the usual case, and the most for one packet in the worst case.
 //!
-//! | | every request succeeds within | half of all writes succeed within |
-//! |---|---|---|
-//! | after a change | [`STALL_MAX`] + [`ROUNDS`] worst rounds of the slowest machines | |
-//! | once settled | [`STALL_MAX`] + [`ROUNDS`] worst rounds of a good leader | [`WRITE`] + 2 usual rounds of a good leader |
+//! * After a change of the faults, every request succeeds within [`STALL_MAX`] plus [`ROUNDS`]
+//!   worst rounds between the slowest machines.
+//! * Once leaders have [settled](settling), only the rounds of good leaders count. Half of all
+//!   writes then succeed within [`WRITE`] plus two usual rounds.
 //!
 //! A leader is *good* if its usual commit of a single sync takes at most [`TOLERANCE`] more than
 //! three times the worst such commit of the best leader. Without handicaps a round counts as zero,
