@@ -82,9 +82,13 @@ async fn write(cluster: &Cluster, value: &str, count: usize) {
 }
 
 async fn fork(shape: Shape) -> Fork {
+    fork_at(shape, APPLY_VERSION).await
+}
+
+async fn fork_at(shape: Shape, apply_version: u32) -> Fork {
     let mut cluster = Cluster::start(3).await;
     let config = Configure::new(RANGE, KeyspaceId(1), Span::ALL, RangeEpoch(1), History::Manual);
-    cluster.propose(&Command::single(config.with_apply_version(APPLY_VERSION))).await;
+    cluster.propose(&Command::single(config.with_apply_version(apply_version))).await;
     if shape.has_learner {
         boot(&mut cluster, LEARNER, SimDisk::new()).await;
         let leader = &cluster.leader().await.replica;
@@ -262,4 +266,26 @@ async fn a_deposed_leader_and_its_uncommitted_entries_are_no_fork() {
         assert_eq!(found, Ok(Some(round.to_string().into())));
     }
     assert_eq!(forked(&cluster), []);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "only the runs in the state machine have fingerprints after a restart"]
+async fn a_fork_with_equal_log_ids_is_detected_before_the_upgrade_is_finalized() {
+    let shape = Shape { lost_writes: 20, kept_writes: 40, leader: FORGETFUL, ..SHAPE };
+    let Fork { mut cluster, witness, .. } = fork_at(shape, APPLY_VERSION - 1).await;
+    boot(&mut cluster, WITNESS, witness).await;
+    cluster.pass(Duration::from_secs(10)).await;
+    assert_eq!(forked(&cluster), [WITNESS]);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "the winner of a stalemate retires every replica of the other history"]
+async fn a_stalemate_does_not_retire_the_majority() {
+    let Fork { mut cluster, witness, .. } = fork(Shape { lost_transfers: 4, ..SHAPE }).await;
+    let absent = stop(&mut cluster, ABSENT).await;
+    boot(&mut cluster, WITNESS, witness).await;
+    cluster.pass(Duration::from_secs(45)).await;
+    boot(&mut cluster, ABSENT, absent).await;
+    cluster.pass(Duration::from_secs(20)).await;
+    assert_eq!(forked(&cluster), [WITNESS]);
 }

@@ -242,21 +242,34 @@ async fn successor_whose_disk_hangs_delays_the_election_for_seconds_only() {
     assert!(took < resumption_max(&[1_000]), "no write for {took:?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn reads_succeed_on_slow_disks_while_keys_keep_expiring() {
+/// Requires that one replica serves linearizable reads on slow disks while keys keep expiring.
+async fn read_while_keys_expire(is_leader: bool, sync_ms: u64) {
     let cluster = Cluster::start(3).await;
     let expiring = (0..300).map(|n| {
         let key = format!("e{n}").into();
         Operation::Put(Put { key, ttl_ms: 1_000 + 200 * n, ..Put::default() })
     });
     cluster.propose(&Command::batch(expiring)).await;
-    slow_down(&cluster, &[2_000; 3]);
-    let leader = &cluster.leader().await.replica;
+    slow_down(&cluster, &[sync_ms; 3]);
+    let node = if is_leader { cluster.leader().await } else { cluster.follower().await };
     for _ in 0..3 {
         cluster.pass(Duration::from_secs(5)).await;
         let deadline = Deadline::after(Duration::from_secs(10));
         let request = ReadRequest::new(ReadLevel::Linearizable, deadline);
-        let served = tended(&cluster, leader.read(&request)).await;
-        assert!(served.is_ok(), "{:?}", served.err());
+        let served = tended(&cluster, node.replica.read(&request)).await;
+        assert!(served.is_ok(), "syncs of {sync_ms} ms: {:?}", served.err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_succeed_on_slow_disks_while_keys_keep_expiring() {
+    read_while_keys_expire(true, 2_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "a follower gives up its request for a read index too early"]
+async fn a_follower_reads_on_slow_disks_while_keys_keep_expiring() {
+    for sync_ms in [800, 1_000, 2_000] {
+        read_while_keys_expire(false, sync_ms).await;
     }
 }
