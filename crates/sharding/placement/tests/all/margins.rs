@@ -194,6 +194,39 @@ fn successor_takes_healthy_replicas_once_its_predecessor_is_removed() {
     assert!(moved(&cluster).is_ok());
 }
 
+#[test]
+fn range_does_not_move_between_two_zones_while_the_third_has_only_a_successor() {
+    let mut cluster = in_zones("aabbc");
+    cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
+    cluster.node_mut(5).silent_for = DEAD_AFTER_DEFAULT;
+    join(&mut cluster, "c", Some(5));
+    let plan = cluster.decide();
+    assert_eq!(plan.decisions, []);
+    let reason = Reason::Succeeds { node: NodeId(6), predecessor: NodeId(5) };
+    assert_eq!(plan.waiting[&RangeId(1)], reason);
+    cluster.node_mut(5).state = NodeState::Removed;
+    cluster.node_mut(6).predecessor = None;
+    cluster.settle();
+    assert!(cluster.hosts(1).contains(&6), "{:?}", cluster.hosts(1));
+}
+
+#[test]
+fn repair_gives_up_a_newcomer_whose_disk_hangs() {
+    let mut cluster = in_zones("aaaaa");
+    cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
+    cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.decide();
+    let planned_move = cluster.range(1).records.planned_move.as_ref().unwrap();
+    let hung = *planned_move.add.values().next().unwrap();
+    cluster.node_mut(hung.0).stalled_for = DEAD_AFTER_DEFAULT / 2;
+    assert_eq!(cluster.decide().decisions, []);
+    cluster.node_mut(hung.0).stalled_for = DEAD_AFTER_DEFAULT;
+    let withdrawal = Decision::Withdraw { range: RangeId(1), reason: Reason::NewcomerIsLost(hung) };
+    assert_eq!(cluster.decide().decisions, [withdrawal]);
+    cluster.settle();
+    assert_eq!(cluster.hosts(1), [1, 2, 4 + 5 - hung.0].into());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
