@@ -134,7 +134,7 @@ fn preferences_are_refused_before_the_upgrade_is_finalized() {
 
 #[test]
 fn measurements_leave_an_idle_cluster_at_rest() {
-    assert_good(&run_with(1, Options { must_rest: true, ..Options::calm(1) }));
+    assert_good(&run_with(1, Options { must_rest: true, ..Options::coarse(1) }));
 }
 
 mod extended {
