@@ -24,10 +24,9 @@ use crate::raft::late_commits::LateCommits;
 use crate::raft::snapshot::Incoming;
 use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
 use crate::raft::{convert, runtime, snapshot};
+use crate::reads::READ_INDEX_MAX;
 use crate::replica::{Inner, Replica};
 
-/// Longest duration of a read index request of a follower.
-const READ_INDEX_MAX: Duration = Duration::from_secs(2);
 /// Interval at which waiting entries check whether they are admitted.
 const ENTER_RETRY: Duration = Duration::from_millis(20);
 /// Bytes counted for an entry besides its payload.

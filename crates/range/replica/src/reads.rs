@@ -34,6 +34,8 @@ use crate::unapplied::Unapplied;
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
 /// Longest wait of a round for the entry in flight and the next one.
 const COMMITS_AWAITED_MAX: Duration = DISK_SILENCE_MAX.saturating_mul(2);
+/// Longest duration of a read index request of a follower.
+pub(crate) const READ_INDEX_MAX: Duration = COMMITS_AWAITED_MAX.saturating_add(ROUND_MAX);
 /// Rounds of one kind that are under way at once. A round usually waits for other nodes; with three
 /// of them 64 clients are answered 6 % more reads at 4 % less processor time than with one, and a
 /// lost answer does not hold up later reads. More gain nothing.
@@ -273,9 +275,18 @@ impl RoundTask {
 
     async fn ask_leader(&self, leader: ReplicaId, node: NodeId) -> Result<ReadIndex, ReadError> {
         let address = self.network.address(leader, node);
-        let wait = ROUND_MAX + self.timings.heartbeat;
-        let asking = self.network.peers.read_index(&address, wait);
-        let answer = timeout(wait, asking).await;
+        let mut asking = self.network.peers.read_index(&address, READ_INDEX_MAX);
+        let deadline = Deadline::after(READ_INDEX_MAX);
+        let mut answer = timeout(ROUND_MAX + self.timings.heartbeat, &mut asking).await;
+        // The leader's round may be waiting for commits, as would the next one.
+        while answer.is_err()
+            && !deadline.has_passed()
+            && !self.network.tail.is_settled()
+            && self.network.peers.is_connected(node)
+            && self.leadership.leader() == Some((leader, node))
+        {
+            answer = timeout(self.timings.heartbeat, &mut asking).await;
+        }
         let unreachable = |why: String| Err(ReadError::NoQuorum(why));
         let answer = match answer {
             Ok(Ok(answer)) => answer,

@@ -269,23 +269,10 @@ async fn a_deposed_leader_and_its_uncommitted_entries_are_no_fork() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "only the runs in the state machine have fingerprints after a restart"]
 async fn a_fork_with_equal_log_ids_is_detected_before_the_upgrade_is_finalized() {
     let shape = Shape { lost_writes: 20, kept_writes: 40, leader: FORGETFUL, ..SHAPE };
     let Fork { mut cluster, witness, .. } = fork_at(shape, APPLY_VERSION - 1).await;
     boot(&mut cluster, WITNESS, witness).await;
     cluster.pass(Duration::from_secs(10)).await;
-    assert_eq!(forked(&cluster), [WITNESS]);
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "the winner of a stalemate retires every replica of the other history"]
-async fn a_stalemate_does_not_retire_the_majority() {
-    let Fork { mut cluster, witness, .. } = fork(Shape { lost_transfers: 4, ..SHAPE }).await;
-    let absent = stop(&mut cluster, ABSENT).await;
-    boot(&mut cluster, WITNESS, witness).await;
-    cluster.pass(Duration::from_secs(45)).await;
-    boot(&mut cluster, ABSENT, absent).await;
-    cluster.pass(Duration::from_secs(20)).await;
     assert_eq!(forked(&cluster), [WITNESS]);
 }

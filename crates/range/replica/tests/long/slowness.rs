@@ -267,7 +267,6 @@ async fn reads_succeed_on_slow_disks_while_keys_keep_expiring() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "a follower gives up its request for a read index too early"]
 async fn a_follower_reads_on_slow_disks_while_keys_keep_expiring() {
     for sync_ms in [800, 1_000, 2_000] {
         read_while_keys_expire(false, sync_ms).await;
