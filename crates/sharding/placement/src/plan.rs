@@ -196,14 +196,21 @@ impl<'a> Planner<'a> {
         range.voters().len() > 1 && !others.any(|load| load.takes_replicas && load.has_room(range))
     }
 
-    /// Returns the nodes of the new replicas, with which `range` keeps its margin.
+    /// Returns the nodes of the new replicas, with which `range` keeps its margin. A move for zones
+    /// must also leave it less crowded, or the next one would undo it.
     fn newcomers(&self, id: RangeId, range: &Range, need: &Need) -> Result<Vec<NodeId>, Reason> {
         let staying = range.nodes_without(&need.remove);
-        let keeps_margin = |add: &Vec<NodeId>| self.keeps_margin(id, range, &need.remove, add);
+        let crowding = self.loads.crowding(&range.nodes_without(&[]));
+        let spreads =
+            |add: &[NodeId]| self.loads.crowding(&[&staying[..], add].concat()) < crowding;
+        let suits = |add: &[NodeId]| {
+            self.keeps_margin(id, range, &need.remove, add)
+                && (need.cause != Cause::Zones || spreads(add))
+        };
         let mut chosen = self.choose_several(id, range, need, any_node)?;
-        if !keeps_margin(&chosen) {
+        if !suits(&chosen) {
             chosen = match self.choose_several(id, range, need, Load::is_settled) {
-                Ok(settled) if keeps_margin(&settled) => settled,
+                Ok(settled) if suits(&settled) => settled,
                 Err(reason @ (Reason::Queued | Reason::TargetIsSilent(_))) => return Err(reason),
                 _ => return Err(self.margin_obstacle(range, &staying)),
             };

@@ -176,7 +176,7 @@ impl fmt::Display for Reason {
                 &format!("rebalancing starts in {} s, unless more weights change", left.as_secs())
             }
             Self::NewcomerLeaves(NodeId(node)) => &format!("target node {node} is leaving"),
-            Self::NewcomerIsLost(NodeId(node)) => &format!("target node {node} is unreachable"),
+            Self::NewcomerIsLost(NodeId(node)) => &format!("target node {node} has failed"),
             Self::Uncommitted => "the last membership change is not committed yet",
             Self::LeaderIsBehind => "the leader has not seen the latest membership yet",
             Self::NoSuccessor => "no other replica can take over leadership of the range now",

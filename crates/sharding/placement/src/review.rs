@@ -93,7 +93,7 @@ impl Planner<'_> {
         }
         let node = self.view.nodes.get(&host).filter(|node| !node.is_leaving());
         let Some(node) = node else { return Some(Reason::NewcomerLeaves(host)) };
-        if node.is_dead(self.view.dead_after) {
+        if node.is_dead(self.view.dead_after) || node.is_stalled(self.view.dead_after) {
             let is_needed = self.is_needed(id, range, planned_move, newcomer);
             return (!is_needed).then_some(Reason::NewcomerIsLost(host));
         }
