@@ -15,6 +15,8 @@ use crate::writers::Writes;
 const SYNCS: [Duration; 2] = [Duration::from_millis(400), Duration::from_millis(800)];
 /// Longest time without a write after the leader has died.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
+/// Longest latency of a put while all nodes are up: the default deadline of the SDK.
+const PUT_MAX: Duration = Duration::from_secs(10);
 /// Number of times that the leader is killed, and that it is stopped, at full scale.
 const EVENTS: u64 = 4;
 /// Number of puts that must succeed while all nodes are up.
@@ -40,8 +42,8 @@ async fn throttled(sync: Duration, events: u64) -> Result<Vec<Figure>> {
     let default = cluster.client().await?;
     let client = Load::keyspace(&default.with_deadline(PATIENCE)?, "throttled", 1).await?;
     healthy(&cluster).await?;
-    let slowest = write(&default, sync).await?;
-    figures.push(Figure::measured(name("slowest put"), slowest.as_secs_f64(), "s"));
+    let slowest = write(&default.with_deadline(PATIENCE)?, sync).await?;
+    figures.push(Figure::seconds(name("slowest put"), slowest, PUT_MAX));
     for (event, is_graceful) in [("a kill", false), ("a graceful stop", true)] {
         let mut longest = Duration::ZERO;
         for _ in 0..events {
@@ -59,7 +61,7 @@ async fn throttled(sync: Duration, events: u64) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Writes with the default deadline; returns the latency of the slowest put.
+/// Writes some keys; returns the latency of the slowest put.
 async fn write(client: &Client, sync: Duration) -> Result<Duration> {
     let mut slowest = Duration::ZERO;
     for n in 0..WRITES {

@@ -122,7 +122,8 @@ fn sdk_abandons_no_put_once_it_knows_that_its_range_is_slow() {
         let latencies = latencies.lock();
         // The first one also opens the session, within the default deadline.
         assert!(latencies[0] < Duration::from_secs(10), "{latencies:?}");
-        assert!(latencies[1..].iter().all(|took| *took < 3 * slow.sync), "{latencies:?}");
+        // The second one still waits behind an abandoned attempt of the first.
+        assert!(latencies[2..].iter().all(|took| *took < 3 * slow.sync), "{latencies:?}");
         Ok(())
     });
 }
