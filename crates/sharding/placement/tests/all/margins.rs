@@ -202,8 +202,7 @@ fn range_does_not_move_between_two_zones_while_the_third_has_only_a_successor() 
     join(&mut cluster, "c", Some(5));
     let plan = cluster.decide();
     assert_eq!(plan.decisions, []);
-    let reason = Reason::Succeeds { node: NodeId(6), predecessor: NodeId(5) };
-    assert_eq!(plan.waiting[&RangeId(1)], reason);
+    assert_eq!(plan.waiting[&RangeId(1)], Reason::ZoneIsDown(NodeId(5)));
     cluster.node_mut(5).state = NodeState::Removed;
     cluster.node_mut(6).predecessor = None;
     cluster.settle();
