@@ -259,6 +259,47 @@ async fn forked_directories(cluster: &Cluster) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
+fn two_histories_without_a_majority_are_reported_and_a_recovery_keeps_one() {
+    scenario(Options::nodes(3), async |cluster| {
+        let (one, two) = (cluster.status(1).await?.node_id, cluster.status(2).await?.node_id);
+        let copy = cluster.folder().join("copy");
+        cluster.kill(2..=3)?;
+        copy_directory(&cluster.node(2).data(), &copy)?;
+        cluster.node_mut(2).start()?;
+        until(async || put(cluster, "forgotten")).await?;
+        until(async || cluster.cli().ok("auth user add lost").map(drop)).await?;
+        until(async || cluster.cli_at(1).ok("get k").map(drop)).await?;
+        cluster.node_mut(1).stop().await?;
+        cluster.kill([2])?;
+        fs::remove_dir_all(cluster.node(2).data())?;
+        copy_directory(&copy, &cluster.node(2).data())?;
+        (2..=3).try_for_each(|i| cluster.node_mut(i).start())?;
+        cluster.healthy_but_for(Some(1)).await?;
+        put(cluster, "kept")?;
+        until(async || cluster.cli_at(3).ok("get k").map(drop)).await?;
+        cluster.node_mut(3).stop().await?;
+        cluster.kill([2])?;
+
+        [1, 3].into_iter().try_for_each(|i| cluster.node_mut(i).start())?;
+        until(async || {
+            let status = cluster.cli_at(3).run("cluster status")?;
+            ensure!(status.text().contains("have committed different histories"), "{status:?}");
+            Ok(())
+        })
+        .await?;
+        ensure!(cluster.cli_at(1).ok("get k --timeout 2s").is_err());
+
+        cluster.kill([1])?;
+        let recover = format!("cluster recover --lost {one},{two}");
+        until(async || cluster.cli_at(3).ok(&format!("{recover} --dry-run"))).await?;
+        cluster.cli_at(3).ok(&format!("{recover} --yes"))?;
+        let found = until(async || cluster.cli_at(3).ok("-o raw get k")).await?;
+        ensure!(found.stdout == b"kept", "{found:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn forked_replicas_are_replaced_and_reported_until_their_files_are_deleted() {
     scenario(Options::nodes(3), async |cluster| {
         let copy = cluster.folder().join("copy");

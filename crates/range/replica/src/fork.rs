@@ -14,19 +14,18 @@
 //! * A deposed leader proves nothing, since it may lack entries that were committed later.
 //! * A follower uses a read index only if it has compared its log with that leader's up to there,
 //!   or will do so before it applies the entry.
-//! * A candidate that lacks a voter's committed entry does not count that vote, so a forked
-//!   minority is not elected while the majority can elect another.
+//! * A candidate that lacks a voter's committed entry never counts that vote, so a forked
+//!   minority cannot retire the majority. If no history has a majority, the operator chooses one.
 //!
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §3.5 (log matching), §3.6.1 (leader
 //! completeness).
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_journal::{GroupId, Journal, LogPosition};
 use holdfast_kv::{Envelope, RUNS_MAX, Reader, Run};
+use holdfast_model::NodeId;
 use holdfast_wire::peer::v1::{self as peer, LogRun};
 use prost::Message;
 
@@ -35,11 +34,8 @@ use crate::error::{Error, Result};
 use crate::health::Health;
 use crate::raft::codec;
 use crate::raft::types::Payload;
+use crate::replica::Replica;
 
-/// Time for which a candidate does not count the votes of another history. If no leader has
-/// appeared by then, neither history has a majority. An election then retires one of them, which
-/// reports the fork and lets a recovery begin.
-const STALEMATE_MAX: Duration = Duration::from_secs(30);
 /// Entries at the beginning of a run that are searched for its first command.
 const SEARCHED_ENTRIES_MAX: u64 = 4;
 
@@ -52,11 +48,10 @@ pub(crate) struct Forks {
     journal: Arc<Journal>,
     reader: Reader,
     health: Arc<Health>,
-    clock: Arc<dyn Clock>,
     /// A lock, since several tasks of the replica's reactor use it.
     compared: Mutex<Option<Compared>>,
-    /// The committed index and the monotonic time at which a vote was first not counted.
-    stalemate: Mutex<Option<(u64, Duration)>>,
+    /// The committed index at which a vote was first not counted, and the node of that voter.
+    conflict: Mutex<Option<(u64, NodeId)>>,
 }
 
 /// The latest leader whose messages were compared since the replica was opened.
@@ -69,6 +64,13 @@ struct Compared {
     is_settled: bool,
 }
 
+impl Replica {
+    /// Describes a voter with another history and the remedy, until a leader commits an entry.
+    pub fn history_conflict(&self) -> Option<String> {
+        self.inner.network.forks.conflict()
+    }
+}
+
 impl Forks {
     pub(crate) fn new(group: GroupId, deps: &Deps, reader: Reader, health: Arc<Health>) -> Self {
         Self {
@@ -76,9 +78,8 @@ impl Forks {
             journal: deps.journal.clone(),
             reader,
             health,
-            clock: deps.clock.clone(),
             compared: Mutex::default(),
-            stalemate: Mutex::default(),
+            conflict: Mutex::default(),
         }
     }
 
@@ -169,18 +170,27 @@ impl Forks {
         Some(LogRun { fingerprint, ..run_of(committed) })
     }
 
-    /// Whether this candidate counts the vote of a replica that has committed `theirs`.
-    pub(crate) fn counts_vote(&self, theirs: &LogRun) -> bool {
+    /// Whether this candidate counts the vote of `voter`, which has committed `theirs`.
+    pub(crate) fn counts_vote(&self, voter: NodeId, theirs: &LogRun) -> bool {
         if !self.runs().iter().any(|own| excludes(own, ends(theirs)[1]) || is_twin(own, theirs)) {
             return true;
         }
-        let index = self.committed().map_or(0, |committed| committed.index);
-        let now = self.clock.monotonic();
-        let mut stalemate = self.stalemate.lock();
+        if self.conflict().is_none() {
+            *self.conflict.lock() = Some((self.committed_index(), voter));
+            let (range, problem) = (self.group.range, describe_conflict(voter));
+            tracing::error!(%range, %problem, "cannot elect a leader");
+        }
+        false
+    }
+
+    fn conflict(&self) -> Option<String> {
+        let (index, voter) = (*self.conflict.lock())?;
         // Any leader would have committed another entry.
-        let since = stalemate.filter(|(at, _)| *at == index).map_or(now, |(_, since)| since);
-        *stalemate = Some((index, since));
-        now.saturating_sub(since) >= STALEMATE_MAX
+        (index == self.committed_index()).then(|| describe_conflict(voter))
+    }
+
+    fn committed_index(&self) -> u64 {
+        self.committed().map_or(0, |committed| committed.index)
     }
 
     /// Compares the log of an accepted leader, which has `ids` and `runs`, with this replica's.
@@ -287,6 +297,14 @@ impl Forks {
         self.health.forked(reason.clone());
         Error::Stopped(reason)
     }
+}
+
+fn describe_conflict(NodeId(voter): NodeId) -> String {
+    format!(
+        "this node and node {voter} have committed different histories, as after a disk was \
+         rolled back; start the other voters, or if they are lost, stop one of these two nodes \
+         and run `holdfast cluster recover` with it among the lost nodes, which discards its writes"
+    )
 }
 
 /// Whether no log can have both entries: leaders never decrease along a log.

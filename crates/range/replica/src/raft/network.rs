@@ -386,7 +386,7 @@ impl Network {
     ) -> Result<VoteResponse, RpcError> {
         let response = response.map_err(|e| self.failed(&e, RPCTypes::Vote, option.hard_ttl()))?;
         self.shared.leadership.note_reported_time(Term(response.clock_term), response.clock_ms);
-        let is_of_fork = |committed| !self.shared.forks.counts_vote(&committed);
+        let is_of_fork = |committed| !self.shared.forks.counts_vote(self.address.node, &committed);
         if response.granted && response.committed.is_some_and(is_of_fork) {
             return Err(NetworkError::from_string("the voter has another history").into());
         }

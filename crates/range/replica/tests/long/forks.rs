@@ -241,12 +241,29 @@ async fn a_forked_voter_with_the_newest_log_is_not_elected() {
 #[tokio::test(start_paused = true)]
 async fn a_fork_is_reported_even_if_neither_history_has_a_majority() {
     let Fork { mut cluster, witness, .. } = fork(SHAPE).await;
-    stop(&mut cluster, ABSENT).await;
+    let absent = stop(&mut cluster, ABSENT).await;
     boot(&mut cluster, WITNESS, witness).await;
     for _ in 0..3 {
         assert_serves_no_lost_write(&cluster, WITNESS).await;
         cluster.pass(Duration::from_secs(10)).await;
     }
+    assert_eq!(forked(&cluster), []);
+    let conflict = cluster.nodes[&FORGETFUL].replica.history_conflict().unwrap();
+    assert!(conflict.contains("node 2") && conflict.contains("cluster recover"), "{conflict}");
+
+    boot(&mut cluster, ABSENT, absent).await;
+    assert_is_retired(&cluster, WITNESS).await;
+    assert_eq!(cluster.nodes[&FORGETFUL].replica.history_conflict(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalemate_does_not_retire_the_majority() {
+    let Fork { mut cluster, witness, .. } = fork(Shape { lost_transfers: 4, ..SHAPE }).await;
+    let absent = stop(&mut cluster, ABSENT).await;
+    boot(&mut cluster, WITNESS, witness).await;
+    cluster.pass(Duration::from_secs(45)).await;
+    boot(&mut cluster, ABSENT, absent).await;
+    cluster.pass(Duration::from_secs(20)).await;
     assert_eq!(forked(&cluster), [WITNESS]);
 }
 

@@ -289,6 +289,7 @@ impl Health {
             self.stall(),
             self.fitness.poor_connection(),
             self.silence(),
+            self.history_conflict(),
             self.unfinished_split(),
             self.blocked_transaction(),
             self.moves.unfinished_change(),
@@ -303,6 +304,19 @@ impl Health {
         });
         let problems = found.into_iter().flatten().chain(unfit).chain(self.replacements.list());
         problems.chain(self.verdicts.divergent_ranges()).collect()
+    }
+
+    /// Describes the first range whose voters cannot elect a leader because their histories differ.
+    fn history_conflict(&self) -> Option<String> {
+        let hosted = self.registry.hosted();
+        let mut conflicts =
+            hosted.iter().filter_map(|(range, it)| Some((range.0, it.replica.history_conflict()?)));
+        let (range, conflict) = conflicts.next()?;
+        let others = match conflicts.count() {
+            0 => String::new(),
+            others => format!(" and {}", holdfast_health::count(others, "other range")),
+        };
+        Some(format!("range {range}{others} cannot elect a leader: {conflict}"))
     }
 
     /// Returns the conditions that need attention but do no harm yet.
