@@ -34,9 +34,10 @@ impl Inner {
     ) -> Result<HandshakeResponse, String> {
         let own = introduction(self, NodeId(0));
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
-        let response = client.handshake(request).await;
-        let failed = |status| format!("{address}: {}", silence::problem(&status));
-        Ok(response.map_err(failed)?.into_inner())
+        let asked =
+            async { client.handshake(request).await.map_err(|status| silence::problem(&status)) };
+        let response = silence::step(asked).await;
+        Ok(response.map_err(|problem| format!("{address}: {problem}"))?.into_inner())
     }
 
     /// Returns the sender of `response`, if it has the cluster id of this node.

@@ -781,3 +781,30 @@ async fn a_probe_of_a_node_that_sends_nothing_fails_after_the_connect_timeout() 
     let problem = probed.await.expect("it has ended").unwrap_err();
     assert!(problem.contains(&address) && problem.contains("not responding"), "{problem}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_of_a_server_that_keeps_its_connection_alive_but_never_responds_fails() {
+    use holdfast_runtime::net::Net;
+    use tokio::io::AsyncWriteExt;
+
+    /// An HTTP/2 frame that changes no setting.
+    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+
+    let net = TestNet::new();
+    let (one, _two) = pair(&net).await;
+    let address = crate::rig::address(3);
+    let listener = net.bind(address.parse().unwrap()).await.unwrap();
+    let serve = async {
+        let mut stream = listener.accept().await.unwrap();
+        while stream.write_all(&SETTINGS).await.is_ok() && stream.flush().await.is_ok() {
+            holdfast_runtime::sleep(LIMIT).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    let problem = tokio::select! {
+        biased;
+        probed = one.transport.probe(&address) => probed.unwrap_err(),
+        _ = holdfast_runtime::timeout(4 * WHILE, serve) => panic!("the probe has not ended"),
+    };
+    assert!(problem.contains(&address) && problem.contains("not responding"), "{problem}");
+}
