@@ -128,7 +128,7 @@ impl Applier<'_> {
     }
 
     /// Whether locks can be stale. Replicas of earlier versions exempt them.
-    fn has_stale_locks(&self) -> bool {
+    pub(super) fn has_stale_locks(&self) -> bool {
         self.sessions.apply_version >= STALE_LOCKS_APPLY_VERSION
     }
 

@@ -75,6 +75,7 @@ impl Applier<'_> {
             hash.update(&attachment);
             match attachment_from_key(&attachment)? {
                 Attachment::Key(key) => keys.push(key),
+                Attachment::Lock(_) if !self.has_stale_locks() => {}
                 Attachment::Lock(name) => hash.update(&self.lock_now(&name)?.token.0.to_le_bytes()),
             }
         }

@@ -408,11 +408,15 @@ fn the_digest_of_a_lease_changes_when_its_lock_is_granted_again() {
 
     let mut world = World::new();
     world.one(LeaseGrant { id: 7, ttl_ms: 5_000, ..LeaseGrant::default() });
-    let mut digest_of_next_grant = || {
+    let digest_of_next_grant = |world: &mut World| {
         let (name, owner) = (Bytes::from("l"), Bytes::from("a"));
         world.one(LockRelease { name: name.clone(), owner: owner.clone(), ..<_>::default() });
         world.one(LockAcquire { name, owner, lease: 7, ..<_>::default() });
         world.one(DigestLeases { after: 0 })
     };
-    assert_ne!(digest_of_next_grant(), digest_of_next_grant());
+    // Replicas of earlier versions do not hash the token.
+    assert_eq!(digest_of_next_grant(&mut world), digest_of_next_grant(&mut world));
+    let config = configure(Span::ALL, 1, History::Manual);
+    world.one(config.with_apply_version(STALE_LOCKS_APPLY_VERSION));
+    assert_ne!(digest_of_next_grant(&mut world), digest_of_next_grant(&mut world));
 }
