@@ -15,6 +15,8 @@ use crate::replica::{Inner, Replica};
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
 /// The most that it grows to. A part needs three commits in a row, which may be on slow disks.
 const SPLIT_HOLD_MAX: Duration = Duration::from_secs(15);
+/// The most while a part is older than that. It is stuck, so a long hold would gain nothing.
+const STUCK_SPLIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Holds back the `Decide`s of a range until it is dropped, or its time is up.
 pub struct DecisionHold {
@@ -64,7 +66,11 @@ impl Inner {
         let contention = &self.progress.contention;
         let ticket = self.begin(Activity::Split);
         let failed = std::mem::take(&mut contention.state.lock().failed_split_hold);
-        let hold = (failed * 2).clamp(SPLIT_HOLD_MIN, SPLIT_HOLD_MAX);
+        let oldest_ms = self.reader.parts().iter().map(|part| part.clock_ms).min();
+        let age_ms = oldest_ms.map_or(0, |ms| self.leadership.now_ms().saturating_sub(ms));
+        let is_stuck = Duration::from_millis(age_ms) > SPLIT_HOLD_MAX;
+        let hold_max = if is_stuck { STUCK_SPLIT_HOLD_MAX } else { SPLIT_HOLD_MAX };
+        let hold = (failed * 2).clamp(SPLIT_HOLD_MIN, hold_max);
         let is_free = |state: &State| state.preparing().count() == 0 && !self.reader.has_parts();
         if !defect!(SPLIT_WHILE_PREPARED) && timeout(hold, contention.until(is_free)).await.is_err()
         {

@@ -425,7 +425,8 @@ async fn split_waits_for_parts_while_prepares_give_way() {
     let leader = cluster.leader().await;
     cluster.propose(&prepare(1, "a")).await;
     let index = leader.replica.reader().point().index;
-    for hold_ms in [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 15_000, 15_000] {
+    // The part counts as stuck after 15 s.
+    for hold_ms in [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 1_000, 1_000] {
         let began = cluster.clock.monotonic();
         assert!(matches!(begin_split(&cluster).await.await.unwrap(), Err(Error::Membership(_))));
         assert!((cluster.clock.monotonic() - began).as_millis().abs_diff(hold_ms) < 5);
