@@ -198,7 +198,7 @@ impl Coordinator {
             let count = up_to(keyspace.id + 1) - up_to(keyspace.id);
             keyspace.ranges = u32::try_from(count).unwrap_or(u32::MAX);
         }
-        carried.hold.note_valid();
+        carried.hold.note_valid(Duration::from_micros(job.paused_us));
         carried.wall_ms = cut_time_ms(carried.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
             cluster_id: self.own.cluster().to_bytes().to_vec().into(),

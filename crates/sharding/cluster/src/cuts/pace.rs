@@ -14,6 +14,8 @@ pub(super) const HOLD_MAX: Duration = Duration::from_secs(8);
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// A gate holds for at least this many round trips.
 const HOLD_ROUND_TRIPS: u32 = 3;
+/// After a valid cut, a hold above [`FIRST_HOLD_MAX`] is at most this many times its pause.
+const HOLD_PAUSES: u32 = 4;
 /// Time limit of a step in the first attempt, and the most that it grows to.
 const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT_MAX: Duration = Duration::from_secs(8);
@@ -59,9 +61,11 @@ impl Hold {
         self.drain = self.for_drain() * 2;
     }
 
-    /// Notes a valid cut. The hold shrinks slowly, so that most cuts need only one attempt.
-    pub(super) fn note_valid(&mut self) {
-        self.learned = self.learned * 31 / 32;
+    /// Notes a valid cut that has `paused` writes. The hold shrinks slowly, so that most cuts need
+    /// only one attempt, unless it is far longer than necessary.
+    pub(super) fn note_valid(&mut self, paused: Duration) {
+        let ample = paused.saturating_mul(HOLD_PAUSES).max(FIRST_HOLD_MAX);
+        self.learned = (self.learned * 31 / 32).min(ample);
         self.drain = self.drain * 31 / 32;
     }
 }
@@ -120,10 +124,21 @@ mod tests {
             hold.note_expired(hold.for_attempt(ms(1)));
         }
         assert_eq!(tried, [10, 20, 40, 80].map(ms));
-        hold.note_valid();
+        hold.note_valid(ms(100));
         assert_eq!(hold.for_attempt(ms(1)), ms(155));
-        (0..100).for_each(|_| hold.note_valid());
+        (0..100).for_each(|_| hold.note_valid(ms(1)));
         assert_eq!(hold.for_attempt(ms(1)), HOLD_MIN);
+    }
+
+    #[test]
+    fn long_hold_ends_with_the_slowness_that_caused_it() {
+        let mut hold = Hold::default();
+        hold.note_expired(HOLD_MAX);
+        let holds = [5_000, 500, 1].map(|paused| {
+            hold.note_valid(ms(paused));
+            hold.for_attempt(ms(1))
+        });
+        assert_eq!(holds, [8_000, 2_000, 1_000].map(ms));
     }
 
     #[test]
@@ -135,7 +150,7 @@ mod tests {
                 hold.note_expired(hold.for_attempt(ms(1)));
                 failures += 1;
             }
-            hold.note_valid();
+            hold.note_valid(ms(100));
         }
         assert!(failures <= 20, "{failures}");
     }
