@@ -238,9 +238,12 @@ fn watch_from_a_revision_that_would_skip_events_of_fixed_ranges_fails_in_every_a
     scenario(Options::nodes(1), async |cluster| {
         let admin = cluster.client().await?;
         // With `emptied`, the skipped events are deletions, so the other ranges have no key left.
-        for (keyspace, key, is_emptied) in
-            [("listed", "cfg/a", false), ("emptied", "cfg/a", true), ("shadowed", "cfg/", false)]
-        {
+        for (keyspace, key, is_emptied) in [
+            ("listed", "cfg/a", false),
+            ("emptied", "cfg/a", true),
+            ("shadowed", "cfg/", false),
+            ("shadowed-emptied", "cfg/", true),
+        ] {
             let from = one_range_ahead(&admin, keyspace, key).await?;
             let client = admin.keyspace(keyspace);
             for key in key_in_each_range(&client, "cfg/")? {

@@ -6,10 +6,15 @@
 //! Such a watch is refused, unless it is the watch of one key: `holdfast watch KEY` asks for a
 //! prefix, but its revision is that of the key's range.
 
-use holdfast_model::{Revision, position};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::arm::Filter;
-use super::{Begin, WatchService};
+use holdfast_model::{Revision, position};
+use holdfast_runtime::{interval, sleep};
+use tokio::sync::watch;
+
+use super::arm::{Arm, ArmItem, Filter, PROGRESS_EVERY};
+use super::{Begin, WatchService, open_arms};
 use crate::api::{ApiError, Call, ReadLevel, Watch};
 use crate::auth::Identity;
 use crate::query::{Query, ReadSpec, Reply, ScanQuery};
@@ -18,6 +23,8 @@ use crate::topology::{Locator, Part};
 
 /// Size of the page that shows whether a range has a key of the watch.
 const FIRST_KEY_BYTES_MAX: usize = 4 << 10;
+/// Pause before a replica that is still catching up is asked for its progress again.
+const PROGRESS_PAUSE: Duration = Duration::from_millis(20);
 
 /// A part that has not reached the revision before the first one of the watch.
 struct Behind {
@@ -32,7 +39,7 @@ struct Behind {
 /// # Errors
 /// [`ApiError::SkipsEvents`], or that of a read.
 pub(super) async fn check_first_revision(
-    service: &WatchService,
+    service: &Arc<WatchService>,
     call: &Call,
     request: &Watch,
     filter: &Filter,
@@ -49,8 +56,21 @@ pub(super) async fn check_first_revision(
         return Ok(None);
     };
     let has_keys = found.iter().flatten().any(|behind| behind.has_keys);
+    let refusal = || ApiError::SkipsEvents { from: request.from.0, newest };
     if has_keys || !is_of_one_key(service, own, request).await? {
-        return Err(ApiError::SkipsEvents { from: request.from.0, newest });
+        return Err(refusal());
+    }
+    let mut searches = Vec::new();
+    for (part, behind) in parts.iter().zip(&found) {
+        if let Some(behind) = behind {
+            searches.push(has_events(service, own, request, filter, *part, behind.newest));
+        }
+    }
+    // Without time to search the history, it may have events.
+    for searched in call.deadline.limit(fan_out(searches)).await.map_err(|_| refusal())? {
+        if searched? {
+            return Err(refusal());
+        }
     }
     let begin = |(part, behind): (Part, Option<Behind>)| {
         let from = behind.map_or(request.from, |behind| Revision(behind.newest.0 + 1));
@@ -94,9 +114,59 @@ async fn behind(
     Ok(newest.filter(|newest| *newest < needed).map(|newest| Behind { newest, has_keys }))
 }
 
+/// Whether the retained history of `part` may have an event of the watch up to `newest`, such as
+/// the deletion of a key that the client has listed.
+async fn has_events(
+    service: &Arc<WatchService>,
+    call: &Call,
+    request: &Watch,
+    filter: &Filter,
+    part: Part,
+    newest: Revision,
+) -> Result<bool, ApiError> {
+    let keyspace: Arc<str> = request.keyspace.as_str().into();
+    let filter = &Filter { previous: false, ..filter.clone() };
+    let mut from = 1;
+    while from <= newest.0 {
+        let begins = vec![Begin { part, from: Some(Revision(from)) }];
+        let found = match open_arms(service, call, &keyspace, begins, filter).await {
+            Ok(arms) => delivers(arms.into_iter().map(|(arm, _)| arm).collect(), newest).await,
+            Err(error) => Err(error),
+        };
+        match found {
+            Err(ApiError::Compacted { oldest }) => from = oldest.max(from + 1),
+            found => return found,
+        }
+    }
+    Ok(false)
+}
+
+/// Whether one of `arms` may deliver an event up to `newest`.
+async fn delivers(arms: Vec<Arm>, newest: Revision) -> Result<bool, ApiError> {
+    let (ask, asked) = watch::channel(0_u64);
+    let (mut asked, mut beat) = (Some(asked), interval(PROGRESS_EVERY));
+    for mut arm in arms {
+        while arm.delivered() < newest {
+            ask.send_replace(0);
+            match arm.next(&mut asked, &mut beat).await {
+                ArmItem::Events { revisions, .. } => {
+                    if revisions.iter().any(|events| events.revision <= newest) {
+                        return Ok(true);
+                    }
+                }
+                ArmItem::Divided { .. } => return Ok(true),
+                ArmItem::Unled { error, .. } | ArmItem::Failed(error) => return Err(error),
+                _ if arm.delivered() < newest => sleep(PROGRESS_PAUSE).await,
+                _ => {}
+            }
+        }
+    }
+    Ok(false)
+}
+
 /// Whether the prefix is itself a key with a history, in a range that has reached the revision
-/// before the first one. That the other ranges are empty does not suffice: their keys may have been
-/// deleted since the client listed them.
+/// before the first one. That the other ranges are empty does not suffice: the deletions of keys
+/// that the client has listed may be compacted.
 async fn is_of_one_key(
     service: &WatchService,
     call: &Call,
