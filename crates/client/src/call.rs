@@ -316,11 +316,8 @@ impl Inner {
                 let failure = match answer.and_then(|answer| messages.receive(answer)) {
                     Ok(()) => {
                         if let (Some(range), Some(header)) = (&range, messages.header()) {
-                            range.learn(header);
                             attempts.note_latency(range, patience.saturating_sub(due.remaining()));
-                            if header.range_epoch > range.descriptor.epoch.0 {
-                                self.notice_split(range, header, path);
-                            }
+                            self.learn(range, header, path);
                         }
                         match messages.refusal() {
                             None => return Ok((asked, range)),

@@ -31,6 +31,14 @@ const STREAM_HEAD_START: Duration = Duration::from_millis(100);
 const FETCH_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Inner {
+    /// Updates what is known of `range` from the header of a response to `path`.
+    pub(crate) fn learn(&self, range: &Range, header: &v1::Header, path: &str) {
+        range.learn(header);
+        if header.range_epoch > range.descriptor.epoch.0 {
+            self.notice_split(range, header, path);
+        }
+    }
+
     /// Handles the header of a response to `path` that has a newer epoch than `range`, to which the
     /// request was routed.
     #[cold]

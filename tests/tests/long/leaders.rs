@@ -1,4 +1,5 @@
 //! Leaders follow the operator's commands, and leave a slow node.
+#![allow(clippy::print_stdout)] // Measurements.
 
 use anyhow::{Result, ensure};
 use holdfast_tests::{Cluster, Options, ensure_eventually, scenario, until};

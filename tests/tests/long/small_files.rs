@@ -80,8 +80,8 @@ fn node_with_another_corrupt_file_names_a_remedy_that_works() {
         fs::copy(cluster.node(1).data().join("VERSION"), data.join("VERSION"))?;
         // These need no operator.
         corrupt(&data.join("journal/witness"))?;
-        let current = files(&data)?.into_iter().filter(|path| path.ends_with("CURRENT"));
-        current.last().map(|path| corrupt(&path)).transpose()?;
+        let current = files(&data)?.into_iter().rfind(|path| path.ends_with("CURRENT"));
+        current.map(|path| corrupt(&path)).transpose()?;
         cluster.start_node(3).await?;
         has_its_key(cluster).await?;
 

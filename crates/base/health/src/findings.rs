@@ -182,9 +182,9 @@ fn reported(status: &StatusResponse) -> Vec<String> {
 
 /// Describes the voters that do not sync, unless the state of their node explains that.
 fn behind(observations: &Observations<'_>, assessment: &Assessment) -> Vec<String> {
-    let ready = observations
-        .iter()
-        .filter(|(_, one)| one.status.is_some_and(|status| status.unready.is_empty()));
+    let ready = observations.iter().filter(|(_, one)| {
+        one.status.is_some_and(|status| status.unready.is_empty() && !status.disk_full)
+    });
     let sentences = ready.filter_map(|(node, _)| {
         let ranges = where_margin(assessment, |margin| margin.absent.contains(node)).len();
         (ranges > 0)

@@ -64,6 +64,12 @@ impl Report<'_> {
         self.replica.role == "stopped"
     }
 
+    /// Whether the replica runs and has disk space. Only range 0 grows on a full disk.
+    fn accepts_writes(&self) -> bool {
+        let has_room = !self.status.disk_full || self.replica.range_id == 0;
+        self.status.state == "serving" && !self.has_failed() && has_room
+    }
+
     fn reaches(&self, node: NodeId) -> bool {
         node == self.node || self.status.connected_node_ids.contains(&node.0)
     }
@@ -159,11 +165,7 @@ fn by_leader(
         let seen = followers.map(ReplicaStatus::availability).filter(|seen| can_commit(*seen));
         availability = seen.fold(availability, Ord::max);
     }
-    let runs = |node| {
-        reports
-            .iter()
-            .any(|one| one.node == node && one.status.state == "serving" && !one.has_failed())
-    };
+    let runs = |node| reports.iter().any(|one| one.node == node && one.accepts_writes());
     let margin = Some(RangeMargin::of(map, view, (leader.node, replica), runs));
     Some(RangeHealth { availability, leader: Some(leader.node), margin, ..<_>::default() })
 }

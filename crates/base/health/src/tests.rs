@@ -262,8 +262,9 @@ fn zone_with_a_majority_is_named_and_is_a_problem_if_the_nodes_allow_better() {
 
 #[test]
 fn voter_that_does_not_sync_leaves_the_margin_whatever_the_reason() {
-    let faults: [fn(&mut Cluster); 8] = [
+    let faults: [fn(&mut Cluster); 9] = [
         |cluster| cluster.kill(3),
+        |cluster| cluster.node(3).disk_full = true,
         |cluster| cluster.block(&[3], &[1]),
         |cluster| cluster.block(&[2], &[3]),
         |cluster| cluster.node(3).problems = vec![DISK_HANGS.into()],

@@ -1138,7 +1138,7 @@ pub mod message {
         #[prost(message, tag = "22")]
         Vote(super::VoteRequest),
         #[prost(message, tag = "23")]
-        VoteResponse(super::VoteResponse),
+        VoteResponse(::prost::alloc::boxed::Box<super::VoteResponse>),
         #[prost(message, tag = "24")]
         Transfer(super::TransferLeader),
         #[prost(message, tag = "25")]

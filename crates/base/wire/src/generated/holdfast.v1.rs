@@ -6802,8 +6802,8 @@ pub struct WatchCreate {
     #[prost(bool, tag = "4")]
     pub prefix: bool,
     /// The first revision to deliver, or 0 to start from now. Each range has its own revisions, so use
-    /// it only for one key, `{tag}` or range, and else `ScanResponse.watch_token`. If the keyspace
-    /// may split, a watch that would certainly skip events fails with `ERROR_CODE_FUTURE_REVISION`.
+    /// it only for one key, `{tag}` or range, and else `ScanResponse.watch_token`. A watch that
+    /// would certainly skip events fails with `ERROR_CODE_FUTURE_REVISION`.
     #[prost(uint64, tag = "5")]
     pub from_revision: u64,
     /// Resumes after the events that this token covers. Takes precedence over `from_revision`.

@@ -63,10 +63,11 @@ const WITH_SECRETS: [&str; 16] = [
 
 /// Contents of messages between nodes that take much more room than all others. Every message would
 /// have that room, and be copied with it several times on its way.
-const LONG: [&str; 6] = [
+const LONG: [&str; 7] = [
     ".holdfast.peer.v1.Frame.hello",
     ".holdfast.peer.v1.Message.body.append",
     ".holdfast.peer.v1.Message.body.heartbeat",
+    ".holdfast.peer.v1.Message.body.vote_response",
     ".holdfast.peer.v1.Message.body.read_index_response",
     ".holdfast.peer.v1.Message.body.forward",
     ".holdfast.peer.v1.Message.body.forward_response",

@@ -1,4 +1,5 @@
 //! Leaders leave a node whose commits would be slow, and go where the operator wants them.
+#![allow(clippy::print_stdout)] // Measurements.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! Whole nodes with many ranges, whose disks or links are all slow from the start.
+#![allow(clippy::print_stdout)] // Measurements.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -439,7 +439,7 @@ mod tests {
         for (i, message) in sent.into_iter().enumerate() {
             let granted = i == 1;
             let body = VoteResponse { granted, ..VoteResponse::default() };
-            conn.deliver(Message { body: Some(Body::VoteResponse(body)), ..message });
+            conn.deliver(Message { body: Some(Body::VoteResponse(body.into())), ..message });
         }
         for (call, expected) in [(first, false), (second, true)] {
             let Ok(Body::VoteResponse(answer)) = call.await else { panic!("no vote") };

@@ -47,7 +47,7 @@ impl Registry {
 async fn serve(replica: Replica, from: ReplicaId, body: Body) -> Body {
     let served = match body {
         Body::Heartbeat(m) => replica.handle_heartbeat(*m).await.map(Body::HeartbeatResponse),
-        Body::Vote(m) => replica.handle_vote(m).await.map(Body::VoteResponse),
+        Body::Vote(m) => replica.handle_vote(m).await.map(Box::new).map(Body::VoteResponse),
         Body::Transfer(m) => replica.handle_transfer(m).await.map(Body::TransferResponse),
         Body::ReadIndex(_) => {
             Ok(Body::ReadIndexResponse(replica.handle_read_index(from).await.into()))

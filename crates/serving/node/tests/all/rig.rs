@@ -102,10 +102,10 @@ impl InboundHandler for TestHandler {
         Box::pin(async move {
             match body {
                 Body::Vote(_) if route.range.0 == 99 => std::future::pending().await,
-                Body::Vote(_) => Body::VoteResponse(wire::VoteResponse {
+                Body::Vote(_) => Body::VoteResponse(Box::new(wire::VoteResponse {
                     granted: route.range.0.is_multiple_of(2),
                     ..Default::default()
-                }),
+                })),
                 Body::Heartbeat(_) => Body::HeartbeatResponse(wire::AppendResponse::default()),
                 _ => Body::Refusal(holdfast_node::peers::busy("not in this test")),
             }

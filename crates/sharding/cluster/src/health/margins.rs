@@ -6,6 +6,7 @@ use holdfast_health::RangeMargin;
 use holdfast_model::{KeyspaceId, Margin, NodeId};
 use holdfast_placement::{NodeState, margin_wanted};
 use holdfast_replica::Hosted;
+use holdfast_wire::peer::v1::Room;
 use holdfast_wire::v1::{ReplicaStatus, VoterSet};
 
 use super::Health;
@@ -18,6 +19,8 @@ pub(super) struct Goals {
     /// The zones of the machines that take replicas or are about to, by peer address. It does not
     /// matter whether they respond now.
     pub(super) zones: BTreeMap<String, String>,
+    /// The nodes that were removed. After a recovery, they still have voters.
+    removed: BTreeSet<u64>,
     /// The replication factors, by keyspace.
     factors: BTreeMap<u64, usize>,
     /// Whether placement gives ranges the zone tolerance that the machines allow.
@@ -39,7 +42,11 @@ impl Goals {
             ))
         });
         let are_zones_kept = records.cluster_version() >= versions::ZONE_TOLERANCE;
-        let mut goals = Self { zones: zones.collect(), factors: factors.collect(), are_zones_kept };
+        let is_removed =
+            |id: &u64| convert::node_state(&records.nodes[id].value) == NodeState::Removed;
+        let removed = records.nodes.keys().copied().filter(is_removed).collect();
+        let mut goals =
+            Self { zones: zones.collect(), removed, factors: factors.collect(), are_zones_kept };
         let has_five = goals.zones.len() >= 5 && goals.margin(5).covers(&goals.margin(3));
         goals.factors.insert(0, if has_five { 5 } else { 3 });
         goals
@@ -63,7 +70,9 @@ impl Goals {
             }));
         }
         status.voter_sets.dedup();
-        let present = status.voter_sets.iter().map(|set| set.node_ids.len()).min().unwrap_or(0);
+        let members =
+            |set: &VoterSet| set.node_ids.iter().filter(|id| !self.removed.contains(*id)).count();
+        let present = status.voter_sets.iter().map(members).min().unwrap_or(0);
         let wanted = match self.voters(hosted.range.keyspace) {
             // One voter gets no second without a third.
             2 if present == 1 => 1,
@@ -95,7 +104,8 @@ impl Health {
         {
             let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
             let report = goals.report(hosted, &connected);
-            let margin = RangeMargin::of(&map, &view, (view.own, &report), |_| true);
+            let has_room = |node| range.0 == 0 || self.fitness.room(node) != Room::None;
+            let margin = RangeMargin::of(&map, &view, (view.own, &report), has_room);
             margins.entry(keyspace.name.clone()).or_default().push(margin);
         }
         margins

@@ -69,7 +69,7 @@ impl Peers for Transport {
         // The stream for entries opens during the election, so that the winner need not wait.
         let _ = self.inner.conn(to, Class::Replication);
         self.inner.call(to, Body::Vote(request), Urgency::Now, timeout, |b| match b {
-            Body::VoteResponse(response) => Some(response),
+            Body::VoteResponse(response) => Some(*response),
             _ => None,
         })
     }
