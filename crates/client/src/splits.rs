@@ -42,7 +42,7 @@ impl Inner {
     /// Handles the header of a response to `path` that has a newer epoch than `range`, to which the
     /// request was routed.
     #[cold]
-    pub(crate) fn notice_split(&self, range: &Range, header: &v1::Header, path: &str) {
+    fn notice_split(&self, range: &Range, header: &v1::Header, path: &str) {
         if path == method::SESSION_OPEN.path && defect!(SDK_IGNORES_EPOCH) {
             return;
         }

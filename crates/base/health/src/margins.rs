@@ -42,9 +42,15 @@ impl RangeMargin {
         }
         // The oldest versions report that a replica is behind, but not which one.
         let are_all_suspect = !report.fully_replicated && report.behind_node_ids.is_empty();
-        let zone = |node| map.nodes.get(&node).map(|one| one.zone.clone()).unwrap_or_default();
         let (mut syncing, mut absent) = (BTreeMap::new(), BTreeSet::new());
         let all: BTreeSet<NodeId> = sets.iter().flatten().copied().collect();
+        // A node without a zone may be in any, so its range may not survive the loss of one.
+        let has_zones =
+            all.iter().filter_map(|id| map.nodes.get(id)).all(|one| !one.zone.is_empty());
+        let zone = |node| {
+            let described = map.nodes.get(&node).filter(|_| has_zones);
+            described.map(|one| one.zone.clone()).unwrap_or_default()
+        };
         for node in all.get(&leader).into_iter().chain(all.iter().filter(|id| **id != leader)) {
             let is_behind =
                 report.behind_node_ids.contains(&node.0) || are_all_suspect && *node != leader;
@@ -112,7 +118,7 @@ pub(crate) fn describe(map: &ClusterMap, ranges: &BTreeMap<RangeId, RangeHealth>
             Some(spare @ 2..) => (format!("{spare} nodes"), "or any one zone"),
             _ => ("one node".to_owned(), "or zone"),
         };
-        if map.nodes.values().all(|node| node.zone.is_empty()) {
+        if margin.critical_zones.iter().any(String::is_empty) {
             return format!("the loss of any {nodes}");
         } else if margin.critical_zones.is_empty() {
             return format!("the loss of any {nodes} {or_zone}");

@@ -284,6 +284,15 @@ fn voter_that_does_not_sync_leaves_the_margin_whatever_the_reason() {
 }
 
 #[test]
+fn verdict_promises_no_zone_while_a_voter_has_none() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3]]).with_zones("abc");
+    assert!(cluster.assess().verdict().ends_with("any one node or zone"));
+    cluster.map.nodes.get_mut(&NodeId(3)).unwrap().zone.clear();
+    let verdict = cluster.assess().verdict();
+    assert!(verdict.ends_with("survives the loss of any one node"), "{verdict}");
+}
+
+#[test]
 fn range_whose_members_change_survives_only_what_each_set_of_voters_survives() {
     let mut cluster = Cluster::new(4, &[&[1, 2, 3, 4]]);
     let sets = [[1, 2, 3], [1, 2, 4]].map(|nodes| VoterSet { node_ids: nodes.into() });
