@@ -260,7 +260,7 @@ async fn forked_directories(cluster: &Cluster) -> Result<Vec<PathBuf>> {
 
 #[test]
 fn two_histories_without_a_majority_are_reported_and_a_recovery_keeps_one() {
-    scenario(Options::nodes(3), async |cluster| {
+    scenario(Options::nodes(3).set("cluster.dead_after_ms=10000"), async |cluster| {
         let (one, two) = (cluster.status(1).await?.node_id, cluster.status(2).await?.node_id);
         let copy = cluster.folder().join("copy");
         cluster.kill(2..=3)?;
@@ -283,7 +283,7 @@ fn two_histories_without_a_majority_are_reported_and_a_recovery_keeps_one() {
         [1, 3].into_iter().try_for_each(|i| cluster.node_mut(i).start())?;
         until(async || {
             let status = cluster.cli_at(3).run("cluster status")?;
-            ensure!(status.text().contains("have committed different histories"), "{status:?}");
+            ensure!(status.stderr.contains("have committed different histories"), "{status:?}");
             Ok(())
         })
         .await?;
