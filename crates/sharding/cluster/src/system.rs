@@ -73,6 +73,7 @@ pub struct System {
     replacements: Arc<ReplacementProblems>,
     digests: Arc<DigestReader>,
     waits: Arc<Waits>,
+    map_saver: MapSaver,
     pub(crate) deps: SystemDeps,
     pub(crate) shared: Shared,
 }
@@ -115,6 +116,7 @@ impl System {
             split_commands: SplitCommands::new(deps, shared),
             checker: Arc::new(Checker::new(deps, shared, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(deps, shared)),
+            map_saver: MapSaver::new(deps),
             quotas,
             moves,
             splits,
@@ -146,7 +148,7 @@ impl System {
         tasks.spawn(UserConfirmation::new(deps, shared, &self.users).run(stop()));
         tasks.spawn(UserMigration::new(deps, shared, &self.users).run(stop()));
         tasks.spawn(MapDiscovery::new(deps, shared).run(stop()));
-        tasks.spawn(MapSaver::new(deps).run(stop()));
+        tasks.spawn(self.map_saver.clone().run(stop()));
         tasks.spawn(VersionFollower::new(deps, shared, &self.upgrades).run(stop()));
         tasks.spawn(RecordUpdater::new(deps, shared).run(stop()));
         tasks.spawn(RangeUpkeep::new(deps, shared, &self.quotas, &self.transfers).run(stop()));

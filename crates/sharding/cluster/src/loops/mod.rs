@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fakes::{CLUSTER, Files, Network, NoReplicas, SEEDS};
-use futures_util::future::join;
 use holdfast_env::sim::{SimClock, SimEntropy, SimTime};
 use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId};
@@ -96,7 +95,9 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
     let tasks = Tasks::new();
     let looking = MapDiscovery::new(&system.deps, &system.shared).run(tasks.stop_signal());
     let saving = MapSaver::new(&system.deps).run(tasks.stop_signal());
-    assert!(timeout(PATIENCE, join(looking, saving)).await.is_err(), "they run until the stop");
+    // The map arrives before the saver first runs.
+    assert!(timeout(PATIENCE, looking).await.is_err(), "it runs until the stop");
+    assert!(timeout(PATIENCE, saving).await.is_err(), "it runs until the stop");
 
     assert_eq!(*network.asked.lock(), [SEEDS[0]]);
     assert_eq!(system.deps.map.revision().0, 9);

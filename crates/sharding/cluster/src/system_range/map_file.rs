@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::MapCache;
 use holdfast_model::ClusterMap;
 use holdfast_runtime::{Pool, Stop};
 use holdfast_wire::v1::MapResponse;
+use tokio::sync::watch;
 
 use crate::deps::{NodeFiles, SystemDeps};
 
@@ -23,20 +23,22 @@ pub(crate) fn stored(map: &ClusterMap) -> MapResponse {
 }
 
 /// The loop that saves the map.
+#[derive(Clone)]
 pub(crate) struct MapSaver {
     files: Arc<dyn NodeFiles>,
-    map: Arc<MapCache>,
+    changes: watch::Receiver<Arc<ClusterMap>>,
     pool: Pool,
 }
 
 impl MapSaver {
+    /// Notes every change from now on, also those before the loop runs.
     pub(crate) fn new(deps: &SystemDeps) -> Self {
-        Self { files: deps.files.clone(), map: deps.map.clone(), pool: deps.pool.clone() }
+        Self { files: deps.files.clone(), changes: deps.map.watch(), pool: deps.pool.clone() }
     }
 
     /// Saves the map whenever it changes, until the node stops.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.map.watch();
+        let mut changes = self.changes;
         while let Some(Ok(())) = stop.or(changes.changed()).await {
             let map = changes.borrow_and_update().clone();
             let files = self.files.clone();
