@@ -149,10 +149,10 @@ async fn delivers(arms: Vec<Arm>, newest: Revision) -> Result<bool, ApiError> {
         while arm.delivered() < newest {
             ask.send_replace(0);
             match arm.next(&mut asked, &mut beat).await {
-                ArmItem::Events { revisions, .. } => {
-                    if revisions.iter().any(|events| events.revision <= newest) {
-                        return Ok(true);
-                    }
+                ArmItem::Events { revisions, .. }
+                    if revisions.iter().any(|events| events.revision <= newest) =>
+                {
+                    return Ok(true);
                 }
                 ArmItem::Divided { .. } => return Ok(true),
                 ArmItem::Unled { error, .. } | ArmItem::Failed(error) => return Err(error),

@@ -195,11 +195,16 @@ async fn slow_watch_delays_no_other_and_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn watch_from_now_is_unaffected_by_equal_ones_in_the_past_or_future() {
-    for from in [1, 500] {
+    for revision in [0, 500] {
+        // The token is from a node whose replicas are at another revision.
+        let (elsewhere, other_gateway, mut other) = watched().await;
+        elsewhere.revision.send_replace(revision);
+        other.expect(1..revision + 1).await;
+        let resume_token = other.token.clone();
+        drop((other, other_gateway));
         let (host, gateway, _first) = watched().await;
         host.revision.send_replace(50);
-        let _other =
-            Watcher::open(&gateway, Watch { from: Revision(from), ..<_>::default() }).await;
+        let _other = Watcher::open(&gateway, Watch { resume_token, ..<_>::default() }).await;
         sleep(Duration::from_secs(11)).await;
         let mut now = Watcher::open(&gateway, Watch::default()).await;
         host.revision.send_replace(52);
