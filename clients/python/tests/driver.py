@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 import translation
 
@@ -26,6 +27,16 @@ class Driver(translation.Driver):
     async def handle(self, request):
         if lines := await self.serve(request):
             await self.forward(request["id"], lines)
+
+    async def grant(self, request, opened, acquire):
+        # As with `asyncio.to_thread`, the result of an aborted request is never read.
+        with ThreadPoolExecutor(1) as executor:
+            future = executor.submit(acquire)
+        if not self.claim(request["id"]):
+            raise translation.Aborted
+        opened["is_claimed"] = True
+        opened["handle"] = future.result()
+        return opened["handle"]
 
     async def op_abort(self, request, _):
         self.report_abort(request["request"])

@@ -5,6 +5,7 @@ import json
 import logging
 import re
 import sys
+from functools import partial
 from pathlib import Path
 
 import holdfast
@@ -128,6 +129,10 @@ async def items(iterable):
             yield item
 
 
+class Aborted(Exception):
+    """The request has been aborted, and needs no other response."""
+
+
 class Driver:
     """With the synchronous client, its coroutines never suspend.
 
@@ -148,12 +153,19 @@ class Driver:
             response = {"ok": await getattr(self, f"op_{request['op']}")(request, opened)}
         except holdfast.Error as error:
             response = failure_json(error)
-        if self.claim(number):
-            if opened:
+        except Aborted:
+            return None
+        if opened.get("is_claimed") or self.claim(number):
+            if "handle" in opened:
                 self.handles[number] = opened["handle"]
             self.write({"id": number, **response})
             return opened.get("lines")
         return None
+
+    async def grant(self, request, opened, acquire):
+        """Returns the lock, leadership or permit that `acquire` waits for."""
+        opened["handle"] = await acquire()
+        return opened["handle"]
 
     def claim(self, number):
         """Returns True once for each request: to its result, or to `abort`."""
@@ -236,8 +248,8 @@ class Driver:
 
     async def op_lock(self, request, opened):
         options = {"wait": self.wait(request), "value": request.get("value") or ""}
-        call = self.db.lock(request["name"], ttl=request["ttl_ms"] / 1000, **options)
-        lock = opened["handle"] = await result(call)
+        call = partial(self.db.lock, request["name"], ttl=request["ttl_ms"] / 1000, **options)
+        lock = await self.grant(request, opened, call)
         return {"token": lock.token, "guard": str(lock.guard)}
 
     async def op_inspect(self, request, _):
@@ -247,8 +259,8 @@ class Driver:
 
     async def op_campaign(self, request, opened):
         election = self.db.election(request["name"], ttl=request["ttl_ms"] / 1000)
-        call = election.campaign(request["value"], wait=self.wait(request))
-        leadership = opened["handle"] = await result(call)
+        call = partial(election.campaign, request["value"], wait=self.wait(request))
+        leadership = await self.grant(request, opened, call)
         return {"token": leadership.token, "guard": str(leadership.guard)}
 
     async def op_leader(self, request, _):
@@ -262,8 +274,8 @@ class Driver:
     async def op_acquire(self, request, opened):
         ttl = request["ttl_ms"] / 1000
         semaphore = self.db.semaphore(request["name"], request["permits"], ttl=ttl)
-        call = semaphore.acquire(wait=self.wait(request), value=request.get("value") or "")
-        permit = opened["handle"] = await result(call)
+        call = partial(semaphore.acquire, wait=self.wait(request), value=request.get("value") or "")
+        permit = await self.grant(request, opened, call)
         return {"token": permit.token, "slot": permit.slot, "guard": str(permit.guard)}
 
     async def op_holders(self, request, _):
