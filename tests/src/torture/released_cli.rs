@@ -34,7 +34,10 @@ pub(super) async fn runs_through_splits(cluster: &Cluster, program: &Path) -> Re
     let pairs: Vec<String> = (0..SCANNED).map(|n| format!("fixed/{n:02}=x")).collect();
     output(&released, &format!("mset {}", pairs.join(" ")))?;
     let puts = PUTS * RANGES.len();
-    let watch = format!("{OPTIONS} -o json watch watched/ --from 1 --limit {puts}");
+    // After a restore in this cluster, the revisions of a new keyspace do not begin at 1.
+    let first: Value = serde_json::from_str(&output(&released, "-o json put first x")?)?;
+    let from = first["revision"].as_u64().context("the put has no revision")?;
+    let watch = format!("{OPTIONS} -o json watch watched/ --from {from} --limit {puts}");
     let watch = released.start(watch.split(' '))?;
     let (mut counts, mut tokens) = ([0; COUNTERS], [0; LOCKS]);
     for (number, ranges) in RANGES.into_iter().enumerate() {
