@@ -139,11 +139,14 @@ impl Generation {
     /// Ends the generation: its jobs are void, and its directory is deleted after its last reader.
     pub(crate) fn end(&self) {
         self.is_void.store(true, Ordering::Release);
-        // The waiting parts will never be taken, and their plan holds a version, which holds this
-        // generation. No others follow: compactions begin under this lock, while the generation
-        // is current.
-        let splits = std::mem::take(&mut self.claims.lock().splits);
-        splits.iter().for_each(|split| split.fail());
+        // No others follow: compactions begin under the same lock, while the generation is current.
+        self.take_splits().iter().for_each(|split| split.fail());
+    }
+
+    /// Removes the unfinished compactions, once no job will take their waiting parts. Their plans
+    /// hold a version, which holds this generation, so they would stay in memory forever.
+    pub(crate) fn take_splits(&self) -> Vec<Arc<Split>> {
+        std::mem::take(&mut self.claims.lock().splits)
     }
 
     pub(crate) fn is_void(&self) -> bool {

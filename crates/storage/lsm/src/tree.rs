@@ -320,6 +320,12 @@ impl Tree {
     }
 }
 
+impl Drop for Tree {
+    fn drop(&mut self) {
+        self.state.load().version.generation.take_splits().iter().for_each(|one| one.keep_files());
+    }
+}
+
 impl TreeState {
     pub(crate) fn newest_sealed_point(&self) -> ReadPoint {
         self.sealed.first().map_or(self.version.point, |m| m.seal().point)

@@ -35,6 +35,11 @@ pub(crate) struct NewFiles {
 }
 
 impl NewFiles {
+    /// Leaves the files to the next opening, which deletes them.
+    pub(crate) fn keep(&mut self) {
+        self.is_kept = true;
+    }
+
     /// Keeps the files if the edit that names them was committed. After a fatal error the edit may
     /// or may not be on the disk, so the files stay, too.
     pub(crate) fn keep_after(&mut self, outcome: &Result<()>) {

@@ -134,6 +134,12 @@ impl Split {
         progress.waiting.clear();
     }
 
+    /// Keeps the files of the finished parts when the tree is closed. It may be open again
+    /// already, and have reused their names.
+    pub(crate) fn keep_files(&self) {
+        self.progress.lock().done.iter_mut().for_each(|done| done.made.files.keep());
+    }
+
     /// Ends a taken part, which goes back if it was not run. With the last one the tables are
     /// free again.
     pub(crate) fn leave(self: &Arc<Self>, part: usize, was_run: bool, generation: &Generation) {

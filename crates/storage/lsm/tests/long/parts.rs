@@ -73,6 +73,17 @@ fn parts_of_a_compaction_run_at_the_same_time_and_become_visible_together() {
 }
 
 #[test]
+fn engine_that_is_closed_between_two_parts_leaves_nothing_in_memory() {
+    let mut world = due();
+    parts(&world).pop().unwrap().run().unwrap();
+    let shared = std::sync::Arc::downgrade(&world.shared);
+    world.restart();
+    assert_eq!(shared.strong_count(), 0);
+    world.work().unwrap();
+    world.check();
+}
+
+#[test]
 fn part_that_is_given_back_is_handed_out_again_and_an_untouched_compaction_is_forgotten() {
     let world = due();
     let count = parts(&world).len();
