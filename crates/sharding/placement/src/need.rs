@@ -54,6 +54,10 @@ impl Planner<'_> {
         });
         let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
         let add = missing(voters, wanted);
+        // Four voters may have no move that keeps their zones, while five do.
+        let staying = self.loads.nodes.iter().filter(|load| load.stays).count();
+        let grows_first = add == 1 && voters > 3 && staying >= wanted;
+        let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
         (safe.cloned())
             .or_else(|| worst.map(replace))
             .or_else(|| (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add }))

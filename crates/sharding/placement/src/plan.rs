@@ -223,7 +223,8 @@ impl<'a> Planner<'a> {
         if is_busy && !chosen.is_empty() { Err(Reason::Queued) } else { Ok(chosen) }
     }
 
-    /// Chooses the nodes of as many new replicas as needed, or of one if there is no second node.
+    /// Chooses the nodes of as many new replicas as needed. Without a second node, it chooses one,
+    /// unless that would give a zone half of the voters.
     fn choose_several(
         &self,
         id: RangeId,
@@ -232,7 +233,7 @@ impl<'a> Planner<'a> {
         may_take: fn(&Load) -> bool,
     ) -> Result<Vec<NodeId>, Reason> {
         let mut staying = range.nodes_without(&need.remove);
-        let mut chosen = Vec::new();
+        let (voters, mut chosen) = (staying.len(), Vec::new());
         for _ in 0..need.add {
             match choose(&self.loads, id, range, &staying, may_take) {
                 Ok(node) => {
@@ -242,8 +243,8 @@ impl<'a> Planner<'a> {
                 Err(reason @ (Reason::Queued | Reason::TargetIsSilent(_) | Reason::CleaningUp)) => {
                     return Err(reason);
                 }
-                Err(reason) if chosen.is_empty() => return Err(reason),
-                Err(_) => break,
+                Err(_) if !chosen.is_empty() && self.view.may_grow(voters, voters + 1) => break,
+                Err(reason) => return Err(reason),
             }
         }
         Ok(chosen)

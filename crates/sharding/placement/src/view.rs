@@ -191,7 +191,7 @@ impl ClusterView {
         if id != SYSTEM_RANGE {
             return range.replicas_wanted.max(1);
         }
-        if self.has_five_nodes(range) && self.has_zones_for_five() {
+        if self.has_five_nodes(range) && self.may_grow(3, 5) {
             return 5;
         }
         let hosts = range.nodes_without(&[]);
@@ -203,9 +203,9 @@ impl ClusterView {
         }
     }
 
-    /// Whether five voters survive the loss of any zone if three do.
-    pub fn has_zones_for_five(&self) -> bool {
-        self.margin_wanted(5).covers(&self.margin_wanted(3))
+    /// Whether `to` voters survive the loss of any zone if `from` voters do.
+    pub fn may_grow(&self, from: usize, to: usize) -> bool {
+        self.margin_wanted(to).covers(&self.margin_wanted(from))
     }
 
     /// Returns the margin that a range with `voters` voters should have.

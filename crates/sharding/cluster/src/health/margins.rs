@@ -47,7 +47,7 @@ impl Goals {
         let removed = records.nodes.keys().copied().filter(is_removed).collect();
         let mut goals =
             Self { zones: zones.collect(), removed, factors: factors.collect(), are_zones_kept };
-        let has_five = goals.zones.len() >= 5 && goals.margin(5).covers(&goals.margin(3));
+        let has_five = goals.zones.len() >= 5 && goals.may_grow(3, 5);
         goals.factors.insert(0, if has_five { 5 } else { 3 });
         goals
     }
@@ -55,6 +55,19 @@ impl Goals {
     /// Returns the number of voters that the ranges of `keyspace` should have and can have.
     pub(super) fn voters(&self, keyspace: KeyspaceId) -> usize {
         self.factors.get(&keyspace.0).map_or(0, |factor| self.zones.len().min(*factor))
+    }
+
+    /// Returns the same for a range with `present` voters, which does not gain a last one that
+    /// would lower its margin: a second, or one that gives a zone half of the voters.
+    fn voters_after(&self, keyspace: KeyspaceId, present: usize) -> usize {
+        let wanted = self.voters(keyspace);
+        let lacks_node = self.factors.get(&keyspace.0).is_some_and(|factor| *factor > wanted);
+        let is_worse = present == 1 || lacks_node && !self.may_grow(present, wanted);
+        if wanted == present + 1 && is_worse { present } else { wanted }
+    }
+
+    fn may_grow(&self, from: usize, to: usize) -> bool {
+        self.margin(to).covers(&self.margin(from))
     }
 
     /// Returns the status of a replica. That of a leader has what [`RangeMargin::of`] needs.
@@ -73,11 +86,7 @@ impl Goals {
         let members =
             |set: &VoterSet| set.node_ids.iter().filter(|id| !self.removed.contains(*id)).count();
         let present = status.voter_sets.iter().map(members).min().unwrap_or(0);
-        let wanted = match self.voters(hosted.range.keyspace) {
-            // One voter gets no second without a third.
-            2 if present == 1 => 1,
-            wanted => wanted,
-        };
+        let wanted = self.voters_after(hosted.range.keyspace, present);
         status.missing_voters = wanted.saturating_sub(present) as u32;
         status.wants_zone_tolerance =
             self.are_zones_kept && self.margin(wanted).survives_any_zone();

@@ -167,7 +167,7 @@ pub(crate) fn beginning(
         kind: v1::KeyspaceKind::Native.into(),
         ..v1::Keyspace::default()
     };
-    let system_replicas = if count >= SYSTEM_REPLICAS_MAX && empty(nodes).has_zones_for_five() {
+    let system_replicas = if count >= SYSTEM_REPLICAS_MAX && empty(nodes).may_grow(3, 5) {
         SYSTEM_REPLICAS_MAX
     } else {
         REPLICATION_FACTOR_DEFAULT.min(count)

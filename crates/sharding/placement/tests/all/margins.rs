@@ -52,7 +52,7 @@ fn settle_checking(cluster: &mut Cluster, check: impl Fn(&Cluster)) {
 }
 
 fn none_is_exposed(cluster: &Cluster) {
-    assert_eq!(exposed(cluster), [0; 0], "range 0 is on {:?}", cluster.hosts(0));
+    assert_eq!(exposed(cluster), [0; 0], "{:?}", cluster.view.ranges);
 }
 
 #[test]
@@ -106,6 +106,34 @@ fn range_0_keeps_five_voters_while_nodes_get_their_zones() {
         cluster.node_mut(id).zone = zone.into();
         assert_eq!(cluster.decide().decisions, []);
     }
+}
+
+#[test]
+fn range_of_five_keeps_three_voters_if_a_fourth_alone_would_expose_a_zone() {
+    let mut cluster = in_zones("abca");
+    cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 5, GIB);
+    settle_checking(&mut cluster, none_is_exposed);
+    assert_eq!(
+        cluster.decide().waiting[&RangeId(1)],
+        Reason::TooFewNodes { replicas: 5, nodes: 4 }
+    );
+    join(&mut cluster, "b", None);
+    settle_checking(&mut cluster, none_is_exposed);
+    assert_eq!(cluster.hosts(1).len(), 5);
+
+    let mut cluster = in_zones("abcd");
+    cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 5, GIB);
+    settle_checking(&mut cluster, none_is_exposed);
+    assert_eq!(cluster.hosts(1).len(), 4);
+}
+
+#[test]
+fn four_voters_gain_their_fifth_before_a_drain_takes_the_last_node_of_a_zone() {
+    let mut cluster = in_zones("abcdab");
+    cluster.found(RangeId(1), &[1, 2, 3, 4].map(NodeId), 5, GIB);
+    cluster.node_mut(4).state = NodeState::Draining;
+    settle_checking(&mut cluster, none_is_exposed);
+    assert_eq!(cluster.hosts(1), [1, 2, 3, 5, 6].into());
 }
 
 #[test]
