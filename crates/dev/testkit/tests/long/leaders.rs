@@ -53,6 +53,28 @@ fn slowness_that_all_nodes_share_moves_no_leader() {
 }
 
 #[test]
+fn none_of_three_equally_slow_disks_is_blamed_under_load_or_after_restarts() {
+    play(1, |cluster| {
+        let all = Slowness { sync: 800 * MS, ..Slowness::NONE };
+        (0..3).for_each(|machine| cluster.set_slowness(machine, all));
+        write_for(cluster, 150 * SECOND);
+        for second in 0..180 {
+            match second {
+                60 => (0..2).for_each(|machine| cluster.kill(machine)),
+                61 => (0..2).for_each(|machine| cluster.start(machine)),
+                _ => cluster.run_for(SECOND)?,
+            }
+            for id in (1..=3).filter(|_| !(60..65).contains(&second)).map(NodeId) {
+                let status = ask(cluster, async move |client| client.backups().status(id).await)?;
+                let obstacle = status.unwrap_or_default().leadership.unwrap_or_default().obstacle;
+                assert!(!obstacle.contains("slowly"), "after {second} s: {obstacle}");
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_slow_node_gives_up_what_it_wins_and_is_refused_a_transfer() {
     play(1, |cluster| {
         cluster.set_slowness(SLOW, DISTANT);

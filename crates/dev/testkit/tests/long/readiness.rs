@@ -111,6 +111,59 @@ fn node_whose_disk_responds_again_is_not_ready_before_it_has_caught_up() {
 }
 
 #[test]
+fn node_that_was_cut_off_is_not_ready_before_it_has_caught_up() {
+    let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
+    play(slow, |stage| {
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))?;
+        stage.cluster.set_links(&[2], &[0, 1], LinkState::Cut);
+        stage.wait(Duration::from_secs(10))?;
+        write_large_values(stage)?;
+        stage.cluster.repair_links();
+        stage.wait(Duration::from_secs(10))?;
+        assert!(!is_ready(stage.cluster, 2));
+        assert!(is_ready(stage.cluster, 0) && is_ready(stage.cluster, 1));
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
+
+#[test]
+fn nodes_that_were_cut_off_do_not_wait_for_ranges_without_a_quorum() {
+    play(Options { nodes: 5, ranges: 8, ..Options::operated(1) }, |stage| {
+        stage.until("all are ready", |c| (0..5).all(|machine| is_ready(c, machine)))?;
+        (2..5).for_each(|machine| stage.cluster.kill(machine));
+        stage.wait(Duration::from_secs(10))?;
+        assert!(!is_ready(stage.cluster, 0));
+        stage.cluster.start(2);
+        stage.wait(Duration::from_secs(10))?;
+        assert!(is_ready(stage.cluster, 0) && is_ready(stage.cluster, 1));
+        Ok(())
+    });
+}
+
+#[test]
+fn node_with_a_damaged_voter_is_not_ready_before_it_is_replaced() {
+    let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
+    play(slow, |stage| {
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))?;
+        write_large_values(stage)?;
+        let hosted = stage.cluster.node(2).unwrap().registry().hosted();
+        let largest = hosted.values().max_by_key(|one| one.engine.stats().held_bytes()).unwrap();
+        let range = largest.group.range;
+        largest.replica.report_damage("a test says so");
+        drop(hosted);
+        stage.wait(Duration::from_secs(2))?;
+        assert!(!is_ready(stage.cluster, 2));
+        stage.until("it is ready", |cluster| {
+            assert!(is_ready(cluster, 0) && is_ready(cluster, 1));
+            is_ready(cluster, 2)
+        })?;
+        let replica = stage.cluster.node(2).unwrap().registry().replica(range).unwrap();
+        assert!(replica.membership().voters.iter().any(|voters| voters.len() == 3));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_cannot_create_its_voter_stays_unready() {
     play(Options { nodes: 3, ..Options::operated(1) }, |stage| {
         stage.cluster.kill(2);

@@ -221,8 +221,8 @@ impl Health {
     }
 
     /// Whether the node can be used: it belongs to a cluster, knows the map, and is not
-    /// [isolated](holdfast_health::View::isolation). Its voters must sync, and after a start or a
-    /// stall it must also be safe to stop the next node.
+    /// [isolated](holdfast_health::View::isolation). Its voters must count towards the margins, so
+    /// that it is safe to stop the next node.
     ///
     /// # Errors
     /// The problem of the first check that fails.

@@ -1,15 +1,16 @@
-//! The wait after a start or a stall, until stopping the next node is safe.
+//! The wait until the margins count this node's voters again, so that the next node may stop.
 //!
-//! Automation stops one node after another, each as soon as all are ready. So a node that has
-//! started must not be ready while any range still lacks what its stop took away. A node
-//! whose logs have stalled has missed as much as one that was stopped, and waits in the same way.
+//! Automation stops one node after another, each as soon as all are ready. So a node must not be
+//! ready while the margin of any range lacks what this node took away: by a stop, a stall, a
+//! partition or damage.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
 //!   everything that was committed before the start.
 //! * No wait for data has a time limit. A range that stays without a leader is left out, but only
 //!   while it has none: its outage must not take the node's other ranges out of service.
-//! * Once a node has settled, no failure of another node can make it wait again.
+//! * Once a node has settled, it waits again only if it was not ready anyway, or for its own damage
+//!   in a range that continues without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use futures_util::StreamExt;
 use futures_util::future::{join_all, join3};
 use holdfast_env::defect;
 use holdfast_health::{Availability, count, voters};
-use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaId, ReplicaRole};
+use holdfast_model::{
+    ClusterMap, Margin, NodeId, RangeDescriptor, RangeId, ReplicaId, ReplicaRole,
+};
 use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
@@ -59,6 +62,8 @@ pub(super) struct Waits {
 pub(super) struct Progress {
     /// Whether the map was confirmed by range 0 since the start.
     is_map_current: bool,
+    /// Whether the node has been ready since the start, and so knows which nodes are down.
+    has_settled: bool,
     /// Whether the node has not been ready since it joined.
     is_newcomer: bool,
     caught_up: BTreeSet<ReplicaId>,
@@ -68,15 +73,25 @@ pub(super) struct Progress {
     leaderless: BTreeMap<RangeId, Duration>,
 }
 
+impl Progress {
+    fn again() -> Self {
+        Self { has_settled: true, ..Self::default() }
+    }
+}
+
 impl Health {
     /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
     /// a look at every range.
     pub(super) fn waits(&self) -> Waits {
         let is_stalled = self.stall().is_some();
+        let is_cut_off = !self.unreachable().is_empty() && self.isolation().is_some();
         let mut guard = self.progress.lock();
-        if is_stalled {
-            let is_newcomer = guard.as_ref().is_some_and(|progress| progress.is_newcomer);
-            *guard = Some(Progress { is_newcomer, ..Progress::default() });
+        if is_stalled || is_cut_off {
+            let progress = guard.get_or_insert_with(Progress::again);
+            progress.is_map_current = false;
+            progress.caught_up.clear();
+            // Leaders are not observed during a stall.
+            progress.leaderless.retain(|_, _| !is_stalled);
         }
         let Some(progress) = guard.as_ref() else { return Waits::default() };
         let waits = self.waits_with(progress);
@@ -119,6 +134,7 @@ impl Health {
                 tracing::warn!(%error, "cannot record that the node has its data; check the disk");
             }
             rounds.due().await;
+            self.note_damage().await;
             self.waits();
         }
     }
@@ -212,14 +228,15 @@ impl Health {
     fn is_out(&self, progress: &Progress, map: &ClusterMap, range: RangeId) -> bool {
         let is_long =
             |since: &Duration| self.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX;
-        if self.is_led(range) || !progress.leaderless.get(&range).is_some_and(is_long) {
+        let is_long = progress.leaderless.get(&range).is_some_and(is_long);
+        if self.is_led(range) || !is_long && !progress.has_settled {
             return false;
         }
         let view = self.fitness.view();
         let nodes: BTreeSet<_> = map.ranges.get(&range).into_iter().flat_map(voters).collect();
         // A voter that does not run hears no leader, even if there is one.
         let listens = !nodes.contains(&view.own) || self.registry.hosted().contains_key(&range);
-        listens && nodes.iter().all(|node| view.reaches(*node))
+        is_long && listens && nodes.iter().all(|node| view.reaches(*node))
             || view.elsewhere(nodes) != Availability::Writable
     }
 
@@ -234,14 +251,30 @@ impl Health {
         });
     }
 
+    /// Asks all nodes for their damaged replicas if this one has any. A settled node waits again if
+    /// such a range keeps a majority: otherwise one range could make all of its nodes unready.
     async fn note_damage(&self) {
-        if self.registry.retired().is_empty() {
+        let retired = self.registry.retired();
+        if retired.is_empty() {
             return;
         }
         let nodes: Vec<_> = self.map.peek().nodes.keys().copied().collect();
         let reports = join_all(nodes.into_iter().map(|node| self.reporter.report_of(node))).await;
         let damaged = reports.into_iter().flatten().flat_map(|report| report.damaged_replica_ids);
-        self.update(|progress| progress.damaged = damaged.map(ReplicaId).collect());
+        let damaged: BTreeSet<_> = damaged.map(ReplicaId).collect();
+        let (map, view) = (self.map.load(), self.fitness.view());
+        let keeps_majority = |range: &RangeDescriptor| {
+            let voters = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
+            let syncs = |node| node != view.own && view.reaches(node);
+            let voters = voters.map(|one| ((), syncs(one.node) && !damaged.contains(&one.id)));
+            Margin::of(voters).spare_voters.is_some()
+        };
+        if retired.iter().filter_map(|group| map.ranges.get(&group.range)).any(keeps_majority) {
+            let caught_up = self.registry.hosted().values().map(|one| one.group.replica).collect();
+            let others = Progress { is_map_current: true, caught_up, ..Progress::again() };
+            self.progress.lock().get_or_insert(others);
+        }
+        self.update(|progress| progress.damaged = damaged);
     }
 
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
