@@ -54,16 +54,25 @@ impl Planner<'_> {
         });
         let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
         let add = missing(voters, wanted);
+        let hosts = if add > 0 { self.possible_hosts(range) } else { 0 };
         // Four voters may have no move that keeps their zones, while five do.
-        let staying = self.loads.nodes.iter().filter(|load| load.stays).count();
-        let grows_first = add == 1 && voters > 3 && staying >= wanted;
+        let grows_first = add == 1 && voters > 3 && hosts >= wanted;
         let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
+        let growth = (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add });
+        let can_grow = |_: &Need| hosts >= voters + add || self.view.may_grow(voters, voters + 1);
         (safe.cloned())
             .or_else(|| worst.map(replace))
-            .or_else(|| (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add }))
+            .or_else(|| growth.clone().filter(can_grow))
             .or_else(|| Some(replace((Cause::Zones, self.crowded(range)?))))
             // It has to wait, and gets a reason.
+            .or(growth)
             .or_else(|| shrinking.into_iter().next())
+    }
+
+    /// Returns the number of nodes that can keep or take a replica of `range`.
+    fn possible_hosts(&self, range: &Range) -> usize {
+        let takers = self.loads.nodes.iter().filter(|load| load.takes_replicas);
+        takers.filter(|load| range.occupies(load.id) || load.has_room(range)).count()
     }
 
     /// Returns the voter that most urgently has to be replaced, and why.

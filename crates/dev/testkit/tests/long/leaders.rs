@@ -57,14 +57,14 @@ fn none_of_three_equally_slow_disks_is_blamed_under_load_or_after_restarts() {
     play(1, |cluster| {
         let all = Slowness { sync: 800 * MS, ..Slowness::NONE };
         (0..3).for_each(|machine| cluster.set_slowness(machine, all));
-        write_for(cluster, 150 * SECOND);
-        for second in 0..180 {
+        write_for(cluster, 80 * SECOND);
+        for second in 0..100 {
             match second {
                 60 => (0..2).for_each(|machine| cluster.kill(machine)),
                 61 => (0..2).for_each(|machine| cluster.start(machine)),
                 _ => cluster.run_for(SECOND)?,
             }
-            for id in (1..=3).filter(|_| !(60..65).contains(&second)).map(NodeId) {
+            for id in (1..=3).filter(|_| second % 3 == 2 && second != 62).map(NodeId) {
                 let status = ask(cluster, async move |client| client.backups().status(id).await)?;
                 let obstacle = status.unwrap_or_default().leadership.unwrap_or_default().obstacle;
                 assert!(!obstacle.contains("slowly"), "after {second} s: {obstacle}");

@@ -116,13 +116,45 @@ fn node_that_was_cut_off_is_not_ready_before_it_has_caught_up() {
     play(slow, |stage| {
         stage.until("it is ready", |cluster| is_ready(cluster, 2))?;
         stage.cluster.set_links(&[2], &[0, 1], LinkState::Cut);
-        stage.wait(Duration::from_secs(10))?;
         write_large_values(stage)?;
+        stage.wait(LONG)?;
         stage.cluster.repair_links();
-        stage.wait(Duration::from_secs(10))?;
+        let later = stage.cluster.elapsed() + Duration::from_secs(10);
+        stage.until("it is ready, or has waited", |c| is_ready(c, 2) || c.elapsed() > later)?;
         assert!(!is_ready(stage.cluster, 2));
         assert!(is_ready(stage.cluster, 0) && is_ready(stage.cluster, 1));
         stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
+
+#[test]
+fn leader_that_waits_for_the_snapshot_of_its_only_follower_is_ready() {
+    let slow = Options { nodes: 3, snapshot_bytes_per_second: 32 << 10, ..Options::operated(1) };
+    play(Options { ranges: 4, ..slow }, |stage| {
+        stage.until("all are ready", |c| (0..3).all(|machine| is_ready(c, machine)))?;
+        stage.cluster.kill(2);
+        write_large_values(stage)?;
+        stage.cluster.kill(0);
+        stage.wait(Duration::from_secs(10))?;
+        stage.cluster.start(2);
+        stage.wait(Duration::from_secs(15))?;
+        assert!(is_ready(stage.cluster, 1) && !is_ready(stage.cluster, 2));
+        stage.until("it is ready", |cluster| is_ready(cluster, 2))
+    });
+}
+
+#[test]
+fn node_with_a_damaged_voter_is_ready_while_the_range_has_no_majority() {
+    play(Options { nodes: 3, ranges: 4, ..Options::operated(1) }, |stage| {
+        stage.until("all are ready", |c| (0..3).all(|machine| is_ready(c, machine)))?;
+        let range = stage.map().ranges_of(holdfast_testkit::sim::KEYSPACE).unwrap()[0].id;
+        stage.cluster.kill(0);
+        let replica = stage.cluster.node(2).unwrap().registry().replica(range).unwrap();
+        replica.report_damage("a test says so");
+        drop(replica);
+        stage.wait(Duration::from_secs(10))?;
+        assert!(is_ready(stage.cluster, 1) && is_ready(stage.cluster, 2));
+        Ok(())
     });
 }
 

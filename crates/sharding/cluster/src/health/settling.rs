@@ -1,16 +1,16 @@
 //! The wait until the margins count this node's voters again, so that the next node may stop.
 //!
-//! Automation stops one node after another, each as soon as all are ready. So a node must not be
-//! ready while the margin of any range lacks what this node took away: by a stop, a stall, a
-//! partition or damage.
+//! Automation stops one node after another, each as soon as all are ready. So a node that has
+//! started must not be ready while any range still lacks what its stop took away. Later, a voter
+//! *lapses* if its log stalls, it is cut off from its range, or it is damaged. The node then waits
+//! in the same way, but only for that range.
 //!
 //! Invariants:
 //! * A voter counts as caught up only after a linearizable read of its own: it then holds
 //!   everything that was committed before the start.
 //! * No wait for data has a time limit. A range that stays without a leader is left out, but only
 //!   while it has none: its outage must not take the node's other ranges out of service.
-//! * Once a node has settled, it waits again only if it was not ready anyway, or for its own damage
-//!   in a range that continues without it.
+//! * Once a node has been ready, it waits only for ranges that continue without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,17 +53,17 @@ pub(super) struct Waits {
     pub(super) repairs: Vec<String>,
     /// Ranges have yet to gain the voters with which they survive a stop.
     pub(super) growth: Vec<String>,
-    /// Whether a range without a leader was left out.
-    has_outage: bool,
+    /// The ranges that were left out, because they do not continue.
+    outages: BTreeSet<RangeId>,
 }
 
 /// The state of this node's wait.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Whether the map was confirmed by range 0 since the start.
+    /// The ranges in which a voter has lapsed; `None` after a start, when all ranges count.
+    lapsed: Option<BTreeSet<RangeId>>,
+    /// Whether the map was confirmed by range 0 since the start, or since it was out of reach.
     is_map_current: bool,
-    /// Whether the node has been ready since the start, and so knows which nodes are down.
-    has_settled: bool,
     /// Whether the node has not been ready since it joined.
     is_newcomer: bool,
     caught_up: BTreeSet<ReplicaId>,
@@ -73,33 +73,56 @@ pub(super) struct Progress {
     leaderless: BTreeMap<RangeId, Duration>,
 }
 
-impl Progress {
-    fn again() -> Self {
-        Self { has_settled: true, ..Self::default() }
-    }
-}
-
 impl Health {
     /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
     /// a look at every range.
     pub(super) fn waits(&self) -> Waits {
         let is_stalled = self.stall().is_some();
-        let is_cut_off = !self.unreachable().is_empty() && self.isolation().is_some();
         let mut guard = self.progress.lock();
-        if is_stalled || is_cut_off {
-            let progress = guard.get_or_insert_with(Progress::again);
-            progress.is_map_current = false;
-            progress.caught_up.clear();
-            // Leaders are not observed during a stall.
-            progress.leaderless.retain(|_, _| !is_stalled);
-        }
-        let Some(progress) = guard.as_ref() else { return Waits::default() };
+        self.note_lapses(&mut guard, is_stalled);
+        let Some(progress) = guard.as_mut() else { return Waits::default() };
         let waits = self.waits_with(progress);
-        let Waits { replicas, repairs, growth, has_outage } = &waits;
-        if !has_outage && [replicas, repairs, growth].iter().all(|reasons| reasons.is_empty()) {
-            *guard = None;
+        let Waits { replicas, repairs, growth, outages } = &waits;
+        if [replicas, repairs, growth].iter().all(|reasons| reasons.is_empty()) {
+            if outages.is_empty() {
+                *guard = None;
+            } else if progress.is_map_current {
+                progress.lapsed = Some(outages.clone());
+            }
         }
         waits
+    }
+
+    /// Discards the evidence for the voters that are out of their margins now.
+    fn note_lapses(&self, progress: &mut Option<Progress>, is_stalled: bool) {
+        if let Some(first) = progress.as_mut().filter(|progress| progress.lapsed.is_none()) {
+            if is_stalled {
+                *first = Progress { is_newcomer: first.is_newcomer, ..Progress::default() };
+            }
+            return;
+        }
+        let (map, retired, mut away) =
+            (self.map.load(), self.registry.retired(), self.unreachable());
+        away.retain(|node| self.transport.is_away(*node));
+        if !is_stalled && retired.is_empty() && away.is_empty() {
+            return;
+        }
+        for range in map.ranges.values() {
+            let own = range.replica_on(self.own.id()).map(|replica| replica.id);
+            let reached = Margin::of(voters(range).map(|node| ((), !away.contains(&node))));
+            let is_absent = is_stalled || reached.spare_voters.is_none();
+            let is_damaged = retired.iter().any(|group| group.range == range.id);
+            if is_damaged || is_absent && (own.is_some() || range.id == RangeId(0)) {
+                let progress = progress.get_or_insert_with(|| Progress {
+                    is_map_current: true,
+                    ..Progress::default()
+                });
+                progress.lapsed.get_or_insert_default().insert(range.id);
+                progress.is_map_current &= !is_absent || range.id != RangeId(0);
+                progress.leaderless.remove(&range.id);
+                progress.caught_up.remove(&own.unwrap_or_default());
+            }
+        }
     }
 
     /// Collects the evidence whenever the node is not settled. Never returns.
@@ -122,6 +145,10 @@ impl Health {
                 join3(self.confirm_map(limit), self.confirm_voters(limit), self.note_damage())
                     .await;
                 self.waits();
+                if self.update(|progress| progress.lapsed.is_some()) == Some(true) {
+                    // The outage of a range can last for days.
+                    rounds.due().await;
+                }
                 sleep(POLL).await;
                 // A timeout only starts the next round.
                 let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
@@ -134,7 +161,6 @@ impl Health {
                 tracing::warn!(%error, "cannot record that the node has its data; check the disk");
             }
             rounds.due().await;
-            self.note_damage().await;
             self.waits();
         }
     }
@@ -142,16 +168,23 @@ impl Health {
     fn waits_with(&self, progress: &Progress) -> Waits {
         let map = self.map.load();
         let mut waits = Waits::default();
-        if !progress.is_map_current {
-            waits.has_outage = self.is_out(progress, &map, RangeId(0));
-            let reason = "range 0 has not confirmed the cluster map yet";
-            waits.replicas.extend((!waits.has_outage).then(|| reason.to_owned()));
+        let mut awaited: BTreeMap<_, _> = map.ranges.iter().map(|(id, one)| (*id, one)).collect();
+        if let Some(lapsed) = &progress.lapsed {
+            awaited.retain(|id, _| lapsed.contains(id));
+            waits.outages.extend(awaited.keys());
+            awaited.retain(|_, range| self.continues_elsewhere(progress, range));
+            waits.outages.retain(|id| !awaited.contains_key(id));
+        }
+        if !progress.is_map_current && self.is_out(progress, &map, RangeId(0)) {
+            waits.outages.insert(RangeId(0));
+        } else if !progress.is_map_current && !waits.outages.contains(&RangeId(0)) {
+            waits.replicas.push("range 0 has not confirmed the cluster map yet".to_owned());
         }
         let closed = self.registry.not_running();
         let retired = self.registry.retired();
         let mut unopened = Vec::new();
         let own_voters = self.own_voters(&map);
-        for (range, group) in &own_voters {
+        for (range, group) in own_voters.iter().filter(|one| awaited.contains_key(&one.0.id)) {
             let name = || format!("replica {} of range {}", group.replica.0, range.id.0);
             if retired.contains(group) {
                 // Without an intact voter, there is no repair to wait for and no copy to protect.
@@ -167,16 +200,34 @@ impl Health {
             } else if self.is_led(range.id) {
                 waits.replicas.push(format!("{} has not caught up yet", name()));
             } else if self.is_out(progress, &map, range.id) {
-                waits.has_outage = true;
+                waits.outages.insert(range.id);
             } else {
                 waits.replicas.push(format!("range {} has no known leader", range.id.0));
             }
         }
         waits.replicas.splice(..0, unopened);
         if !defect!(READY_WITHOUT_DATA) {
-            self.note_vacancies(&map, progress.is_newcomer, &mut waits);
+            self.note_vacancies(&map, awaited.into_values(), progress.is_newcomer, &mut waits);
         }
         waits
+    }
+
+    /// Whether the margin of `range` has a majority without this node. If not, all of its nodes may
+    /// have lapsed in it, and one range would take them out of service.
+    fn continues_elsewhere(&self, progress: &Progress, range: &RangeDescriptor) -> bool {
+        let own = range.replica_on(self.own.id()).map(|replica| replica.id);
+        if self.is_led(range.id) {
+            let leads = self.registry.hosted().get(&range.id).is_some_and(|one| one.leads());
+            return !leads || own.is_some_and(|own| progress.caught_up.contains(&own));
+        }
+        // Until all nodes were asked, the others may be damaged too.
+        let retired = self.registry.retired();
+        let is_surveyed = |group: &GroupId| progress.damaged.contains(&group.replica);
+        let voters = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
+        let syncs = |node| self.transport.is_connected(node) && node != self.own.id();
+        let voters = voters.map(|one| ((), syncs(one.node) && !progress.damaged.contains(&one.id)));
+        retired.iter().filter(|group| group.range == range.id).all(is_surveyed)
+            && Margin::of(voters).spare_voters.is_some()
     }
 
     /// Adds the ranges whose margin is short without any other node's probe failing for it.
@@ -184,12 +235,18 @@ impl Health {
     /// A node that is merely down is no reason to wait: its own probe fails. But no probe fails for
     /// a node whose volume was replaced, so the node that takes its place has to. That is any node
     /// at its peer address, or a newcomer, which may replace it at another address.
-    fn note_vacancies(&self, map: &ClusterMap, is_newcomer: bool, waits: &mut Waits) {
+    fn note_vacancies<'a>(
+        &self,
+        map: &ClusterMap,
+        ranges: impl Iterator<Item = &'a RangeDescriptor>,
+        is_newcomer: bool,
+        waits: &mut Waits,
+    ) {
         let (own, goals) = (self.own.id(), Goals::of(&self.system_range.load()));
         let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
         let may_replace =
             is_newcomer && address(own).is_some_and(|own| goals.zones.contains_key(&own));
-        for range in map.ranges.values() {
+        for range in ranges {
             let (id, votes_here) = (range.id.0, voters(range).any(|node| node == own));
             let mut away =
                 voters(range).filter(|node| *node != own && !self.transport.is_connected(*node));
@@ -228,15 +285,14 @@ impl Health {
     fn is_out(&self, progress: &Progress, map: &ClusterMap, range: RangeId) -> bool {
         let is_long =
             |since: &Duration| self.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX;
-        let is_long = progress.leaderless.get(&range).is_some_and(is_long);
-        if self.is_led(range) || !is_long && !progress.has_settled {
+        if self.is_led(range) || !progress.leaderless.get(&range).is_some_and(is_long) {
             return false;
         }
         let view = self.fitness.view();
         let nodes: BTreeSet<_> = map.ranges.get(&range).into_iter().flat_map(voters).collect();
         // A voter that does not run hears no leader, even if there is one.
         let listens = !nodes.contains(&view.own) || self.registry.hosted().contains_key(&range);
-        is_long && listens && nodes.iter().all(|node| view.reaches(*node))
+        listens && nodes.iter().all(|node| view.reaches(*node))
             || view.elsewhere(nodes) != Availability::Writable
     }
 
@@ -251,30 +307,14 @@ impl Health {
         });
     }
 
-    /// Asks all nodes for their damaged replicas if this one has any. A settled node waits again if
-    /// such a range keeps a majority: otherwise one range could make all of its nodes unready.
     async fn note_damage(&self) {
-        let retired = self.registry.retired();
-        if retired.is_empty() {
+        if self.registry.retired().is_empty() {
             return;
         }
         let nodes: Vec<_> = self.map.peek().nodes.keys().copied().collect();
         let reports = join_all(nodes.into_iter().map(|node| self.reporter.report_of(node))).await;
         let damaged = reports.into_iter().flatten().flat_map(|report| report.damaged_replica_ids);
-        let damaged: BTreeSet<_> = damaged.map(ReplicaId).collect();
-        let (map, view) = (self.map.load(), self.fitness.view());
-        let keeps_majority = |range: &RangeDescriptor| {
-            let voters = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
-            let syncs = |node| node != view.own && view.reaches(node);
-            let voters = voters.map(|one| ((), syncs(one.node) && !damaged.contains(&one.id)));
-            Margin::of(voters).spare_voters.is_some()
-        };
-        if retired.iter().filter_map(|group| map.ranges.get(&group.range)).any(keeps_majority) {
-            let caught_up = self.registry.hosted().values().map(|one| one.group.replica).collect();
-            let others = Progress { is_map_current: true, caught_up, ..Progress::again() };
-            self.progress.lock().get_or_insert(others);
-        }
-        self.update(|progress| progress.damaged = damaged);
+        self.update(|progress| progress.damaged = damaged.map(ReplicaId).collect());
     }
 
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
@@ -283,7 +323,13 @@ impl Health {
             && self.follower.catch_up(Deadline::after(limit)).await.is_ok()
             && self.system_range.peek().cluster.is_some()
         {
-            self.update(|progress| progress.is_map_current = true);
+            let (map, hosted) = (self.map.load(), self.registry.hosted());
+            let own = self.own_voters(&map).into_iter().map(|(range, _)| range.id);
+            let missed = own.filter(|range| !hosted.contains_key(range));
+            self.update(|progress| {
+                progress.is_map_current = true;
+                progress.lapsed.as_mut().map(|lapsed| lapsed.extend(missed))
+            });
         }
     }
 
@@ -291,6 +337,8 @@ impl Health {
         let hosted = self.registry.hosted();
         let due = self.update(|progress| {
             let open = hosted.values().filter(|h| !progress.caught_up.contains(&h.group.replica));
+            let lapsed = progress.lapsed.as_ref();
+            let open = open.filter(|h| lapsed.is_none_or(|all| all.contains(&h.group.range)));
             open.filter(|h| votes(h) && h.replica.is_led()).cloned().collect::<Vec<_>>()
         });
         let due = futures_util::stream::iter(due.unwrap_or_default());

@@ -121,6 +121,11 @@ fn range_of_five_keeps_three_voters_if_a_fourth_alone_would_expose_a_zone() {
     settle_checking(&mut cluster, none_is_exposed);
     assert_eq!(cluster.hosts(1).len(), 5);
 
+    let mut cluster = in_zones("aabc");
+    cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 5, GIB);
+    cluster.settle();
+    none_is_exposed(&cluster);
+
     let mut cluster = in_zones("abcd");
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 5, GIB);
     settle_checking(&mut cluster, none_is_exposed);
@@ -134,6 +139,13 @@ fn four_voters_gain_their_fifth_before_a_drain_takes_the_last_node_of_a_zone() {
     cluster.node_mut(4).state = NodeState::Draining;
     settle_checking(&mut cluster, none_is_exposed);
     assert_eq!(cluster.hosts(1), [1, 2, 3, 5, 6].into());
+
+    let mut cluster = in_zones("aaaaaa");
+    cluster.found(RangeId(1), &[1, 2, 3, 4].map(NodeId), 5, GIB);
+    cluster.node_mut(4).state = NodeState::Draining;
+    cluster.node_mut(6).room_bytes = 0;
+    cluster.settle();
+    assert_eq!(cluster.hosts(1), [1, 2, 3, 5].into(), "the only free node is needed for the drain");
 }
 
 #[test]
