@@ -15,7 +15,7 @@ pub struct LeaderTransfer {
     /// The new leader.
     pub leader: NodeId,
     /// The reason why the balancer may move the leadership again. `None` if it is pinned until the
-    /// next election, transfer or change of the [`LeaderPreferences`].
+    /// next election, transfer, move of its replica or change of the [`LeaderPreferences`].
     pub unpinned_reason: Option<String>,
 }
 

@@ -183,7 +183,8 @@ fn node_with_a_damaged_voter_is_not_ready_before_it_is_replaced() {
         let range = largest.group.range;
         largest.replica.report_damage("a test says so");
         drop(hosted);
-        stage.wait(Duration::from_secs(2))?;
+        let is_retired = |c: &Cluster| !c.node(2).unwrap().registry().retired().is_empty();
+        stage.cluster.run_until("it is retired", LONG, is_retired)?;
         assert!(!is_ready(stage.cluster, 2));
         stage.until("it is ready", |cluster| {
             assert!(is_ready(cluster, 0) && is_ready(cluster, 1));

@@ -220,14 +220,10 @@ impl Health {
             let leads = self.registry.hosted().get(&range.id).is_some_and(|one| one.leads());
             return !leads || own.is_some_and(|own| progress.caught_up.contains(&own));
         }
-        // Until all nodes were asked, the others may be damaged too.
-        let retired = self.registry.retired();
-        let is_surveyed = |group: &GroupId| progress.damaged.contains(&group.replica);
         let voters = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
         let syncs = |node| self.transport.is_connected(node) && node != self.own.id();
         let voters = voters.map(|one| ((), syncs(one.node) && !progress.damaged.contains(&one.id)));
-        retired.iter().filter(|group| group.range == range.id).all(is_surveyed)
-            && Margin::of(voters).spare_voters.is_some()
+        Margin::of(voters).spare_voters.is_some()
     }
 
     /// Adds the ranges whose margin is short without any other node's probe failing for it.

@@ -96,15 +96,15 @@ impl Transfers {
     }
 }
 
-/// Applies a request to the preferences. Nodes that have left the cluster are dropped from them.
+/// Applies a request to the preferences.
 fn changed(
     before: LeaderPreferences,
     request: &PreferLeadersRequest,
     map: &ClusterMap,
 ) -> Result<LeaderPreferences, String> {
     let is_member = |id: &u64| map.nodes.contains_key(&NodeId(*id));
-    let allowed = request.allow_node_ids.iter().filter(|id| !before.avoided_node_ids.contains(id));
-    if let Some(id) = request.avoid_node_ids.iter().chain(allowed).find(|id| !is_member(id)) {
+    let mut named = request.avoid_node_ids.iter().chain(&request.allow_node_ids);
+    if let Some(id) = named.find(|id| !is_member(id)) {
         return Err(format!("the cluster has no node {id}; see `holdfast cluster nodes`"));
     }
     let has_node = |zone: &String| map.nodes.values().any(|node| node.zone == *zone);
@@ -113,7 +113,7 @@ fn changed(
     }
     let before = if request.clear { LeaderPreferences::default() } else { before };
     let avoided = before.avoided_node_ids.iter().chain(&request.avoid_node_ids).copied();
-    let avoided = avoided.filter(|id| is_member(id) && !request.allow_node_ids.contains(id));
+    let avoided = avoided.filter(|id| !request.allow_node_ids.contains(id));
     Ok(LeaderPreferences {
         zone: request.zone.clone().unwrap_or(before.zone),
         avoided_node_ids: avoided.collect::<BTreeSet<_>>().into_iter().collect(),
