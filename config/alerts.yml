@@ -157,7 +157,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The last backup of schedule {{ $labels.schedule }} failed; `holdfast cluster status` shows the error."
+          summary: "The last backup of schedule {{ $labels.schedule }} failed or is incomplete; `holdfast cluster status` shows the error."
 
       - alert: HoldfastBackupDamaged
         expr: max by (job, schedule) (holdfast_backup_damaged) == 1

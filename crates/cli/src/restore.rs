@@ -14,6 +14,7 @@ use holdfast_backup::restore::{
 };
 use holdfast_backup::tenants::{Tenants, listed};
 use holdfast_health::count;
+use holdfast_wire::v1::ImportMode;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
@@ -64,8 +65,8 @@ pub struct RestoreArgs {
     /// consistent across ranges.
     #[arg(long, conflicts_with = "revision")]
     salvage: bool,
-    /// Accept an incomplete result: skip damaged or unreadable backups, and leave out ranges that
-    /// the store lacks. The plan lists what is missing.
+    /// Accept an incomplete result, such as an older backup in place of a damaged one. The plan
+    /// lists what is missing.
     #[arg(long)]
     allow_partial: bool,
     /// The confirmation.
@@ -111,13 +112,9 @@ pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
         add_outcome(&mut document, &outcome);
         output::line(&document.to_string())?;
     } else {
-        output::line(&outcome_text(&outcome))?;
-        plan.gaps.iter().for_each(|gap| output::note(&format!("warning: incomplete: {gap}")));
-        outcome
-            .tenants
-            .warnings()
-            .iter()
-            .for_each(|text| output::note(&format!("warning: {text}")));
+        output::line(&outcome_text(&plan, &outcome))?;
+        let gaps = plan.verdict.gaps.iter().map(|gap| format!("incomplete: {}", gap.text));
+        crate::status::warn(&gaps.chain(plan.tenants.warnings()).collect::<Vec<_>>());
     }
     Ok(Exit::Done)
 }
@@ -216,9 +213,14 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
     lines.extend(match plan.users {
         Users::None => None,
         Users::Kept => Some("The cluster keeps its users, and gets none from the backup.".into()),
-        Users::Imported { count: users, is_enabled } => Some(format!(
-            "Import {} with their roles and API keys{}.",
+        Users::Imported { count: users, is_enabled, mode } => Some(format!(
+            "Import {} with their roles and API keys{}{}.",
             count(users as usize, "user"),
+            match mode {
+                ImportMode::Merge => " beside those of the cluster",
+                ImportMode::Replace => " IN PLACE OF those of the cluster, which has lost changes",
+                ImportMode::Unspecified => "",
+            },
             if is_enabled { ", which enables authentication" } else { "" }
         )),
     });
@@ -248,7 +250,7 @@ fn warnings(plan: &Plan) -> Vec<String> {
                     replica, which may lack acknowledged writes";
         warnings.push(text.into());
     }
-    warnings.extend(plan.gaps.iter().chain(&plan.warnings).cloned());
+    warnings.extend(plan.verdict.texts().into_iter().chain(plan.warnings.clone()));
     warnings.extend(plan.tenants.warnings());
     warnings
 }
@@ -290,7 +292,7 @@ fn plan_json(catalog: &Catalog, plan: &Plan) -> Value {
         "cut_time": format_time(plan.wall_ms),
         "salvage": plan.is_salvage,
         "combined": plan.combined,
-        "missing": plan.gaps,
+        "missing": plan.verdict.texts(),
         "continued": plan.is_continued,
         "keyspaces": plan.keyspaces.iter().map(keyspace).collect::<Value>(),
         "users": users_json(plan.users),
@@ -314,8 +316,6 @@ fn tenants_json(tenants: &Tenants) -> Value {
 }
 
 fn add_outcome(document: &mut Value, outcome: &Outcome) {
-    document["users"] = users_json(outcome.users);
-    document["tenants"] = tenants_json(&outcome.tenants);
     for (index, keyspace) in outcome.keyspaces.iter().enumerate() {
         document["keyspaces"][index]["keys"] = json!(keyspace.keys);
         document["keyspaces"][index]["keys_left_out"] = json!(keyspace.keys_left_out);
@@ -323,7 +323,7 @@ fn add_outcome(document: &mut Value, outcome: &Outcome) {
     }
 }
 
-fn outcome_text(outcome: &Outcome) -> String {
+fn outcome_text(plan: &Plan, outcome: &Outcome) -> String {
     let mut lines = Vec::new();
     for Restored { name, keys, replaced, keys_left_out } in &outcome.keyspaces {
         lines.push(match keys {
@@ -340,16 +340,16 @@ fn outcome_text(outcome: &Outcome) -> String {
             )
         }));
     }
-    lines.extend(match outcome.users {
+    lines.extend(match plan.users {
         Users::None => None,
         Users::Kept => Some("restored no users, because the cluster has its own".into()),
-        Users::Imported { count: users, is_enabled } => Some(format!(
+        Users::Imported { count: users, is_enabled, .. } => Some(format!(
             "restored {}{}",
             count(users as usize, "user"),
             if is_enabled { "; authentication is enabled" } else { "" }
         )),
     });
-    lines.extend(listed(&outcome.tenants.imported).map(|names| format!("restored {names}")));
+    lines.extend(listed(&plan.tenants.imported).map(|names| format!("restored {names}")));
     lines.join("\n")
 }
 

@@ -9,9 +9,9 @@ use holdfast_backup::Error;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::format::format_time;
 use holdfast_backup::undelete::{
-    Counts, Deletion, Gap, Obstacle, Options, Selection, Survey, TimeBounds, Undelete,
-    current_points,
+    Counts, Deletion, Gap, Options, Selection, Survey, TimeBounds, Undelete, current_points,
 };
+use holdfast_backup::verdict::Kind;
 use holdfast_client::Client;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, RangeId};
 use holdfast_stores::Access;
@@ -66,9 +66,10 @@ pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result
     let survey = undelete.survey(&target.selection, store.as_ref(), options).await;
     let survey = survey.map_err(unreadable)?;
     match survey.obstacle() {
-        Some(Obstacle::Gaps) => return Err(uncovered(keyspace, &target, &survey, store.is_some())),
-        Some(Obstacle::Uncertain) if !confirmation.dry_run => return Err(undecided(&survey)),
-        _ => {}
+        Some(Kind::Uncertain) if confirmation.dry_run => {}
+        Some(Kind::Uncertain) => return Err(undecided(&survey)),
+        Some(_) => return Err(uncovered(keyspace, &target, &survey, store.is_some())),
+        None => {}
     }
     if survey.keys == 0 && (survey.uncertain_keys == 0 || !confirmation.dry_run) {
         let text =

@@ -83,7 +83,9 @@ impl Backups {
     pub async fn cut(&self, request: v1::CutRequest) -> Result<v1::CutResponse, Error> {
         // A cut whose response is lost is of no use, and the next one releases its marks.
         let plan = self.plan(Target::Anyone, Prefer::Leader, Kind::Read);
-        self.call(&method::CLUSTER_CUT, &request, plan).await
+        // The node waits for a keyspace before it leaves that out.
+        self.call(&method::CLUSTER_CUT, &request, Plan { waits: request.all_available, ..plan })
+            .await
     }
 
     /// Releases the marks that cuts have kept for a holder.
@@ -159,6 +161,13 @@ impl Backups {
         Ok(v1::CreateKeyspaceResponse { keyspace: Some(keyspace) })
     }
 
+    /// Clears the owner of a keyspace that no tenant has, so that its own etcd users decide again.
+    pub async fn disown_keyspace(&self, name: &str) -> Result<(), Error> {
+        let request =
+            v1::AlterKeyspaceRequest { name: name.into(), disown: true, ..<_>::default() };
+        self.change(&method::KEYSPACE_ALTER, &request).await.map(drop)
+    }
+
     /// Drops a keyspace. With an ID in the request, it cannot drop one that has taken the name.
     pub async fn drop_keyspace(&self, request: v1::DropKeyspaceRequest) -> Result<(), Error> {
         let plan = self.plan(Target::Anyone, Prefer::Leader, Kind::Once);
@@ -177,8 +186,13 @@ impl Backups {
 
     /// Returns all tenants, without their private keys. The caller must be a cluster administrator.
     pub async fn tenants(&self) -> Result<Vec<v1::Tenant>, Error> {
+        Ok(self.list_users().await?.tenants)
+    }
+
+    /// Returns the same together with all users and roles, without their secrets.
+    pub async fn list_users(&self) -> Result<v1::ListUsersResponse, Error> {
         let plan = self.plan(Target::Anyone, Prefer::Endpoint, Kind::Read);
-        Ok(self.call(&method::AUTH_LIST, &v1::ListUsersRequest {}, plan).await?.tenants)
+        self.call(&method::AUTH_LIST, &v1::ListUsersRequest {}, plan).await
     }
 
     /// Returns all users and roles, with the hashes of passwords and API keys.
@@ -190,7 +204,7 @@ impl Backups {
         self.call(&method::AUTH_EXPORT, &request, plan).await
     }
 
-    /// Stores exported users and roles in a cluster that has none.
+    /// Stores exported users and roles, by default only in a cluster that has none.
     ///
     /// # Errors
     /// Returns [`Error::Unknown`] if a response was lost and the retry was rejected, as happens

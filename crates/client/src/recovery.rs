@@ -120,6 +120,12 @@ impl RecoveryPlan {
     pub fn compares_backups(&self) -> bool {
         self.message.backups.is_some()
     }
+
+    /// Whether a rebuilt system range gets the users and settings of the offered backups. Nodes
+    /// before version 0.4.0 ignore these.
+    pub fn fills_system_range(&self) -> bool {
+        self.message.backups.as_ref().is_some_and(|backups| backups.system_revision > 0)
+    }
 }
 
 impl Client {
@@ -151,7 +157,20 @@ impl Recovery {
         backups: v1::RecoveryBackups,
     ) -> Result<RecoveryPlan, Error> {
         let lost_node_ids = lost.iter().map(|node| node.0).collect();
-        let request = v1::PlanRecoveryRequest { lost_node_ids, backups: Some(backups) };
+        let backups = Some(backups);
+        self.plan_for(v1::PlanRecoveryRequest { lost_node_ids, backups, find_lost: false }).await
+    }
+
+    /// Returns the plan in which every node that does not respond is lost. If all respond, it
+    /// rebuilds the ranges that have lost their majority to corruption. It changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Recovery::plan`], and [`Error::Invalid`] from a node before version 0.4.0.
+    pub async fn find_plan(&self) -> Result<RecoveryPlan, Error> {
+        self.plan_for(v1::PlanRecoveryRequest { find_lost: true, ..<_>::default() }).await
+    }
+
+    async fn plan_for(&self, request: v1::PlanRecoveryRequest) -> Result<RecoveryPlan, Error> {
         let limit = Limit::after(self.client.deadline.max(PLAN_PATIENCE));
         Ok(self.ask(&method::RECOVERY_PLAN, &request, Kind::Read, limit).await?.into())
     }

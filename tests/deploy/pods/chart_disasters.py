@@ -3,7 +3,7 @@
 import time
 
 from kubernetes import NAME, Namespace
-from release import ALL, DATA, check_cluster, cluster, get, node_ids, report
+from release import ALL, DATA, check_cluster, cluster, get, report
 from support import Json, equal, eventually, expect, refused
 
 BACKUP: Json = {"backup": {"store": "/backups", "claim": "backups", "every": "5s"}}
@@ -14,7 +14,6 @@ def backup_pod_salvages_and_recovers_after_two_lost_volumes() -> None:
     namespace.create_claim("backups")
     with cluster(namespace, {}) as release:
         check_cluster(release.node(2))
-        ids = node_ids(release.node(2))
         release.lose_volumes(0, 1)
         release.start(0, 1)
         eventually("no ready pod", lambda: not any(release.node(n).ready for n in ALL))
@@ -25,7 +24,7 @@ def backup_pod_salvages_and_recovers_after_two_lost_volumes() -> None:
         pod.holdfast("backup", "create", "/backups", "--salvage")
         pod.holdfast("backup", "verify", "/backups")
         survivor = f"--endpoints={release.node(2).container.spec.host_names[0]}:7401"
-        recover = ["cluster", "recover", survivor, f"--lost={ids[0]},{ids[1]}"]
+        recover = ["cluster", "recover", survivor, "--from=/backups"]
         eventually("a minute of absence", lambda: pod.holdfast(*recover, "--dry-run"), pause=5)
         pod.holdfast(*recover, "--yes")
         release.wait_until_ready(*ALL)

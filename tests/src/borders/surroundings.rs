@@ -178,6 +178,8 @@ impl Surroundings {
                 bytes(format!("k{:02}", *key % KEYS).as_bytes())
             }
             (_, "client_id") => bytes(SESSION),
+            ("holdfast.v1.Tenant" | "holdfast.v1.Keyspace", "owner")
+            | ("holdfast.v1.CreateKeyspaceRequest", "owner") => None,
             (_, "owner") => bytes(OWNER),
             (_, "value") if field.containing_oneof().is_none() => bytes(b"7"),
             ("holdfast.v1.LockKeepAliveRequest", "name") => bytes(HELD),

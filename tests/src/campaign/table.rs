@@ -126,16 +126,18 @@ pub(super) enum Campaign {
     /// Compare random backups, restores, recoveries and undeletes on three nodes with a model
     ///
     /// Clients write and delete keys, ranges split, a keyspace is created, and the history is
-    /// shortened and extended. A node becomes stale, two nodes are lost, and lost nodes start again
-    /// by themselves. Objects and manifests in the store are corrupted or deleted. The operator
-    /// backs up, salvages, verifies, prunes, restores, recovers and undeletes, and adds
-    /// `--allow-partial` after a refusal.
+    /// shortened and extended. Users and tenants replace others of the same name. A node becomes
+    /// stale, a keyspace is unavailable, all disks are set back, two nodes are lost, and lost nodes
+    /// start again by themselves. Objects and manifests in the store are corrupted or deleted. The
+    /// operator backs up, salvages, verifies, prunes, restores, recovers and undeletes, is
+    /// sometimes interrupted, and adds `--allow-partial` after a refusal.
     ///
-    /// The model shares no code with the commands. It records the keys of every backup, and orders
-    /// the backups by its own counts of steps and recoveries. If a command succeeds, the data must
-    /// be what it reported, and the newest that the store could give. `prune` must keep the newest
-    /// state that can be restored, and no increment may follow a backup that failed to verify. A
-    /// command that the model knows to be possible must not be refused.
+    /// The model shares no code with the commands. It records the keys and grants of every backup,
+    /// and orders the backups by its own counts of steps and recoveries. If a command succeeds, the
+    /// data must be what it reported, and the newest that the store could give. Every credential
+    /// must read exactly what that state grants. `prune` must keep the newest state that can be
+    /// restored, and no increment may follow a backup that failed to verify. A command that the
+    /// model knows to be possible must not be refused.
     ///
     /// A failed run keeps its commands and their output in target/tmp. Its seed repeats its steps,
     /// but not their timing.

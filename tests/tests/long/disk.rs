@@ -52,6 +52,33 @@ fn a_full_disk_refuses_growth_allows_deletes_and_recovers_by_itself() {
 }
 
 #[test]
+fn restore_leaves_the_last_disk_space_to_the_keyspaces_in_service() {
+    let options = Options::nodes(1).small_disk(1, 2 << 30).set("disk.check_interval_ms=50");
+    scenario(options, async |cluster| {
+        let Some(disk) = cluster.node(1).small_disk() else {
+            println!("SKIPPED: no disk can be mounted here");
+            return Ok(());
+        };
+        let (cli, client) = (cluster.cli(), cluster.client().await?);
+        put(&client).await?;
+        cli.ok("backup create store")?;
+        let restore = "restore store --keyspace default --as copy --yes";
+        let mut free_bytes = 1_u64 << 30;
+        while cli.run(restore)?.code == 0 {
+            cli.ok("keyspace drop copy --yes")?;
+            free_bytes -= free_bytes / 10;
+            until(async || disk.fill(free_bytes)).await?;
+        }
+        cli.reports(restore, 3, "disk")?;
+        put(&client).await?;
+        disk.empty()?;
+        until(async || cli.ok(restore)).await?;
+        ensure!(client.keyspace("copy").get("disk/growing").await?.is_some());
+        Ok(())
+    });
+}
+
+#[test]
 fn disk_without_inodes_rejects_writes_names_the_cause_and_recovers() {
     let options = Options::single().small_disk(1, 2 << 30).set("disk.check_interval_ms=50");
     scenario(options, async |cluster| {

@@ -29,6 +29,7 @@ mod examples;
 mod file_conventions;
 mod fixtures;
 mod founding;
+mod gaps;
 mod health;
 mod holders;
 mod journal;

@@ -58,8 +58,8 @@ fn salvage_adds_to_a_backup_and_never_hides_it() {
         let restore = |flags: &str, code, text| {
             says(&cli, store, &format!("restore STORE --yes --timeout 30s {flags}"), code, text)
         };
-        restore("--keyspace shop", 2, "combine the two with --salvage")?;
-        restore(&format!("--at {salvage}"), 2, "lacks all keys of")?;
+        restore("--keyspace shop", 2, "Combine the two with --salvage")?;
+        restore(&format!("--at {salvage}"), 2, "no source has the keys of")?;
         restore(&format!("--at {salvage} --salvage"), 2, "must name a backup")?;
         says(&cli, store, "backup verify STORE --backup latest", 1, "ranges are missing")?;
 
@@ -132,7 +132,8 @@ fn unreadable_backup_matters_only_if_it_may_be_the_newest() {
         says("restore STORE --dry-run --allow-partial", 0, &second.0)?;
         says(&format!("restore STORE --dry-run --at {}", second.0), 0, "")?;
         fs::remove_file(third.1.join("MANIFEST"))?;
-        says("restore STORE --dry-run", 0, "has no manifest")?;
+        says("restore STORE --dry-run", 2, "which the cluster recorded")?;
+        says("restore STORE --dry-run --allow-partial", 0, "has no manifest")?;
         Ok(())
     });
 }
@@ -147,10 +148,16 @@ fn newer_backup_of_one_keyspace_is_not_passed_over() {
         says(&cli, &store, restore, 0, "")?;
         cli.ok("put key new")?;
         create(&cli, &store, "--keyspace default --timeout 30s", 0)?;
-        says(&cli, &store, restore, 2, "has a newer backup of its own")?;
+        says(&cli, &store, restore, 2, "has newer data of keyspace \"default\"")?;
         cli.ok("put key newer")?;
         create(&cli, &store, "--keyspace default --prefix k --timeout 30s", 0)?;
-        says(&cli, &store, &format!("{restore} --keyspace default"), 2, "of a prefix")?;
+        says(
+            &cli,
+            &store,
+            &format!("{restore} --keyspace default"),
+            2,
+            "with --keyspace and --prefix",
+        )?;
         Ok(())
     });
 }

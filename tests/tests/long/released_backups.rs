@@ -42,6 +42,17 @@ fn restored(cluster: &Cluster, arguments: &str) -> Result<Vec<Value>> {
     Ok(keys)
 }
 
+/// Starts the node of an archive shortly after its stop, by its own clock. An increment needs the
+/// marks of the previous backup, which expire after a day.
+pub fn start_soon_after(cluster: &mut Cluster) -> Result<()> {
+    let stopped_ms = fs::read_to_string(cluster.folder().join("stopped-at-ms"))?;
+    let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
+    let wall_ahead_ms = stopped_ms.trim().parse::<i64>()? + DOWNTIME_MS - now_ms;
+    let node = cluster.node_mut(1);
+    node.set_wrong_clock(Some(WrongClock { rate_permille: 1_000, wall_ahead_ms }));
+    node.start()
+}
+
 #[test]
 fn stores_of_7ea52f5a_with_a_salvage_and_a_recovery_verify_and_restore() {
     scenario(Options::single(), async |cluster| {
@@ -71,13 +82,7 @@ fn stores_of_7ea52f5a_with_a_salvage_and_a_recovery_verify_and_restore() {
 #[test]
 fn schedules_of_7ea52f5a_continue_with_increments_before_and_after_finalizing() {
     scenario(Options::kept(1, ARCHIVE).left_empty(), async |cluster| {
-        // An increment needs the marks of the previous backup, which expire after a day.
-        let stopped_ms = fs::read_to_string(cluster.folder().join("stopped-at-ms"))?;
-        let now_ms = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
-        let wall_ahead_ms = stopped_ms.trim().parse::<i64>()? + DOWNTIME_MS - now_ms;
-        let node = cluster.node_mut(1);
-        node.set_wrong_clock(Some(WrongClock { rate_permille: 1_000, wall_ahead_ms }));
-        node.start()?;
+        start_soon_after(cluster)?;
         until(async || run(cluster, "--keyspace shop put orders/1 upgraded")).await?;
         both_continue(cluster).await.context("before finalizing")?;
         run(cluster, "cluster upgrade --finalize")?;

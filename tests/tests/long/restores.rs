@@ -289,6 +289,8 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
         if !keyspaces(&shop).await?.contains_key("copy") {
             shop.put("item/later", "x").await?;
             cli.json("backup create store")?;
+            cli.reports(line, 2, "has newer data of keyspace \"shop\". An interrupted restore")?;
+            let line = format!("{line} --allow-partial");
             // Either of two processes may find that the other has completed the restore.
             let mut results = [cli.start(line.split(' '))?, cli.start(line.split(' '))?]
                 .map(|running| running.finish().map(|finished| (finished.code, finished.stderr)));

@@ -155,8 +155,8 @@ fn runbook_brings_the_data_back_after_one_disaster_after_another() {
         ensure!(early.stderr.contains("--lost 2,3"), "{early:?}");
         let plan = operator.plan().await?;
         ensure!(plan["ranges"].as_array().map(Vec::len) == Some(18), "{plan}");
-        ensure!(operator.run("cluster recover --lost 2,3", 2)?.stderr.contains("--yes"));
-        let steps = operator.follow(MAJORITY, &[3, 0, 0, 0, 0])?;
+        ensure!(operator.run("cluster recover --from /mnt/backups", 2)?.stderr.contains("--yes"));
+        let steps = operator.follow(MAJORITY, &[3, 0, 0, 0])?;
         ensure!(steps[0].stderr.contains("holdfast cluster recover"), "{:?}", steps[0]);
         ensure!(count(&shop, "latest").await? == KEYS);
         ensure!(shop.put("orders/0", "latest").await?.revision > before);
@@ -204,8 +204,9 @@ fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
 
         let refused = root.run("cluster recover --lost 2,3 --yes", 2)?;
         ensure!(refused.stderr.contains("ALL DATA") && refused.stderr.contains("--from"));
+        root.follow_some(NO_SYSTEM, &[1])?;
         // The recovery revokes this token, but finishes nevertheless.
-        Operator::new(session.clone(), &store).follow_some(MAJORITY, &[3, 1, 0])?;
+        Operator::new(session.clone(), &store).follow_some(MAJORITY, &[3, 0])?;
         has_both_sources(&root)?;
         let late = root.run("cluster recover --lost 2,3 --from /mnt/backups", 0)?;
         ensure!(late.text().contains("nothing to do") && late.stderr.contains("STORE --at 2"));
@@ -215,7 +216,8 @@ fn administrator_recovers_ranges_without_a_survivor_from_a_backup() {
     });
     scenario(Options::single(), async |cluster| {
         let key = fs::read_to_string(store.join("key"))?;
-        Operator::new(cluster.cli(), &store).follow(NO_SYSTEM, &[0])?;
+        let (_, restore) = commands()?.into_iter().rfind(|it| it.0 == NO_SYSTEM).context("none")?;
+        Operator::new(cluster.cli(), &store).run(&format!("{restore} --yes"), 0)?;
         has_both_sources(&Operator::new(cluster.cli().with_token(key.trim()), &store))?;
         Ok(())
     });

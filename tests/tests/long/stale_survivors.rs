@@ -164,7 +164,7 @@ fn interrupted_recovery_is_unhealthy_until_it_is_repeated() {
         {
             until(async || {
                 let told = cli.exits(line, code)?.stderr;
-                ensure!(told.contains(&format!("{RECOVER} --from STORE")), "{line}: {told}");
+                ensure!(told.contains("cluster recover --from STORE"), "{line}: {told}");
                 Ok(())
             })
             .await?;
@@ -177,7 +177,7 @@ fn interrupted_recovery_is_unhealthy_until_it_is_repeated() {
         // An operator may start over with the runbook. Its salvage must not hide the backup.
         cli.run(&format!("backup create {store} --salvage"))?;
         cli.exits(&format!("{RECOVER} --yes"), 2)?;
-        cli.ok(&format!("{RECOVER} --from {store} --yes"))?;
+        cli.ok(&format!("cluster recover --from {store} --yes"))?;
         expect(&client, "shop", "saved").await?;
         ensure!(!cli.ok("cluster wait")?.stderr.contains("recover"));
         ensure!(client.backups().current_map().await?.recoveries == 1);
@@ -232,9 +232,10 @@ fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
             ensure!(refused.stderr.contains(reason), "{refused:?}");
             Ok(())
         };
-        refuses("", "a prefix of keyspace")?;
+        refuses("", "has newer data of keyspace \"shop\"")?;
         invert_objects(&path)?;
-        refuses(" --allow-partial", "no backup of it can be read")?;
+        let plan = cli.json(&format!("{RECOVER} --from {store} --allow-partial --dry-run"))?;
+        ensure!(plan["missing"].to_string().contains("no source has the keys"), "{plan}");
         invert_objects(&path)?;
 
         // A fill has begun with a backup that the store no longer has.
@@ -246,7 +247,7 @@ fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
         let range_id = waiting.context("a lost range")?.range.0;
         let cursor = vec![1; 61].into();
         client.backups().import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
-        refuses(" --allow-partial", "with --empty in place of --from")?;
+        refuses(" --allow-partial", "with --allow-partial in place of --from")?;
         cli.ok(&format!("{RECOVER} --empty --yes"))?;
         cli.ok(&format!("restore {store} --keyspace shop --prefix k --replace --yes"))?;
         expect(&client, "shop", "new").await
@@ -270,7 +271,8 @@ fn backup_of_an_interim_name_does_not_keep_a_keyspace_from_its_own() {
         until(async || cli.ok("check")).await?;
         cluster.kill([2, 3])?;
         first_plan(&cli).await?;
-        cli.ok(&format!("{RECOVER} --yes"))?;
+        cli.reports(&format!("{RECOVER} --yes"), 2, "a backup may be newer than the survivors")?;
+        cli.ok(&format!("{RECOVER} --yes --allow-partial"))?;
         cli.ok(&format!("backup create {store}"))?;
         cli.ok(&format!("{RECOVER} --from {store} --yes"))?;
         expect(&client, "shop", "new").await

@@ -184,7 +184,6 @@ fn added_tenant_works_with_the_printed_flags_and_gets_no_data_by_accident() {
         ensure!(operator.ok(state)? == before);
 
         operator.ok("holdfast tenant remove blue --yes --keep-data")?;
-        operator.refused("holdfast tenant remove blue --yes", "keyspace drop")?;
         // The value is still in the history.
         ensure!(operator.json("holdfast --keyspace blue del owner")?["deleted"] == 1);
         operator.refused(add, "--existing-keyspace")?;
@@ -299,11 +298,10 @@ fn restore_brings_tenants_back_and_only_encrypted_backups_have_their_keys() {
         operator.ok(
             "holdfast tenant add blue --dir next; holdfast backup create one --keyspace blue",
         )?;
-        for (store, warning) in [("plain", "with another CA"), ("one", "records no tenant")] {
-            let restore = format!("holdfast restore {store} --keyspace blue --replace --dry-run");
-            let plan = operator.json(&restore)?;
-            ensure!(plan["warnings"].to_string().contains(warning), "{plan}");
-        }
+        let restore = "holdfast restore plain --keyspace blue --replace --yes --allow-partial";
+        operator.refused(restore, "whose data is that of another tenant of this name")?;
+        let own = operator.json("holdfast restore one --keyspace blue --replace --dry-run")?;
+        ensure!(own["tenants"]["kept"] == json!(["blue"]), "{own}");
         check_secrecy(&operator, &key)?;
 
         operator.ok("holdfast local wipe; holdfast local start --nodes 1")?;

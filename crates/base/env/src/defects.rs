@@ -281,6 +281,20 @@ table! {
             "A recovery keeps a survivor although the store has newer data of its range.";
         SALVAGE_WINS_BY_TIME = "salvage-wins-by-time":
             "A restore takes a salvage in place of a backup, because it was made later.";
+        RESTORE_SKIPS_CUTS = "restore-skips-cuts":
+            "A restore to a time silently passes over the cuts that lack a new keyspace.";
+        SETBACK_ACCEPTED = "setback-accepted":
+            "The backup of a cluster that was set back becomes the newest one without consent.";
+        RECOVERY_KEEPS_USERS = "recovery-keeps-users":
+            "A recovery keeps the users of a survivor although the store has newer ones.";
+        RESTORE_CONTINUES_OUTDATED = "restore-continues-outdated":
+            "An interrupted restore is continued although the store has gained newer data.";
+        RESTORE_SKIPS_USERS = "restore-skips-users":
+            "A restore silently leaves out all users and tenants if the cluster has one user.";
+        GRANTS_OUTLIVE_TENANT = "grants-outlive-tenant":
+            "The permissions for a removed tenant's keyspace apply to the next owner of the name.";
+        COPY_LOSES_OWNER = "copy-loses-owner":
+            "The etcd users in a copy of a tenant's keyspace admit namesakes of the cluster's CA.";
         UNDELETE_TRUSTS_SETTING = "undelete-trusts-setting":
             "An undelete takes the configured history for the retained one.";
         DAMAGE_FORGOTTEN = "damage-forgotten":

@@ -242,6 +242,8 @@ pub struct ClusterMap {
     names: Names,
     /// Only of keyspaces that set one.
     request_limits: BTreeMap<KeyspaceId, RequestLimits>,
+    /// Only of keyspaces that have one.
+    owners: BTreeMap<KeyspaceId, String>,
 }
 
 /// The names of a map's keyspaces by id, collected when a keyspace is first looked up by its id.
@@ -294,6 +296,25 @@ impl ClusterMap {
     /// Returns the limits that a keyspace sets for requests.
     pub fn request_limits(&self, keyspace: KeyspaceId) -> RequestLimits {
         self.request_limits.get(&keyspace).copied().unwrap_or_default()
+    }
+
+    /// Sets the owner of a keyspace. An empty `owner` means none.
+    pub fn put_owner(&mut self, keyspace: KeyspaceId, owner: &str) {
+        match owner {
+            "" => self.owners.remove(&keyspace),
+            owner => self.owners.insert(keyspace, owner.to_owned()),
+        };
+    }
+
+    /// Returns the tenant to which the data of a keyspace belongs: its name, a colon, and a text
+    /// that tells it from other tenants of that name. The tenant may no longer exist.
+    pub fn owner(&self, keyspace: KeyspaceId) -> Option<&str> {
+        self.owners.get(&keyspace).map(String::as_str)
+    }
+
+    /// Whether any keyspace has an owner.
+    pub fn has_owners(&self) -> bool {
+        !self.owners.is_empty()
     }
 
     /// Stores `range`, replacing an older copy; an older or equal copy is ignored.
@@ -356,6 +377,7 @@ impl ClusterMap {
         self.ranges.retain(|_, range| shown.contains(&range.keyspace));
         self.by_start.retain(|(keyspace, _), _| shown.contains(keyspace));
         self.request_limits.retain(|keyspace, _| shown.contains(keyspace));
+        self.owners.retain(|keyspace, _| shown.contains(keyspace));
     }
 
     /// Returns the keyspace called `name` (empty means `default`).

@@ -209,6 +209,7 @@ impl From<&KeyspaceDescriptor> for v1::Keyspace {
             splits: if k.splits.may_split() { v1::Splits::from(k.splits).into() } else { 0 },
             range_bytes: k.range_bytes,
             ranges_requested: k.ranges_requested,
+            owner: String::new(),
         }
     }
 }
@@ -305,7 +306,8 @@ impl From<&ClusterMap> for v1::MapResponse {
         let keyspace = |one: &KeyspaceDescriptor| {
             let limits = v1::KeyspaceLimits::from(one.limits);
             let limits = limits.with_request_limits(map.request_limits(one.id));
-            v1::Keyspace { limits, ..one.into() }
+            let owner = map.owner(one.id).unwrap_or_default().to_owned();
+            v1::Keyspace { limits, owner, ..one.into() }
         };
         Self {
             cluster_id: map.cluster.to_bytes().to_vec().into(),
@@ -337,6 +339,7 @@ impl TryFrom<v1::MapResponse> for ClusterMap {
         }
         for keyspace in message.keyspaces {
             let limits = keyspace.request_limits();
+            map.put_owner(KeyspaceId(keyspace.id), &keyspace.owner);
             map.put_keyspace(keyspace.try_into()?, limits);
         }
         for range in message.ranges {

@@ -12,6 +12,7 @@ mod convert;
 mod error;
 mod guard;
 pub mod names;
+mod owners;
 mod secrets;
 #[allow(clippy::disallowed_methods)]
 mod shape;

@@ -62,7 +62,7 @@ pub enum Cluster {
     /// Transfer the leadership of a range to another node.
     ///
     /// With `--to`, the leader is pinned: the balancer leaves it alone until the next election,
-    /// transfer or change by `leaders`.
+    /// transfer, move of its replica or change by `leaders`.
     Transfer {
         /// ID of the range.
         range: u64,
@@ -131,7 +131,7 @@ pub enum Cluster {
         /// ID of the node.
         node: u64,
     },
-    /// Rebuild the ranges that have permanently lost a majority of their replicas.
+    /// Rebuild the ranges that have lost a majority of their replicas to dead nodes or corruption.
     ///
     /// Each range continues from the newest replica that remains, so it may lose its most recent
     /// writes. The command first prints what is kept and what may be lost. The lost nodes are

@@ -137,7 +137,7 @@ pub enum Keyspace {
         #[arg(long, value_parser = history)]
         #[arg(required_unless_present_any = [
             "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges", "splits",
-            "range_size", "transaction_operations", "deleted_keys", "watches",
+            "range_size", "transaction_operations", "deleted_keys", "watches", "disown",
         ])]
         history: Option<holdfast_model::History>,
         /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of
@@ -162,6 +162,13 @@ pub enum Keyspace {
         /// background.
         #[arg(long, value_name = "N")]
         replication_factor: Option<u32>,
+        /// Forget that the data was a tenant's, so that the keyspace's own etcd users have access
+        /// again.
+        #[arg(long, conflicts_with_all = [
+            "history", "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges",
+            "splits", "range_size", "transaction_operations", "deleted_keys", "watches",
+        ])]
+        disown: bool,
         /// Confirm a lower replication factor that leaves ranges without fault tolerance, such
         /// as 1. Otherwise the command asks on a terminal; in a script it warns, and refuses the
         /// change unless all replicas are healthy.

@@ -16,6 +16,8 @@ pub enum Backup {
     /// incremental if STORE has the previous backup of the same schedule. With --keyspace, it has
     /// only that keyspace; HOLDFAST_KEYSPACE is ignored. If `holdfast backup run` runs the
     /// schedule, the command asks that process for the backup, and waits for it.
+    ///
+    /// Exits with code 1 if the backup lacks data that was unavailable.
     Create(CreateArgs),
     /// Run a backup schedule as a service: create, verify and prune backups.
     ///
@@ -101,10 +103,13 @@ pub struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub expect_every: Option<Duration>,
     /// Copy the newest replica of each range from the reachable nodes, without a quorum. The backup
-    /// is not consistent across ranges, and may lack recent writes. Exits with code 1 if a range is
-    /// missing from it.
+    /// is not consistent across ranges, and may lack recent writes.
     #[arg(long, conflicts_with_all = ["name", "expect_every"])]
     pub salvage: bool,
+    /// Accept a backup that lacks unavailable data, or changes that STORE has and the cluster has
+    /// lost. In the second case, it supersedes the backups that have them.
+    #[arg(long)]
+    pub allow_partial: bool,
 }
 
 /// `holdfast backup run …`

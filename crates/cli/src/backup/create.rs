@@ -53,10 +53,14 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
         full: arguments.full,
         full_every: Some(arguments.full_every).filter(|age| !age.is_zero()),
         new_store: arguments.new_store,
+        allow_partial: arguments.allow_partial,
         interval: arguments.expect_every,
     };
-    let created =
-        if arguments.salvage { job.salvage(stop).await } else { job.create(options, stop).await };
+    let created = if arguments.salvage {
+        job.salvage(&[], stop).await
+    } else {
+        job.create(options, stop).await
+    };
     display.bar.finish_and_clear();
     let created = match (created, *interrupt.0.borrow()) {
         (Err(Error::Interrupted), Some(exit)) => {
@@ -75,7 +79,7 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     } else {
         output::line(&events::created_text(&created))?;
     }
-    Ok(if created.summary.missing_spans > 0 { Exit::No } else { Exit::Done })
+    Ok(created.verdict.obstacle(|_| arguments.allow_partial).map_or(Exit::Done, |_| Exit::No))
 }
 
 /// Runs a schedule until a signal arrives, or another cluster has replaced its own.

@@ -92,7 +92,7 @@ pub fn kind(summary: &Summary) -> &'static str {
     }
 }
 
-/// Returns the line that reports a new backup.
+/// Returns the text that reports a new backup.
 pub fn created_text(created: &Created) -> String {
     let summary = &created.summary;
     let mut text = format!(
@@ -113,7 +113,7 @@ pub fn created_text(created: &Created) -> String {
     if summary.missing_spans > 0 {
         text += &format!("; it lacks {}", counted(summary.missing_spans, "range"));
     }
-    text
+    created.verdict.gaps.iter().fold(text, |text, gap| format!("{text}\nMISSING: {}", gap.text))
 }
 
 /// Returns the document that reports a new backup.
@@ -124,6 +124,7 @@ pub fn created_json(created: &Created) -> Value {
     document["key_id"] = json!(created.key_id.map(|id| id.to_string()));
     document["tenants"] = json!(created.tenants);
     document["tenants_without_key"] = json!(created.tenants_without_key);
+    document["missing"] = json!(created.verdict.texts());
     document["recorded"] = created.is_recorded.into();
     document["elapsed_ms"] = (created.elapsed.as_millis() as u64).into();
     document

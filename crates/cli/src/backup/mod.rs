@@ -31,7 +31,7 @@ pub async fn run(cli: &Cli, command: &Backup) -> Result<Exit> {
 }
 
 /// Returns the wall time in milliseconds since the Unix epoch.
-fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     network::environment().clock.wall().as_millis() as u64
 }
 

@@ -126,7 +126,14 @@ fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
 }
 
 pub fn keyspace_json(map: &ClusterMap, keyspace: &KeyspaceDescriptor) -> serde_json::Value {
-    settings_json(keyspace, Some(map.request_limits(keyspace.id)))
+    let mut document = settings_json(keyspace, Some(map.request_limits(keyspace.id)));
+    document["owner"] = owner_name(map, keyspace).into();
+    document
+}
+
+/// Returns the name of the tenant whose data a keyspace has.
+fn owner_name<'a>(map: &'a ClusterMap, keyspace: &KeyspaceDescriptor) -> Option<&'a str> {
+    map.owner(keyspace.id)?.split(':').next()
 }
 
 /// Returns the settings of a keyspace. Its limits for `requests` are null if they are unknown.
@@ -242,6 +249,9 @@ async fn list(cli: &Cli) -> Result<Exit> {
 async fn show(cli: &Cli, name: &str) -> Result<Exit> {
     let map = map_to_show(cli).await?;
     let keyspace = keyspace_of(&map, name)?;
+    if let Some(owner) = owner_name(&map, keyspace).filter(|_| cli.output != args::Output::Json) {
+        output::note(&format!("keyspace {name} has the data of tenant {owner}"));
+    }
     let size = if keyspace.suspended {
         if cli.output != args::Output::Json {
             output::note(&format!("keyspace {name} is suspended, so its keys are not counted"));
@@ -460,6 +470,11 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             replace::run(cli, name, with, *confirmation).await
         }
         Keyspace::Show { name } => show(cli, name).await,
+        Keyspace::Alter { name, disown: true, .. } => {
+            crate::session::client(cli)?.backups().disown_keyspace(name).await?;
+            let document = json!({"keyspace": name, "altered": true, "owner": null});
+            say(cli, &format!("keyspace {name} has no owner"), &document)
+        }
         Keyspace::Alter {
             name,
             history,
@@ -470,6 +485,7 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             splitting,
             replication_factor,
             yes,
+            disown: false,
         } => {
             let altered = KeyspaceChanges {
                 history: *history,

@@ -2,21 +2,29 @@
 
 mod report;
 
+use std::sync::Arc;
+
 use anyhow::Result;
 use clap::{Args, ValueHint};
+use holdfast_admin::network;
 use holdfast_backup::catalog::Catalog;
+use holdfast_backup::create::Job;
+use holdfast_backup::format::Scope;
 use holdfast_backup::recover::{self, Preference, lacks_data};
 use holdfast_backup::restore::{RangeSource, fill_range};
+use holdfast_backup::verdict::Kind;
 use holdfast_client::{
     Client, Error, NodeId, RangeRecovery, RecoveryAction, RecoveryOutcome, RecoveryPlan,
     Unrecoverable,
 };
+use holdfast_model::{SYSTEM_KEYSPACE, millis};
 use holdfast_stores::Access;
 use holdfast_wire::v1::{BackupComparison, FillRequest, Keyspace};
 
 use self::report::{Report, lost_nodes};
 use crate::args::settings::Unquoted;
 use crate::args::{Cli, Output};
+use crate::backup::now_ms;
 use crate::backup::store::{ArchiveOptions, failure};
 use crate::cluster::say;
 use crate::confirm::Confirmation;
@@ -29,21 +37,22 @@ const PLANS_MAX: usize = 4;
 /// The arguments of `holdfast cluster recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Comma-separated IDs of the nodes that will never return. All other nodes must be running.
-    #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
-    #[arg(value_parser = Unquoted(str::parse::<u64>))]
-    lost: Vec<u64>,
-    /// The backup store. Ranges and keyspaces are restored from it if no replica remains, or if
-    /// the backup is newer than the remaining replicas.
+    /// The backup store. The surviving replicas are saved there first. Ranges, keyspaces and users
+    /// are restored from it if no replica remains, or if the backup is newer.
     #[arg(long, value_name = "STORE", value_hint = ValueHint::DirPath)]
     from: Option<String>,
-    /// Continue without the data of ranges of which no replica remains. With --from, this applies
-    /// only to those that have no backup.
+    /// Accept what the plan lists as missing: data that no replica and no backup has, or newer data
+    /// that a store has or may have.
+    #[arg(long)]
+    allow_partial: bool,
+    /// Comma-separated IDs of the nodes that will never return. All other nodes must be running.
+    /// The default is all nodes that do not respond.
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    #[arg(value_parser = Unquoted(str::parse::<u64>))]
+    lost: Vec<u64>,
+    /// Accept only the loss of data that no replica and no backup has.
     #[arg(long)]
     empty: bool,
-    /// Continue even if the store may have newer data that cannot be restored.
-    #[arg(long, requires = "from")]
-    allow_partial: bool,
     /// Keep the remaining replicas even if the backup is newer, and do not restore keyspaces that
     /// only the store has.
     #[arg(long, requires = "allow_partial")]
@@ -82,9 +91,16 @@ pub fn with_remedy(error: Error) -> anyhow::Error {
     match may_lack_quorum {
         true => error.context(
             "the command needs a majority of the system range (range 0); if that is permanently \
-             lost, see `holdfast cluster recover` and `holdfast backup create --salvage`",
+             lost, see `holdfast cluster recover`",
         ),
         false => error,
+    }
+}
+
+fn needs_lost(error: Error) -> anyhow::Error {
+    match error {
+        Error::Invalid(_) => refused("nodes before version 0.4.0 require --lost; add that"),
+        error => error.into(),
     }
 }
 
@@ -99,7 +115,10 @@ fn late_remedy(backup: &str) -> String {
 impl Recovery<'_> {
     async fn run(mut self) -> Result<Exit> {
         let lost: Vec<NodeId> = self.arguments.lost.iter().copied().map(NodeId).collect();
-        let mut plan = self.client.recovery().plan(&lost).await?;
+        let mut plan = match self.client.recovery() {
+            recovery if lost.is_empty() => recovery.find_plan().await.map_err(needs_lost)?,
+            recovery => recovery.plan(&lost).await?,
+        };
         if plan.ranges.is_empty()
             && !plan.is_unfinished
             && let Some(exit) = self.without_need(&plan).await?
@@ -114,6 +133,7 @@ impl Recovery<'_> {
                 catalog
             });
         }
+        let mut saved = Ok(None);
         for asked in 0..PLANS_MAX {
             let report = self.report(plan).await?;
             match self.confirm(&report) {
@@ -127,9 +147,14 @@ impl Recovery<'_> {
                     ));
                 }
             }
+            if asked == 0 {
+                saved = self.save_survivors(&report.plan.cluster).await;
+            }
             match self.client.recovery().recover(&report.plan.cluster, self.unrecoverable()).await?
             {
-                RecoveryOutcome::Done { plan, warnings } => {
+                RecoveryOutcome::Done { plan, mut warnings } => {
+                    warnings.extend(saved.as_ref().err().cloned());
+                    let report = Report { salvage: saved.unwrap_or_default(), ..report };
                     return self.finish(report, plan, warnings).await;
                 }
                 RecoveryOutcome::Worse(worse) => plan = worse,
@@ -139,6 +164,35 @@ impl Recovery<'_> {
         Err(unfinished(
             "the plan keeps changing; check the remaining nodes, and repeat the command",
         ))
+    }
+
+    /// Salvages the keyspaces that the recovery changes, unless that was done after the loss.
+    /// Returns the ID of the salvage, or the warning that there is none: the credentials may be
+    /// read-only, and the recovery deletes no acknowledged write that the store lacks.
+    async fn save_survivors(&self, plan: &RecoveryPlan) -> Result<Option<String>, String> {
+        let Some((store, catalog)) = self.arguments.from.as_ref().zip(self.catalog.as_ref()) else {
+            return Ok(None);
+        };
+        let ranges = plan.ranges.iter().filter(|range| range.survivor.is_some());
+        let mut keyspaces: Vec<_> = ranges.map(|range| range.keyspace.clone()).collect();
+        let lost_at_ms = now_ms().saturating_sub(millis(plan.silent_for));
+        let mut backups = catalog.backups().iter().map(|backup| &backup.summary);
+        let is_saved = backups.any(|one| one.is_salvage && one.wall_ms() > lost_at_ms);
+        if plan.is_unfinished || is_saved || keyspaces.is_empty() {
+            return Ok(None);
+        }
+        if keyspaces.iter().any(|name| name == SYSTEM_KEYSPACE) {
+            keyspaces.clear();
+        }
+        self.note("saving the surviving replicas in the store");
+        let salvage = async {
+            let archive = self.arguments.archive.open(store, Access::Write)?;
+            let (source, environment) = (Arc::new(self.client.backups()), network::environment());
+            let scope = Scope { keyspaces, ..Scope::default() };
+            let job = Job::new(source, archive, scope, environment.clock, environment.entropy);
+            anyhow::Ok(job.salvage(&plan.lost, std::future::pending()).await?.summary.id)
+        };
+        salvage.await.map(Some).map_err(|error| format!("the survivors were not saved: {error}"))
     }
 
     /// Lists the backups of this cluster.
@@ -165,8 +219,8 @@ impl Recovery<'_> {
         if self.arguments.from.is_some() && map.keyspaces.iter().any(has_suffix) {
             return Ok(None);
         }
-        let mut report = Report { plan: plan.clone().into(), has_store: false, backup_ms: None };
-        if let Some(store) = &self.arguments.from {
+        let mut report = Report::new(plan.clone().into(), false);
+        if let Some(store) = self.arguments.from.as_ref().filter(|_| !plan.lost.is_empty()) {
             // The store only makes the advice more precise.
             let catalog = self.load(store).await.ok();
             let mut backups = catalog.iter().flat_map(Catalog::newest_first);
@@ -177,18 +231,22 @@ impl Recovery<'_> {
                 late_remedy(before.map_or("BACKUP", |one| one.summary.id.as_str()))
             );
             self.note(&format!("warning: {warning}"));
-            report.plan.warnings.push(warning);
+            report.warnings.push(warning);
         }
-        let sentence = "nothing to do: the nodes are removed, and every range has a majority";
+        let sentence = match plan.lost.is_empty() {
+            true => "nothing to do: all nodes respond, and every range has a majority",
+            false => "nothing to do: the nodes are removed, and every range has a majority",
+        };
         say(self.cli, sentence, &report.result_json()).map(Some)
     }
 
     /// Compares `plan` with the store, if there is one.
     async fn report(&self, plan: RecoveryPlan) -> Result<Report> {
         let Some(catalog) = &self.catalog else {
-            let schedules = self.client.backups().status(NodeId(0)).await?.backups.into_iter();
-            let backup_ms = schedules.filter_map(|one| Some(one.last?.cut_wall_ms)).max();
-            return Ok(Report { plan: plan.into(), has_store: false, backup_ms });
+            // Scripts that name the lost nodes of a cluster without backups need no further flag.
+            let planned =
+                recover::plan_without_store(self.client, plan, self.arguments.lost.is_empty());
+            return Ok(Report::new(planned.await.map_err(failure)?, false));
         };
         let preference = match self.arguments.keep_survivors {
             true => Preference::Survivors,
@@ -202,44 +260,33 @@ impl Recovery<'_> {
             }
             false => failure(error),
         })?;
-        let backup_ms = catalog.newest_first().first().map(|newest| newest.summary.wall_ms());
-        Ok(Report { plan, has_store: true, backup_ms })
+        Ok(Report::new(plan, true))
     }
 
     /// Prints the plan, and returns whether to carry it out.
     fn confirm(&self, report: &Report) -> Result<bool> {
         let confirmation = self.arguments.confirmation;
         let plan = report.to_confirm();
-        if let Some(objection) = self.objection(report).filter(|_| !confirmation.dry_run) {
+        let RecoverArgs { allow_partial, empty, from, .. } = self.arguments;
+        let remedy = match from {
+            Some(_) => "Check the store with `holdfast backup verify`, or add --allow-partial",
+            None => "Add --from STORE to use the backups, or --allow-partial to do without them",
+        };
+        let accepts = |kind| *allow_partial || *empty && kind == Kind::Absent;
+        let required = report.plan.verdict.require(accepts, "the recovery", remedy);
+        if let Some(refusal) = required.err().filter(|_| !confirmation.dry_run) {
             self.note(plan.text.trim_end());
-            return Err(refused(objection));
+            return Err(refused(refusal.to_string()));
         }
-        let phrase = format!("lose {}", lost_nodes(&report.plan.cluster));
+        let phrase = match lost_nodes(&report.plan.cluster) {
+            nodes if nodes.is_empty() => "recover".to_owned(),
+            nodes => format!("lose {nodes}"),
+        };
         confirmation.ask_for(&phrase, self.cli.output, &plan)
     }
 
-    /// Returns a loss that the options do not accept, with the remedy.
-    fn objection(&self, report: &Report) -> Option<String> {
-        let RecoverArgs { allow_partial, empty, from, .. } = self.arguments;
-        if !allow_partial && !report.plan.gaps.is_empty() {
-            return Some(format!(
-                "the recovery would be partial: {}; add --allow-partial to continue nevertheless",
-                report.plan.gaps.join("; ")
-            ));
-        }
-        let loss = report.total_losses().next().filter(|_| !empty)?;
-        let remedy = match from {
-            Some(_) if !report.plan.gaps.is_empty() => {
-                "no backup of it can be read; see `holdfast backup verify`, or add --empty"
-            }
-            Some(_) => "the store has no backup of it; add --empty",
-            None => "add --from STORE to restore it from the last backup, or --empty",
-        };
-        Some(format!("{loss}; {remedy} to continue without it"))
-    }
-
     fn unrecoverable(&self) -> Unrecoverable {
-        match (&self.catalog, self.arguments.empty) {
+        match (&self.catalog, self.arguments.empty || self.arguments.allow_partial) {
             (Some(_), _) => Unrecoverable::Suspended,
             (None, true) => Unrecoverable::Empty,
             (None, false) => Unrecoverable::Refuse,
@@ -254,15 +301,11 @@ impl Recovery<'_> {
         warnings: Vec<String>,
     ) -> Result<Exit> {
         let confirmed = std::mem::replace(&mut report.plan.cluster, done);
-        report.plan.warnings.extend(warnings);
-        if !report.has_store && confirmed.ranges.iter().any(|range| !range.is_lossless) {
-            let remedy = late_remedy("BACKUP");
-            report.plan.warnings.push(format!("a backup may have newer data; {remedy}"));
-        }
+        report.warnings.extend(warnings);
         let remedy =
             "the cluster is recovered, but not all ranges are restored; repeat the command";
-        self.fill(&confirmed, &mut report.plan).await.map_err(|error| error.context(remedy))?;
-        report.plan.warnings.iter().for_each(|warning| self.note(&format!("warning: {warning}")));
+        self.fill(&confirmed, &mut report).await.map_err(|error| error.context(remedy))?;
+        report.warnings.iter().for_each(|warning| self.note(&format!("warning: {warning}")));
         let relies_on_store = |range: &RangeRecovery| {
             matches!(range.backup, BackupComparison::Newer | BackupComparison::OnlyCopy)
         };
@@ -276,7 +319,8 @@ impl Recovery<'_> {
     }
 
     /// Fills the ranges that were created suspended, or puts them into service as they are.
-    async fn fill(&self, confirmed: &RecoveryPlan, plan: &mut recover::Plan) -> Result<()> {
+    async fn fill(&self, confirmed: &RecoveryPlan, report: &mut Report) -> Result<()> {
+        let Report { plan, warnings, .. } = report;
         let is_waiting = |range: &RangeRecovery| range.action == RecoveryAction::Fill;
         let may_wait = |range| is_waiting(range) || (self.catalog.is_some() && lacks_data(range));
         let recovery = self.client.recovery();
@@ -314,7 +358,7 @@ impl Recovery<'_> {
         // Not earlier: a replacement does not resume the ranges that count as waiting.
         if let Some(catalog) = &self.catalog {
             let notes = recover::restore_names(self.client, catalog).await;
-            plan.warnings.extend(notes.map_err(failure)?);
+            warnings.extend(notes.map_err(failure)?);
         }
         Ok(())
     }
@@ -326,7 +370,8 @@ impl Recovery<'_> {
         chosen: Option<&RangeSource>,
     ) -> Result<Option<RangeSource>> {
         let Some(catalog) = self.catalog.as_ref().filter(|_| chosen.is_some()) else {
-            assert!(self.arguments.empty, "a plan without a source requires --empty");
+            let RecoverArgs { empty, allow_partial, .. } = *self.arguments;
+            assert!(empty || allow_partial, "a range without a source is a gap");
             self.client.backups().resume(FillRequest { range_id }).await?;
             return Ok(None);
         };

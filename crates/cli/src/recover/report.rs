@@ -16,8 +16,10 @@ use crate::output::Table;
 pub(super) struct Report {
     pub(super) plan: recover::Plan,
     pub(super) has_store: bool,
-    /// The time of the last backup in the store or, without one, that the cluster has recorded.
-    pub(super) backup_ms: Option<u64>,
+    /// The ID of the salvage that the command has created.
+    pub(super) salvage: Option<String>,
+    /// The consequences that need the operator's attention.
+    pub(super) warnings: Vec<String>,
 }
 
 /// Returns the lost nodes as `--lost` takes them.
@@ -26,12 +28,19 @@ pub(super) fn lost_nodes(plan: &RecoveryPlan) -> String {
 }
 
 impl Report {
+    pub(super) fn new(plan: recover::Plan, has_store: bool) -> Self {
+        Self { plan, has_store, salvage: None, warnings: Vec::new() }
+    }
+
     /// Returns the plan that the operator confirms.
     pub(super) fn to_confirm(&self) -> Plan {
         let mut table = Table::new(["range", "keyspace", "from", "kept until", "lost"]);
         for range in &self.plan.cluster.ranges {
             let source = match (range.survivor, self.plan.sources.get(&range.range)) {
                 (_, Some(_)) => "backup".into(),
+                (Some(kept), None) if self.system_backup_ms(range).is_some() => {
+                    format!("node {} and backup", kept.node.0)
+                }
                 (Some(survivor), None) => format!("node {}", survivor.node.0),
                 (None, None) => "-".into(),
             };
@@ -45,13 +54,18 @@ impl Report {
         Plan { text, document: self.json() }
     }
 
-    /// Returns "Node 2 has" or "Nodes 2, 3 have", with the verb in its right form.
-    fn subject(&self, [singular, plural]: [&str; 2]) -> String {
+    /// Returns a sentence about the lost nodes, with the verb in its right form; none without any.
+    fn about_lost(&self, [singular, plural]: [&str; 2], rest: &str) -> String {
         let nodes = lost_nodes(&self.plan.cluster).replace(',', ", ");
         match self.plan.cluster.lost.len() {
-            1 => format!("Node {nodes} {singular}"),
-            _ => format!("Nodes {nodes} {plural}"),
+            0 => String::new(),
+            1 => format!("Node {nodes} {singular} {rest}."),
+            _ => format!("Nodes {nodes} {plural} {rest}."),
         }
+    }
+
+    fn system_backup_ms(&self, range: &RangeRecovery) -> Option<u64> {
+        self.plan.system_backup_ms.filter(|_| range.range == RangeId(0))
     }
 
     fn introduction(&self) -> String {
@@ -59,21 +73,23 @@ impl Report {
         let is_continued = plan.ranges.iter().any(|range| range.action == RecoveryAction::Fill);
         let situation = if plan.is_unfinished || is_continued {
             "An earlier recovery was interrupted, and is continued.".to_owned()
+        } else if plan.lost.is_empty() {
+            "All nodes respond, but replicas are corrupt.".to_owned()
         } else if plan.silent_for.is_zero() {
-            format!("{} not part of the cluster.", self.subject(["is", "are"]))
+            self.about_lost(["is", "are"], "not part of the cluster")
         } else {
             let time = match usize::try_from(plan.silent_for.as_secs()).unwrap_or(usize::MAX) {
                 seconds @ ..120 => count(seconds, "second"),
                 seconds => count(seconds / 60, "minute"),
             };
-            format!("{} been unreachable for {time}.", self.subject(["has", "have"]))
+            self.about_lost(["has", "have"], &format!("been unreachable for {time}"))
         };
         format!("{situation} Ranges to recover: {} of {}.", plan.ranges.len(), plan.range_count)
     }
 
     fn kept_until_ms(&self, range: &RangeRecovery) -> Option<u64> {
         match range.action {
-            RecoveryAction::Force => range.survivor?.kept_until_ms,
+            RecoveryAction::Force => self.system_backup_ms(range).or(range.survivor?.kept_until_ms),
             _ => self.plan.sources.get(&range.range).map(|source| source.wall_ms),
         }
     }
@@ -100,16 +116,8 @@ impl Report {
     fn is_backup_newer(&self, range: &RangeRecovery) -> bool {
         let may_lose = range.action == RecoveryAction::Force && !range.is_lossless;
         // An unknown time may be earlier too.
-        let is_later = may_lose && self.kept_until_ms(range) < self.backup_ms;
+        let is_later = may_lose && self.kept_until_ms(range) < self.plan.backup_ms;
         self.plan.is_newer.get(&range.range).copied().unwrap_or(is_later)
-    }
-
-    /// Describes the ranges that have neither a survivor nor a backup.
-    pub(super) fn total_losses(&self) -> impl Iterator<Item = String> {
-        let ranges = self.plan.cluster.ranges.iter().filter(|range| lacks_data(range));
-        ranges.filter(|range| !self.plan.sources.contains_key(&range.range)).map(|range| {
-            format!("the data of range {} (keyspace {:?}) is lost", range.range.0, range.keyspace)
-        })
     }
 
     /// Returns the keyspaces that the remaining nodes have forgotten, and the store has.
@@ -121,7 +129,7 @@ impl Report {
 
     /// Returns the sentences on the comparison with the store.
     fn comparison(&self) -> Vec<String> {
-        let time = self.backup_ms.map(format_time);
+        let time = self.plan.backup_ms.map(format_time);
         if !self.has_store {
             let known = time.map(|time| format!(" The remaining nodes know of one of {time}."));
             return vec![format!(
@@ -155,45 +163,47 @@ impl Report {
                 format!("Only the store has these keyspaces, which are restored: {restored}.")
             }),
         ];
-        let gaps = self.plan.gaps.iter().map(|gap| format!("MISSING: {gap}."));
-        let warnings = self.plan.warnings.iter().map(|warning| format!("Warning: {warning}."));
-        sentences.into_iter().flatten().chain(gaps).chain(warnings).collect()
+        sentences.into_iter().flatten().collect()
     }
 
-    fn missing(&self) -> Vec<String> {
-        self.plan.gaps.iter().cloned().chain(self.total_losses()).collect()
+    fn missing(&self) -> impl Iterator<Item = String> {
+        self.plan.verdict.gaps.iter().map(|gap| format!("MISSING: {}.", gap.text))
     }
 
     fn consequences(&self) -> String {
-        let backup = self.comparison().join("\n");
-        format!(
-            "{backup}\nRanges may be kept until different times. Watches must start over, and \
-             locks that were granted later are lost. A transaction with a key in a range that lost \
-             writes may survive in part.\n{} be refused permanently, and must stay switched off.",
-            self.subject(["will", "will"])
-        )
+        let mut lines: Vec<String> = self.comparison().into_iter().chain(self.missing()).collect();
+        let text = "Ranges may be kept until different times. Watches must start over, and locks \
+                    that were granted later are lost. A transaction with a key in a range that \
+                    lost writes may survive in part.";
+        lines.push(text.into());
+        lines.push(
+            self.about_lost(["will"; 2], "be refused permanently, and must stay switched off"),
+        );
+        lines.join("\n").trim_end().to_owned()
     }
 
     /// Returns the sentences that end a recovery.
     pub(super) fn result_text(&self) -> String {
-        let has_forced_system_range =
-            self.plan.cluster.ranges.iter().any(|one| one.range == RangeId(0));
-        let logins = if has_forced_system_range { " Users must log in again." } else { "" };
-        let missing = self.missing().into_iter().map(|gap| format!("\nMISSING: {gap}."));
-        let missing = missing.collect::<Vec<_>>().concat();
-        format!(
-            "Recovered {}. {} removed.{logins}{missing}\nEach recovered range has one replica \
-             until the cluster has added more. Replace the lost nodes, and run `holdfast cluster \
-             wait`.",
-            count(self.plan.cluster.ranges.len(), "range"),
-            self.subject(["is", "are"])
-        )
+        let RecoveryPlan { ranges, lost, .. } = &self.plan.cluster;
+        let has_forced_system_range = ranges.iter().any(|one| one.range == RangeId(0));
+        let mut first = vec![format!("Recovered {}.", count(ranges.len(), "range"))];
+        first.extend((!lost.is_empty()).then(|| self.about_lost(["is", "are"], "removed")));
+        first.extend(has_forced_system_range.then(|| "Users must log in again.".to_owned()));
+        first.extend(self.salvage.iter().map(|id| format!("The survivors are saved as {id}.")));
+        let next = if lost.is_empty() { "Run" } else { "Replace the lost nodes, and run" };
+        let last = format!(
+            "Each recovered range has one replica until the cluster has added more. {next} \
+             `holdfast cluster wait`."
+        );
+        let lines = [first.join(" ")].into_iter().chain(self.missing()).chain([last]);
+        lines.collect::<Vec<_>>().join("\n")
     }
 
     /// Returns the document that ends a recovery.
     pub(super) fn result_json(&self) -> Value {
         let mut document = self.json();
-        document["warnings"] = json!(self.plan.warnings);
+        document["warnings"] = json!(self.warnings);
+        document["salvage"] = json!(self.salvage);
         document
     }
 
@@ -226,8 +236,8 @@ impl Report {
             "lost": self.plan.cluster.lost.iter().map(|node| node.0).collect::<Vec<_>>(),
             "unfinished": self.plan.cluster.is_unfinished,
             "range_count": self.plan.cluster.range_count,
-            "last_backup_ms": self.backup_ms,
-            "restored_keyspaces": self.restored_keyspaces(), "missing": self.missing(),
+            "last_backup_ms": self.plan.backup_ms,
+            "restored_keyspaces": self.restored_keyspaces(), "missing": self.plan.verdict.texts(),
             "ranges": self.plan.cluster.ranges.iter().map(range).collect::<Vec<_>>(),
         })
     }
@@ -269,11 +279,13 @@ mod tests {
             revision: 9,
             revision_min: 9,
             hash: 0,
-            gaps: Vec::new(),
+            parts: Vec::new(),
+            skipped: Vec::new(),
         };
         let sources = [(RangeId(7), source)].into();
-        let plan = recover::Plan { sources, ..RecoveryPlan::from(plan).into() };
-        let plan = Report { plan, has_store: false, backup_ms: Some(2_000) }.to_confirm();
+        let plan =
+            recover::Plan { sources, backup_ms: Some(2_000), ..RecoveryPlan::from(plan).into() };
+        let plan = Report::new(plan, false).to_confirm();
         let lines: Vec<_> = plan.text.lines().map(|line| line.split_whitespace()).collect();
         let lines: Vec<_> =
             lines.into_iter().map(|line| line.collect::<Vec<_>>().join(" ")).collect();

@@ -25,6 +25,8 @@ use crate::{auth, session};
 struct Survey {
     requests: Backups,
     tenants: Vec<v1::Tenant>,
+    removed_tenants: Vec<String>,
+    roles: Vec<v1::Role>,
     map: v1::MapResponse,
 }
 
@@ -47,10 +49,10 @@ impl Survey {
     async fn take(cli: &Cli, requests: Backups) -> Result<Self> {
         // The SDK gives this request at least 30 s.
         let limit = cli.timeout();
-        let tenants = tokio::time::timeout(limit, requests.tenants()).await;
-        let tenants =
-            tenants.map_err(|_| late(format!("no list of tenants within {limit:?}")))??;
-        Ok(Self { map: requests.current_map().await?, tenants, requests })
+        let listed = tokio::time::timeout(limit, requests.list_users()).await;
+        let v1::ListUsersResponse { tenants, removed_tenants, roles, .. } =
+            listed.map_err(|_| late(format!("no list of tenants within {limit:?}")))??;
+        Ok(Self { map: requests.current_map().await?, tenants, removed_tenants, roles, requests })
     }
 
     /// Reads the state after a change. A failure must not suggest that nothing has changed.
@@ -66,6 +68,16 @@ impl Survey {
     fn required(&self, name: &str) -> Result<&v1::Tenant> {
         let text = || format!("tenant {name:?} does not exist; see `holdfast tenant list`");
         self.tenant(name).ok_or_else(|| refused(text()))
+    }
+
+    /// Returns the roles with a permission for the keyspace `name`, besides the built-in one.
+    fn roles_reaching(&self, name: &str) -> Vec<&str> {
+        let reaches = |permission: &v1::Permission| match permission.keyspace.strip_suffix('*') {
+            Some(beginning) => name.starts_with(beginning),
+            None => name == permission.keyspace,
+        };
+        let roles = self.roles.iter().filter(|role| role.permissions.iter().any(reaches));
+        roles.map(|role| role.name.as_str()).filter(|name| *name != "root").collect()
     }
 
     fn keyspace(&self, name: &str) -> Option<&v1::Keyspace> {

@@ -1,19 +1,13 @@
 //! `holdfast tenant remove`.
 //!
-//! The tenant is deleted first, after which its keyspace looks like any other. A note on this
-//! machine therefore records the ID of the keyspace until it is dropped. Without that note, the
-//! command never drops a keyspace that has no tenant.
-
-use std::fs;
-use std::path::PathBuf;
+//! The tenant is deleted first. Its keyspace still records it as the owner, by which a repeated
+//! command knows that it may drop the keyspace.
 
 use anyhow::Result;
-use holdfast_backup::restore::is_temporary_name;
 use holdfast_client::Error;
-use holdfast_model::{ClusterId, ETCD_KEYSPACE};
-use holdfast_terminal::files::state_directory;
-use holdfast_wire::v1::DropKeyspaceRequest;
+use holdfast_model::ETCD_KEYSPACE;
 use holdfast_wire::v1::change_users_request::Change;
+use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace};
 use serde_json::json;
 
 use super::{Survey, incomplete};
@@ -23,10 +17,6 @@ use crate::exit::{Exit, refused};
 use crate::output::{self, word};
 use crate::{auth, session};
 
-/// The note of an unfinished removal. It is optional: if it cannot be written, a repeated command
-/// names the command that drops the keyspace.
-struct Note(Option<PathBuf>);
-
 pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Result<Exit> {
     if name == ETCD_KEYSPACE && !keeps_data {
         survey.required(name)?;
@@ -35,14 +25,18 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
              the tenant"
         )));
     }
-    let note = Note::of(survey, name);
-    let current = survey.keyspace(name).map(|keyspace| keyspace.id);
-    let noted = note.read().filter(|id| current.is_none_or(|current| current == *id));
-    let doomed = current.or(noted).filter(|_| !keeps_data);
-    if survey.tenant(name).is_some() {
-        note.set(doomed);
+    let (current, tenant) = (survey.keyspace(name), survey.tenant(name));
+    // A node before version 0.4.0 reports no owners.
+    let is_own = |one: &&Keyspace| match tenant {
+        Some(tenant) => one.owner.is_empty() || one.owner == tenant.as_owner(),
+        None => one.owner_name() == Some(name),
+    };
+    let own = current.filter(is_own);
+    let doomed = own.filter(|_| !keeps_data).map(|keyspace| keyspace.id);
+    let is_done = current.is_none() && survey.removed_tenants.iter().any(|one| one == name);
+    if tenant.is_some() {
         auth::change(cli, Change::DeleteTenant(name.to_owned())).await?;
-    } else if noted.is_none() {
+    } else if own.is_none() && !is_done {
         let remedy = match current {
             Some(_) => {
                 format!("`holdfast keyspace drop {} --yes` deletes the keyspace", word(name))
@@ -55,10 +49,9 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         let state = "the tenant was removed, but its keyspace may still exist";
         drop_keyspace(cli, name, id).await.map_err(|error| incomplete(state, &error))?;
     }
-    note.set(None);
     let data = match (doomed, current) {
         (Some(_), _) => ", and its keyspace dropped",
-        (None, Some(_)) => "; its keyspace was kept",
+        (None, Some(_)) => "; its keyspace was kept, and only the cluster's roles have access",
         (None, None) => "",
     };
     let copies = copies(survey, name);
@@ -74,13 +67,10 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
     say(cli, &format!("tenant {name} removed{data}"), &document)
 }
 
-/// Returns the suspended keyspaces that have had `name`, or were restored to take it. They are not
-/// dropped, because they may be those of an earlier owner of the name.
+/// Returns the other keyspaces with data of this or an earlier tenant called `name`.
 fn copies<'a>(survey: &'a Survey, name: &str) -> Vec<&'a str> {
-    let is_related = |other: &str| other == name || is_temporary_name(other, name);
-    let others = survey.map.keyspaces.iter().filter(|one| one.suspended && one.name != name);
-    let copies = others.filter(|one| is_related(&one.name) || is_related(&one.original_name));
-    copies.map(|one| one.name.as_str()).collect()
+    let owned = survey.map.keyspaces.iter().filter(|one| one.owner_name() == Some(name));
+    owned.map(|one| one.name.as_str()).filter(|other| *other != name).collect()
 }
 
 async fn drop_keyspace(cli: &Cli, name: &str, id: u64) -> Result<()> {
@@ -89,27 +79,5 @@ async fn drop_keyspace(cli: &Cli, name: &str, id: u64) -> Result<()> {
     match client.backups().drop_keyspace(request).await {
         Ok(()) | Err(Error::UnknownKeyspace(_)) => Ok(()),
         Err(error) => Err(error.into()),
-    }
-}
-
-impl Note {
-    fn of(survey: &Survey, name: &str) -> Self {
-        let cluster = ClusterId::from_bytes(&survey.map.cluster_id).unwrap_or_default();
-        let directory = state_directory().filter(|_| !name.contains('/'));
-        Self(directory.map(|directory| directory.join(format!("removing-{cluster}-{name}"))))
-    }
-
-    fn read(&self) -> Option<u64> {
-        fs::read_to_string(self.0.as_ref()?).ok()?.parse().ok()
-    }
-
-    fn set(&self, keyspace_id: Option<u64>) {
-        let Some(path) = &self.0 else { return };
-        let _ = match keyspace_id.zip(path.parent()) {
-            Some((id, directory)) => {
-                fs::create_dir_all(directory).and_then(|()| fs::write(path, id.to_string()))
-            }
-            None => fs::remove_file(path),
-        };
     }
 }

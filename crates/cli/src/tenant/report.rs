@@ -43,6 +43,7 @@ pub fn show(cli: &Cli, survey: &Survey, tenant: &Tenant) -> Result<Exit> {
         ("client CAs", text(&tenant.client_ca).matches("BEGIN CERTIFICATE").count().to_string()),
         ("revocation lists", presence(&tenant.revoked)),
         ("server certificate", presence(&tenant.certificate)),
+        ("cluster roles", [&["root"], &*survey.roles_reaching(&tenant.name)].concat().join(",")),
     ];
     let mut table = Table::new(["tenant", &tenant.name]);
     for (name, value) in access.into_iter().chain(CELLS.into_iter().zip(cells(survey, tenant))) {
@@ -50,6 +51,7 @@ pub fn show(cli: &Cli, survey: &Survey, tenant: &Tenant) -> Result<Exit> {
     }
     table.row(vec!["other limits".into(), other_limits(survey, tenant)]);
     let mut document = document(survey, tenant);
+    document["roles"] = json!(survey.roles_reaching(&tenant.name));
     document["client_ca"] = text(&tenant.client_ca).into();
     document["certificate"] = text(&tenant.certificate).into();
     warn(cli, survey, std::slice::from_ref(tenant));
@@ -111,6 +113,7 @@ fn other_limits(survey: &Survey, tenant: &Tenant) -> String {
 fn state(survey: &Survey, tenant: &Tenant) -> &'static str {
     match survey.keyspace(&tenant.name) {
         None => "no_keyspace",
+        Some(keyspace) if warnings::is_foreign(keyspace, tenant) => "no_keyspace",
         Some(_) if tenant.lacks_private_key => "needs_key",
         Some(keyspace) if keyspace.suspended => "suspended",
         Some(_) => "active",

@@ -8,7 +8,8 @@ use holdfast_admin::cert::tenant::{has_issuer, readmitted};
 use holdfast_admin::network;
 use holdfast_backup::tenants::{listed, missing_key_warning};
 use holdfast_model::NodeId;
-use holdfast_wire::v1::{MapResponse, Node, Tenant};
+use holdfast_runtime::tls::TenantSettings;
+use holdfast_wire::v1::{Keyspace, MapResponse, Node, Tenant};
 use tokio::time::timeout;
 
 use super::Survey;
@@ -33,15 +34,28 @@ pub fn of(tenants: &[Tenant], map: &MapResponse) -> Vec<String> {
         ))
     };
     let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let empty = names(&|one| map.keyspaces.iter().all(|keyspace| keyspace.name != one.name));
+    let named = |one: &Tenant| map.keyspaces.iter().find(|keyspace| keyspace.name == one.name);
+    let empty = names(&|one| named(one).is_none());
+    let foreign = names(&|one| named(one).is_some_and(|keyspace| is_foreign(keyspace, one)));
     let warnings = [
         listed(&empty)
             .map(|who| format!("the keyspace of {who} is missing; restore it from a backup")),
+        listed(&foreign).map(|who| {
+            format!(
+                "the keyspace of {who} has the data of another owner, and is closed; replace it, \
+                 or add the tenant again with --existing-keyspace"
+            )
+        }),
         missing_key_warning(&names(&|one| one.lacks_private_key)),
         expiry(0..now_s, "has expired"),
         expiry(now_s..now_s + WEEK_S, "expires within a week"),
     ];
     warnings.into_iter().flatten().collect()
+}
+
+/// Whether the keyspace that has the name of `tenant` belongs to another owner.
+pub(super) fn is_foreign(keyspace: &Keyspace, tenant: &Tenant) -> bool {
+    !keyspace.owner.is_empty() && keyspace.owner != tenant.as_owner()
 }
 
 /// Returns the warnings for all tenants, if the caller can list them within `limit`.
@@ -61,6 +75,30 @@ pub async fn of_cluster(cli: &Cli, limit: Duration) -> Vec<String> {
 /// Prints the warnings about `tenant` after a change. `before` is `None` if it had no clients.
 pub(super) async fn print_for_change(survey: &Survey, before: Option<&Tenant>, tenant: &Tenant) {
     let mut warnings = of(std::slice::from_ref(tenant), &survey.map);
+    let was = before.cloned().unwrap_or_default();
+    let is_new = was.name.is_empty();
+    let roles = survey.roles_reaching(&tenant.name);
+    if is_new && !roles.is_empty() {
+        warnings.push(format!("these roles of the cluster have access too: {}", roles.join(", ")));
+    }
+    let authorities = TenantSettings { client_ca: &tenant.client_ca, ..<_>::default() };
+    if tenant.client_ca != was.client_ca && authorities.has_nested_cas() {
+        let text = "one of the CAs has signed another; the upper one admits the clients of every \
+                    CA below it, so pass only the lowest ones that are this tenant's";
+        warnings.push(text.into());
+    }
+    let is_unaddressed = |one: &Tenant| one.server_names.is_empty();
+    let mut others = survey.tenants.iter().filter(|one| one.name != tenant.name);
+    if is_unaddressed(tenant)
+        && (is_new || !is_unaddressed(&was))
+        && !others.any(is_unaddressed)
+        && own_port(survey, &tenant.name).await.is_none()
+    {
+        let text = "without a server name or a port for this tenant, nodes no longer list their \
+                    CAs in a handshake; a client with several certificates must offer the \
+                    cluster's first. Add --server-name to avoid that";
+        warnings.push(text.into());
+    }
     let Some(before) = before else { return warn(&warnings) };
     let Tenant { client_ca, certificate, revoked, .. } = tenant;
     if *certificate == before.certificate

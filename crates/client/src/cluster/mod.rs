@@ -392,6 +392,7 @@ impl Cluster {
         let chosen = self.splitting.splits;
         let preferred = (options.ranges == 0).then_some(Splits::Auto);
         let request = v1::CreateKeyspaceRequest {
+            owner: String::new(),
             name: name.to_owned(),
             ranges: options.ranges,
             replication_factor: options.replication_factor,

@@ -74,6 +74,7 @@ impl Cluster {
         splitting: SplitChanges,
     ) -> Result<KeyspaceDescriptor, Error> {
         let request = v1::AlterKeyspaceRequest {
+            disown: false,
             name: name.to_owned(),
             history: changes.history.map(Into::into),
             quota_bytes: changes.quota_bytes,

@@ -163,6 +163,9 @@ pub enum ApiError {
         /// The nodes that lack inodes.
         inodes: Vec<NodeId>,
     },
+    /// The disks of these nodes keep their remaining space for the keyspaces in service.
+    #[error("{} too full for an import; add disk space or nodes", disks_of(.0))]
+    NoSpaceForImport(Vec<NodeId>),
     /// The keyspace has used up its quota; reads and deletes still work.
     #[error(
         "keyspace {keyspace:?} has reached its quota: it uses {used} of {quota} {unit}; only \
@@ -455,9 +458,8 @@ impl ApiError {
             Self::Auth(refusal) => code_of(*refusal),
             Self::Unimplemented(_) => ErrorCode::Unimplemented,
             Self::Overloaded { .. } | Self::GaveWay => ErrorCode::Overloaded,
-            Self::DiskFull | Self::DisksFull { .. } | Self::QuotaUsedUp { .. } => {
-                ErrorCode::DiskFull
-            }
+            Self::DiskFull | Self::DisksFull { .. } => ErrorCode::DiskFull,
+            Self::NoSpaceForImport(_) | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NoQuorum(_) => ErrorCode::NoQuorum,
             Self::NotHere(_) | Self::Split { .. } => ErrorCode::NotHere,

@@ -163,9 +163,7 @@ impl ClusterAdmin for Admin {
         call: &'a Call,
         _: v1::ListSchedulesRequest,
     ) -> Reply<'a, v1::ListSchedulesResponse> {
-        Box::pin(async move {
-            Ok(v1::ListSchedulesResponse { schedules: self.0.backups.list(call.deadline).await? })
-        })
+        Box::pin(self.0.backups.list(call.deadline))
     }
 
     fn forget_schedule<'a>(

@@ -13,7 +13,7 @@
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
 //! | 6 | as 5, apply behaviour 4, bootstrap with authentication, lineage, schedule conditions |
-//! | 7 | as 6, apply behaviour 5, preferences for leaders |
+//! | 7 | as 6, apply behaviour 5, preferences for leaders, owners of keyspaces |
 //!
 //! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
 //! behaviour 3, with which they can split. From version 6 on, placement spreads each keyspace,
@@ -72,6 +72,10 @@ pub(crate) const SPREADING: u32 = 6;
 pub(crate) const ZONE_TOLERANCE: u32 = 7;
 /// The first version in which range 0 stores the operator's preferences for leaders.
 pub(crate) const LEADER_PREFERENCES: u32 = 7;
+/// The first version in which keyspaces record their owners, and users the previous CAs of tenants.
+pub(crate) const OWNERS: u32 = 7;
+/// The first version in which range 0 records the backups that it must not have forgotten.
+pub(crate) const BEGUN_BACKUPS: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version in which ranges have apply behaviour 4.

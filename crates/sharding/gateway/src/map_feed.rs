@@ -86,6 +86,7 @@ impl Log {
             part.put_range(range.clone());
             if let Some(keyspace) = self.map.keyspace_with_id(range.keyspace) {
                 part.put_keyspace(keyspace.clone(), self.map.request_limits(keyspace.id));
+                part.put_owner(keyspace.id, self.map.owner(keyspace.id).unwrap_or_default());
             }
         }
         part
@@ -99,10 +100,9 @@ fn has_difference(old: &ClusterMap, new: &ClusterMap) -> bool {
     (old.cluster, old.has_users, old.recoveries) == (new.cluster, new.has_users, new.recoveries)
         && old.nodes == new.nodes
         && old.keyspaces.values().map(settings).eq(new.keyspaces.values().map(settings))
-        && new
-            .keyspaces
-            .values()
-            .all(|one| old.request_limits(one.id) == new.request_limits(one.id))
+        && new.keyspaces.values().map(|one| one.id).all(|id| {
+            old.request_limits(id) == new.request_limits(id) && old.owner(id) == new.owner(id)
+        })
         && old.ranges.keys().all(|id| new.ranges.contains_key(id))
 }
 

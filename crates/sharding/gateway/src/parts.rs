@@ -98,6 +98,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
+    /// Whether `node` has too little disk space for the import of a keyspace, as last reported.
+    fn refuses_imports(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// The error that lists the full disks for which this node's replica of `range` refuses growth.
     fn full_disks(&self, _range: RangeId) -> ApiError {
         ApiError::DisksFull { bytes: vec![self.node()], inodes: Vec::new() }

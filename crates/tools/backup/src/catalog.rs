@@ -244,7 +244,7 @@ impl Catalog {
         moments
     }
 
-    /// Returns the whole manifest of a backup.
+    /// Returns the whole manifest of a backup, with the owners that version 0.3.0 did not record.
     ///
     /// # Errors
     /// As for [`Archive::manifest`].
@@ -252,7 +252,7 @@ impl Catalog {
         if let Some(manifest) = self.cache.lock().0.get(id) {
             return Ok(manifest.clone());
         }
-        let manifest = Arc::new(self.archive.manifest(&self.cluster, id).await?);
+        let manifest = Arc::new(self.archive.manifest(&self.cluster, id).await?.with_owners());
         let bytes = manifest.summary.encoded_len() + manifest.contents.encoded_len();
         let (manifests, cached_bytes) = &mut *self.cache.lock();
         if *cached_bytes + bytes <= CACHE_BYTES_MAX {
@@ -351,15 +351,11 @@ impl<'a> Moment<'a> {
         id != 0 && id == other.backup.summary.cut_id && self.cut.wall_ms == other.cut.wall_ms
     }
 
-    /// Returns whether all keyspaces of the backup's scope can be restored to this cut.
-    pub fn is_complete(&self) -> bool {
-        self.cut.lacking.is_empty()
-    }
-
     /// Returns the keyspaces that can be restored to this cut.
     pub fn keyspaces(&self) -> Vec<&'a KeyspaceSummary> {
         let keyspaces = self.backup.summary.keyspaces.iter();
-        keyspaces.filter(|keyspace| self.is_backup() || !keyspace.is_base).collect()
+        let keyspaces = keyspaces.filter(|keyspace| self.is_backup() || !keyspace.is_base);
+        keyspaces.filter(|keyspace| !self.cut.lacking_ids.contains(&keyspace.id)).collect()
     }
 
     /// Returns the keyspace with this name, if it can be restored to this cut.

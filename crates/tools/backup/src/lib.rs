@@ -25,6 +25,7 @@ pub mod tenants;
 #[cfg(test)]
 mod test_chain;
 pub mod undelete;
+pub mod verdict;
 pub mod verify;
 mod when;
 

@@ -1,8 +1,9 @@
 //! Deletes the chains that no time within the retention period needs, and leftover objects.
 //!
 //! Each schedule and scope is pruned by itself. A chain is deleted only after a newer full backup
-//! has been read back, however often that was verified before. Salvages always stay, as does
-//! everything that cannot be read or has an unknown name.
+//! has been read back, however often that was verified before, and only if that does not lack one
+//! of its keyspaces. Salvages always stay, as does everything that cannot be read or has an unknown
+//! name.
 //!
 //! If the store has archived that full backup, a later one must be sound instead. The retention
 //! period is counted back from the earlier of the local clock and the last cut, so one clock that
@@ -20,7 +21,7 @@ pub use crate::damage::record_verdicts;
 use crate::format::{MANIFEST, backup_time_ms, is_object_name};
 use crate::store::ObjectInfo;
 use crate::verify::{Depth, Fault, verify};
-use crate::{Error, Result};
+use crate::{Error, Result, verdict};
 
 /// The age from which a directory without a manifest counts as a failed backup. One that is
 /// still in progress then fails its check of the objects.
@@ -191,12 +192,27 @@ impl<'a> Checks<'a> {
             // These can serve the start of the retention period in place of the chain.
             let mut successors = newer.clone();
             successors.retain(|one| (chain.last_ms..=horizon_ms).contains(&one.summary.wall_ms()));
+            let is_due = !successors.is_empty();
+            let had: BTreeSet<_> = backups
+                .iter()
+                .flat_map(|one| &one.summary.keyspaces)
+                .map(|one| one.name.as_str())
+                .collect();
+            let has_all = |one: &&Backup| {
+                verdict::State::of(one.moment())
+                    .own_gaps(&|name| had.contains(name))
+                    .gaps
+                    .is_empty()
+            };
+            successors.retain(has_all);
             chain.kept_because = if backups[0].summary.is_salvage {
                 Some("salvage")
             } else if newer.is_empty() {
                 Some("newest chain")
-            } else if successors.is_empty() {
+            } else if !is_due {
                 Some("within the retention period")
+            } else if successors.is_empty() {
+                Some("later backups lack a keyspace")
             } else {
                 (!self.is_replaced(&successors, &newer).await?).then_some(HELD_BACK)
             };

@@ -3,7 +3,7 @@
 //! The cluster compares its survivors with the backups that it is offered, and deletes the older
 //! ones. Invariants:
 //! * A backup is offered only after it was read back.
-//! * Newer data that a plan does not restore is listed in [`Plan::gaps`].
+//! * Newer data that a plan does not restore is a gap in [`Plan::verdict`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +11,15 @@ use holdfast_client::{Client, RangeRecovery, RecoveryAction, RecoveryPlan};
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, Span};
 use holdfast_wire::v1::{
-    BackedUpKeyspace, BackedUpSpan, BackupComparison, ExportUsersRequest, Keyspace, MapResponse,
-    RecoveryBackups, ReplaceKeyspaceRequest, Tenant,
+    BackedUpKeyspace, BackedUpSpan, BackupComparison, BackupSchedule, ExportUsersRequest, Keyspace,
+    MapResponse, RecoveryBackups, ReplaceKeyspaceRequest,
 };
 
 use crate::catalog::{Backup, Catalog};
-use crate::format::{KeyspaceBackup, KeyspaceSummary};
+use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
-use crate::restore::{RangeSource, owners};
-use crate::tenants::{Tenants, left_out_warning, listed};
+use crate::restore::RangeSource;
+use crate::verdict::{Evidence, Gap, Held, Kind, State, Verdict, judge};
 use crate::{Error, Result, Snapshot};
 
 /// The plan of a recovery, with what the store contributes.
@@ -31,10 +31,12 @@ pub struct Plan {
     pub sources: BTreeMap<RangeId, RangeSource>,
     /// Whether the store is newer than a survivor, for the ranges of which that is known.
     pub is_newer: BTreeMap<RangeId, bool>,
-    /// The data in the store that is or may be newer, and is not restored.
-    pub gaps: Vec<String>,
-    /// The changes of names, settings and users that the store shows to be lost.
-    pub warnings: Vec<String>,
+    /// The data that is lost, or that is or may be newer in a store.
+    pub verdict: Verdict,
+    /// The time of the backup whose users and settings range 0 gets, if it is older than that.
+    pub system_backup_ms: Option<u64>,
+    /// The time of the last backup in the store or, without one, that the cluster has recorded.
+    pub backup_ms: Option<u64>,
 }
 
 /// The uses of a store.
@@ -53,20 +55,43 @@ struct Planner<'a> {
     offer: RecoveryBackups,
     /// The results of reading back, by keyspace and span.
     read: BTreeMap<(u64, Span), Result<Option<RangeSource>>>,
-    gaps: Vec<String>,
+    /// The reasons why backups are not offered.
+    skipped: Vec<Error>,
 }
 
 impl From<RecoveryPlan> for Plan {
-    /// Returns the plan without a store.
+    /// Returns the plan without a store or a verdict.
     fn from(cluster: RecoveryPlan) -> Self {
-        Self {
-            cluster,
-            sources: BTreeMap::new(),
-            is_newer: BTreeMap::new(),
-            gaps: Vec::new(),
-            warnings: Vec::new(),
-        }
+        let (sources, is_newer, verdict) = <_>::default();
+        Self { cluster, sources, is_newer, verdict, system_backup_ms: None, backup_ms: None }
     }
+}
+
+/// Completes the plan of a recovery without a store. A loss cannot be compared then, which is a gap
+/// if the cluster knows of a backup, or if it is `assumed` that there may be one.
+///
+/// # Errors
+/// A request to the cluster failed.
+pub async fn plan_without_store(
+    client: &Client,
+    cluster: RecoveryPlan,
+    assumed: bool,
+) -> Result<Plan> {
+    let map = client.backups().map().await?;
+    let successes =
+        schedules(client, &map, &cluster.lost).await.into_iter().flat_map(|one| one.last);
+    let mut plan = Plan::from(cluster);
+    plan.backup_ms = successes.map(|last| last.cut_wall_ms).max();
+    plan.verdict = plan.state(&map, &RecoveryBackups::default()).own_gaps(&|_| true);
+    let mut ranges = plan.cluster.ranges.iter();
+    let may_lose = ranges.any(|range| range.action == RecoveryAction::Force && !range.is_lossless);
+    if may_lose && (assumed || plan.backup_ms.is_some()) {
+        let known =
+            plan.backup_ms.map(|time_ms| format!(", such as that of {}", format_time(time_ms)));
+        let text = format!("a backup may be newer than the survivors{}", known.unwrap_or_default());
+        plan.verdict.add(Gap::new(Kind::Unreadable, text));
+    }
+    Ok(plan)
 }
 
 /// Plans the recovery from the loss of some nodes. It changes nothing in the cluster. Cost: reads
@@ -84,8 +109,8 @@ pub async fn plan(
     let map = client.backups().map().await?;
     let offer = RecoveryBackups { recoveries: catalog.recoveries(), ..<_>::default() };
     let mut planner =
-        Planner { catalog, preference, offer, read: BTreeMap::new(), gaps: Vec::new() };
-    planner.describe_keyspaces(&map).await;
+        Planner { catalog, preference, offer, read: BTreeMap::new(), skipped: Vec::new() };
+    let users_ms = planner.offer_system_range().await;
     let needs = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
     for range in &needs.ranges {
         planner.offer(range).await;
@@ -95,62 +120,111 @@ pub async fn plan(
         cluster = recovery.plan_with_backups(lost, planner.offer.clone()).await?;
     }
     let mut plan = Plan::from(cluster.clone());
-    for range in cluster.ranges.iter().filter(|range| range.range != RangeId(0)) {
-        planner.judge(range, &mut plan).await?;
+    plan.backup_ms = catalog.newest_first().first().map(|newest| newest.summary.wall_ms());
+    // The ranges of a suspended keyspace are not filled.
+    let is_suspended = |id| map.keyspaces.iter().any(|one| one.id == id && one.suspended);
+    for range in
+        cluster.ranges.iter().filter(|it| lacks_data(it) && !is_suspended(it.keyspace_id.0))
+    {
+        plan.sources.extend(planner.read_back(range).await?.map(|source| (range.range, source)));
     }
-    planner.judge_prefixes(&map, &mut plan).await;
-    planner.judge_system_range(&map, &mut plan);
-    if plan.is_newer.get(&RangeId(0)) == Some(&true) {
-        plan.warnings.extend(compare_tenants(client, catalog).await.unwrap_or_default());
+    let mut state = plan.state(&map, &planner.offer);
+    state.lineage = catalog.lineage_of(map.recoveries);
+    state.skipped.extend(planner.skipped);
+    let is_behind = planner.offer.users_revision > state.system_revision;
+    plan.system_backup_ms = users_ms.filter(|_| is_behind && cluster.fills_system_range());
+    if plan.system_backup_ms.is_none() && state.system_revision < u64::MAX {
+        let own = ExportUsersRequest { salvage: true, private_keys: false };
+        let own = client.backups().export_users(own).await.map(|users| users.content);
+        state.users = Some(own.unwrap_or_else(|_| "unknown".into()));
     }
-    Ok(Plan { gaps: planner.gaps, ..plan })
+    let schedules = &schedules(client, &map, lost).await;
+    let evidence =
+        Evidence { catalog, at_ms: Some(u64::MAX), is_wanted: &|_| true, prefix: b"", schedules };
+    plan.verdict = judge(&state, &evidence).await;
+    plan.compare_survivors(planner.offer.system_revision > state.system_revision);
+    Ok(plan)
 }
 
-/// Describes the tenants that differ between the contacted node's copy of range 0
-/// and the last backup. Returns `None` if either cannot be read, which must not stop a recovery.
-async fn compare_tenants(client: &Client, catalog: &Catalog) -> Option<Vec<String>> {
-    let saved = saved_tenants(catalog, |backup| backup.summary.scope.keyspaces.is_empty()).await?;
-    let known = known_tenants(client).await.ok()?;
-    let is_outdated = |one: &&Tenant| {
-        let newer = saved.iter().find(|newer| newer.name == one.name);
-        newer.is_some_and(|newer| newer.client_ca != one.client_ca || newer.revoked != one.revoked)
-    };
-    let name = |tenant: &Tenant| tenant.name.clone();
-    let outdated = listed(&known.iter().filter(is_outdated).map(name).collect::<Vec<_>>());
-    let outdated = outdated.map(|names| {
-        format!("the last backup has other CAs or revocations for {names}; set them again")
-    });
-    let [saved, known] = [saved, known].map(|all| all.iter().map(name).collect::<Vec<_>>());
-    let lost = Tenants::skipped(&saved, &known).left_out;
-    let lost = left_out_warning(&lost, "tenants come from the survivor of the system range");
-    let revived = listed(&Tenants::skipped(&known, &saved).left_out).map(|names| {
-        format!("the last backup lacks {names}; repeat any `holdfast tenant remove` afterwards")
-    });
-    Some(lost.into_iter().chain(revived).chain(outdated).collect())
+impl Plan {
+    /// Returns the state after the recovery, given the backups that the cluster was offered.
+    fn state(&self, map: &MapResponse, offer: &RecoveryBackups) -> State {
+        let cluster = &self.cluster;
+        let mut keyspaces: BTreeMap<u64, Keyspace> =
+            map.keyspaces.iter().map(|known| (known.id, known.clone())).collect();
+        for saved in offer.keyspaces.iter().flat_map(|one| &one.keyspace) {
+            match keyspaces.get_mut(&saved.id) {
+                Some(known) if cluster.fills_system_range() => {
+                    *known = Keyspace { name: known.name.clone(), ..saved.clone() };
+                }
+                None if cluster.compares_backups() => {
+                    drop(keyspaces.insert(saved.id, saved.clone()))
+                }
+                _ => {}
+            }
+        }
+        let held = |settings| Held { settings, prefix: <_>::default(), spans: Vec::new() };
+        let mut keyspaces: BTreeMap<_, _> =
+            keyspaces.into_iter().map(|(id, it)| (id, held(it))).collect();
+        let mut state = State { system_revision: u64::MAX, is_whole: true, ..State::default() };
+        for range in &cluster.ranges {
+            let id = range.keyspace_id.0;
+            let kept = range.survivor.map_or(0, |survivor| survivor.revision.0);
+            let spans = match self.sources.get(&range.range) {
+                Some(source) => {
+                    state.skipped.extend(source.skipped.iter().cloned());
+                    source.parts.clone()
+                }
+                None if lacks_data(range) => vec![(range.span, None)],
+                // A survivor that is forced already no longer shows its previous revision.
+                None if range.is_lossless || range.action != RecoveryAction::Force => continue,
+                None if range.range == RangeId(0) => {
+                    state.system_revision = kept;
+                    continue;
+                }
+                // The cluster has found the mark of that backup in the survivor's log.
+                None if range.backup == BackupComparison::NotNewer => {
+                    let place = (id, range.span.start);
+                    let offered = offer.spans.iter().find(|it| (it.keyspace_id, it.start) == place);
+                    vec![(range.span, Some(offered.map_or(kept, |it| it.revision.max(kept))))]
+                }
+                None => vec![(range.span, Some(kept))],
+            };
+            let unknown = || held(Keyspace { id, name: range.keyspace.clone(), ..<_>::default() });
+            keyspaces.entry(id).or_insert_with(unknown).spans.extend(spans);
+        }
+        state.keyspaces = keyspaces.into_values().collect();
+        state.keyspaces.iter_mut().for_each(|held| held.spans.sort_by_key(|(span, _)| span.start));
+        state
+    }
+
+    /// Notes for each survivor whether the store is newer, as far as the verdict shows that.
+    fn compare_survivors(&mut self, is_system_range_behind: bool) {
+        let gaps = &self.verdict.gaps;
+        let is_readable = gaps.iter().all(|gap| gap.kind != Kind::Unreadable);
+        let compared = |range: &&RangeRecovery| range.action != RecoveryAction::Finish;
+        for range in self.cluster.ranges.iter().filter(|it| it.survivor.is_some()).filter(compared)
+        {
+            let mut newer = gaps.iter().flat_map(|gap| &gap.spans);
+            let is_newer = lacks_data(range)
+                || range.range == RangeId(0) && is_system_range_behind
+                || newer.any(|(id, span)| {
+                    *id == range.keyspace_id.0 && overlap(*span, range.span).is_some()
+                });
+            if is_newer || is_readable || range.is_lossless {
+                self.is_newer.insert(range.range, is_newer);
+            }
+        }
+    }
 }
 
-/// Returns the tenants in the newest backup that `is_wanted`; `None` if they cannot be read.
-async fn saved_tenants(
-    catalog: &Catalog,
-    is_wanted: impl Fn(&Backup) -> bool,
-) -> Option<Vec<Tenant>> {
-    let last = catalog.newest_first().into_iter().find(|backup| is_wanted(backup))?;
-    let users = catalog.manifest(&last.summary.id).await.ok()?.contents.users.clone()?;
-    Some(owners::tenants(&users.content).unwrap_or_default())
-}
-
-async fn known_tenants(client: &Client) -> Result<Vec<Tenant>> {
-    let request = ExportUsersRequest { salvage: true, private_keys: false };
-    Ok(owners::tenants(&client.backups().export_users(request).await?.content).unwrap_or_default())
-}
-
-/// Whether `name` is that of a tenant which the backups do not show as the owner of keyspace `id`.
-async fn has_other_tenant(client: &Client, catalog: &Catalog, name: &str, id: u64) -> Result<bool> {
-    let named = |all: Vec<Tenant>| all.into_iter().find(|tenant| tenant.name == name);
-    let Some(known) = named(known_tenants(client).await?) else { return Ok(false) };
-    let has_it = |backup: &Backup| backup.summary.keyspaces.iter().any(|one| one.id == id);
-    let owner = saved_tenants(catalog, has_it).await.and_then(named);
-    Ok(owner.is_none_or(|owner| !owners::is_same_owner(&owner, &known)))
+/// Returns the schedules that the remaining node with the newest copy of range 0 knows.
+async fn schedules(client: &Client, map: &MapResponse, lost: &[NodeId]) -> Vec<BackupSchedule> {
+    let backups = client.backups();
+    let remaining = map.nodes.iter().map(|node| NodeId(node.id)).filter(|id| !lost.contains(id));
+    let statuses = futures_util::future::join_all(remaining.map(|node| backups.status(node))).await;
+    let known = statuses.into_iter().flatten().filter(|status| !status.backups.is_empty());
+    known.max_by_key(|status| status.map_revision).unwrap_or_default().backups
 }
 
 /// Returns whether a range is created without data, or still waits for it.
@@ -174,36 +248,44 @@ pub async fn restore_names(client: &Client, catalog: &Catalog) -> Result<Vec<Str
         let newer = map.keyspaces.iter().find(|one| (one.id, &one.name) == (*id, &with));
         let older = map.keyspaces.iter().find(|one| one.name == *name && one.id < *id);
         let Some((newer, older)) = newer.filter(|one| !one.suspended).zip(older) else { continue };
-        if newer.kind() != older.kind() {
+        // Before cluster version 7, a tenant gets whatever has its name.
+        let may_leak = newer.owner.is_empty() && !older.owner.is_empty();
+        if newer.kind() != older.kind() || may_leak {
             notes.push(format!(
                 "keyspace {name:?} is restored as {with:?}, because an older one of another kind \
-                 has its name; drop that, and run `holdfast keyspace replace {name} --with {with}`"
-            ));
-            continue;
-        }
-        if has_other_tenant(client, catalog, name, *id).await? {
-            notes.push(format!(
-                "keyspace {name:?} is restored as {with:?}, because the tenant of that name has \
-                 an older CA; set the right one with `holdfast tenant alter`, and run `holdfast \
-                 keyspace replace {name} --with {with}`"
+                 or owner has its name; check or drop that, and run `holdfast keyspace replace \
+                 {name} --with {with}`"
             ));
             continue;
         }
         notes.push(format!(
             "an older keyspace had the name {name:?}; it is suspended as {with:?} until you drop it"
         ));
-        let request =
-            ReplaceKeyspaceRequest { name: name.clone(), with, with_id: *id, ..<_>::default() };
+        let request = ReplaceKeyspaceRequest {
+            name: name.clone(),
+            with,
+            with_id: *id,
+            keep_owner: true,
+            ..<_>::default()
+        };
         backups.replace_keyspace(request).await?;
     }
     Ok(notes)
 }
 
 impl Planner<'_> {
-    /// Offers the settings of all keyspaces. The cluster decides which ones it has forgotten.
-    async fn describe_keyspaces(&mut self, map: &MapResponse) {
-        for (backup, saved) in newest_keyspaces(self.catalog) {
-            match Snapshot::open(self.catalog, backup.moment(), saved.id).await {
+    /// Offers the users, and the settings of all keyspaces. The cluster decides which of them are
+    /// newer, and which keyspaces it has forgotten. Returns the time of the users.
+    async fn offer_system_range(&mut self) -> Option<u64> {
+        let catalog = self.catalog;
+        let mut backups: Vec<&Backup> = catalog.backups().iter().collect();
+        backups.sort_by_key(|backup| std::cmp::Reverse(backup.summary.rank()));
+        let newest = &backups.first()?.summary;
+        self.offer.system_revision = newest.system_revision;
+        let is_used = self.preference == Preference::Newest;
+        backups.retain(|backup| is_used && backup.summary.setbacks == newest.setbacks);
+        for (backup, saved) in newest_keyspaces(&backups) {
+            match Snapshot::open(catalog, backup.moment(), saved.id).await {
                 Ok(snapshot) if snapshot.settings().suspended => {}
                 Ok(snapshot) => self.offer.keyspaces.push(BackedUpKeyspace {
                     keyspace: Some(Keyspace {
@@ -212,37 +294,47 @@ impl Planner<'_> {
                     }),
                     system_revision: backup.summary.system_revision,
                 }),
-                Err(error) if is_forgotten(map, backup, saved) => {
-                    self.give_up(saved.id, &saved.name, &error.to_string());
-                }
+                // The verdict has a gap if the keyspace is missed.
                 Err(_) => {}
             }
         }
+        for Backup { summary, .. } in
+            backups.into_iter().filter(|it| it.summary.scope.keyspaces.is_empty())
+        {
+            let manifest = catalog.manifest(&summary.id).await;
+            if let Some(users) = manifest.ok().and_then(|it| it.contents.users.clone()) {
+                (self.offer.users, self.offer.users_revision) =
+                    (Some(users), summary.system_revision);
+                return Some(summary.wall_ms());
+            }
+        }
+        None
     }
 
     /// Offers the backup of `range` if it may be needed and is sound.
     async fn offer(&mut self, range: &RangeRecovery) {
         let keyspace_id = range.keyspace_id.0;
         if range.backup == BackupComparison::OnlyCopy {
-            let problem = match self.preference {
-                Preference::Survivors => "only the store has it".to_owned(),
-                Preference::Newest => match self.read_back(range).await {
-                    Ok(Some(_)) => return,
-                    Ok(None) => "it has no sound backup".to_owned(),
-                    Err(error) => error.to_string(),
-                },
-            };
-            return self.give_up(keyspace_id, &range.keyspace, &problem);
+            let read = self.read_back(range).await;
+            if !matches!(read, Ok(Some(_))) {
+                self.skipped.extend(read.err());
+                let is_other = |one: &Keyspace| one.id != keyspace_id;
+                self.offer.keyspaces.retain(|one| one.keyspace.as_ref().is_some_and(is_other));
+            }
+            return;
         }
         let may_replace =
             range.action == RecoveryAction::Force && self.preference == Preference::Newest;
         let Some(kept) = range.survivor.filter(|_| may_replace) else { return };
         let is_better = |source: &RangeSource| source.is_newer_than(kept.revision.0);
+        // Manifests show whether the objects matter. If they do not, nor does their damage.
         let found = RangeSource::find(self.catalog, keyspace_id, range.span).await;
         if !found.as_ref().is_ok_and(|found| found.as_ref().is_some_and(is_better)) {
             return;
         }
-        if let Some(source) = self.read_back(range).await.ok().flatten().filter(is_better) {
+        let read = self.read_back(range).await;
+        self.skipped.extend(read.as_ref().err().cloned());
+        if let Some(source) = read.ok().flatten().filter(is_better) {
             let cut_id = self.catalog.backup(&source.backup).map_or(0, |one| one.summary.cut_id);
             let Span { start, end } = range.span;
             let revision = source.revision;
@@ -260,153 +352,6 @@ impl Planner<'_> {
         self.offer.spans.len() < offered
     }
 
-    /// Notes the source of `range`, or whether its survivor lacks data that the store has.
-    async fn judge(&mut self, range: &RangeRecovery, plan: &mut Plan) -> Result<()> {
-        if lacks_data(range) {
-            if let Some(source) = self.read_back(range).await? {
-                source.gaps.iter().for_each(|gap| self.gap(gap.clone()));
-                plan.sources.insert(range.range, source);
-                plan.is_newer.extend(range.survivor.map(|_| (range.range, true)));
-            } else if let Err(error) = self.newest(range).await {
-                self.gap(format!("keyspace {:?} may have backups, but {error}", range.keyspace));
-            }
-            return Ok(());
-        }
-        // A survivor that is forced already no longer shows its previous revision.
-        let Some(kept) = range.survivor.filter(|_| range.action == RecoveryAction::Force) else {
-            return Ok(());
-        };
-        if range.is_lossless || self.is_at_most(range, kept.revision.0).await {
-            plan.is_newer.insert(range.range, false);
-            return Ok(());
-        }
-        let name = &range.keyspace;
-        let is_newer = match self.newest(range).await {
-            Err(error) => {
-                self.gap(format!("keyspace {name:?} may have a newer backup, but {error}"));
-                return Ok(());
-            }
-            Ok(None) => false,
-            Ok(Some(source)) => {
-                source.gaps.iter().for_each(|gap| self.gap(gap.clone()));
-                // With salvages, it can be newer in only a part of the span.
-                let has_more = source.revision > kept.revision.0;
-                if !source.gaps.is_empty() && !has_more {
-                    return Ok(());
-                }
-                has_more && range.backup != BackupComparison::NotNewer
-            }
-        };
-        if is_newer {
-            self.gap(format!(
-                "keyspace {name:?} keeps survivors that are older than its backup; restore that \
-                 afterwards with `holdfast restore STORE --keyspace {name} --as NAME`"
-            ));
-        }
-        plan.is_newer.insert(range.range, is_newer);
-        Ok(())
-    }
-
-    /// Notes the backups of prefixes that are newer than the result. They cannot fill a range.
-    async fn judge_prefixes(&mut self, map: &MapResponse, plan: &mut Plan) {
-        let mut seen = BTreeSet::new();
-        for backup in self.catalog.newest_first() {
-            let (id, scope) = (&backup.summary.id, &backup.summary.scope);
-            if scope.prefix.is_empty() || !seen.insert((&scope.keyspaces, &scope.prefix)) {
-                continue;
-            }
-            let manifest = self.catalog.manifest(id).await.ok();
-            for saved in &backup.summary.keyspaces {
-                let found = manifest.as_ref().and_then(|manifest| manifest.keyspace(saved.id));
-                let ranges = plan.cluster.ranges.iter().filter(|one| one.keyspace_id.0 == saved.id);
-                let mut is_newer = ranges.clone().count() == 0 && is_forgotten(map, backup, saved);
-                for range in ranges.filter(|range| lacks_data(range) || !range.is_lossless) {
-                    let filled = plan.sources.get(&range.range).map(|source| source.revision);
-                    let kept = range.survivor.filter(|_| !lacks_data(range));
-                    let revision = filled.or(kept.map(|kept| kept.revision.0)).unwrap_or(0);
-                    if found.is_none_or(|found| has_later(found, range.span, revision)) {
-                        is_newer = true;
-                        plan.is_newer.extend(kept.map(|_| (range.range, true)));
-                    }
-                }
-                if is_newer {
-                    self.gap(format!(
-                        "a prefix of keyspace {0:?} has a newer backup; restore that afterwards \
-                         with `holdfast restore STORE --at {id} --keyspace {0} --as NAME`",
-                        saved.name
-                    ));
-                }
-            }
-        }
-    }
-
-    /// Notes what the store knows of range 0, and its survivor does not.
-    fn judge_system_range(&mut self, map: &MapResponse, plan: &mut Plan) {
-        let system = plan.cluster.ranges.iter().find(|range| range.range == RangeId(0));
-        let system = system.filter(|one| one.action == RecoveryAction::Force && !one.is_lossless);
-        let Some(kept) = system.and_then(|range| range.survivor) else { return };
-        let mut later = newest_keyspaces(self.catalog);
-        later.retain(|(backup, _)| backup.summary.system_revision > kept.revision.0);
-        plan.is_newer.insert(RangeId(0), !later.is_empty());
-        if !later.is_empty() {
-            let text = "the system range (range 0) is older than the last backup, and cannot be \
-                        restored from it; check the users, the tenants and the keyspace settings";
-            plan.warnings.push(text.into());
-        }
-        for (backup, saved) in later {
-            if !plan.cluster.compares_backups() && is_forgotten(map, backup, saved) {
-                self.give_up(saved.id, &saved.name, "the node runs an older version");
-            }
-            let known = map.keyspaces.iter().find(|one| one.id == saved.id);
-            let known = known.filter(|_| backup.summary.system_revision > map.revision);
-            if let Some(Keyspace { name: old, .. }) = known.filter(|one| one.name != saved.name) {
-                let name = &saved.name;
-                self.gap(format!(
-                    "keyspace {name:?} gets its earlier name {old:?} back; repeat the `holdfast \
-                     keyspace replace` or `holdfast restore` that renamed it"
-                ));
-            }
-        }
-    }
-
-    /// Returns whether the manifests show that the store has nothing of `range` after `revision`.
-    /// Damage to its objects does not matter then.
-    async fn is_at_most(&self, range: &RangeRecovery, revision: u64) -> bool {
-        let id = range.keyspace_id.0;
-        let has_keyspace = |backup: &&Backup| {
-            let summary = &backup.summary;
-            summary.scope.prefix.is_empty() && summary.keyspaces.iter().any(|one| one.id == id)
-        };
-        let newest = self.catalog.newest_first().into_iter().find(has_keyspace);
-        let salvages = self.catalog.backups().iter().filter(|one| one.summary.is_salvage);
-        for backup in salvages.filter(has_keyspace).chain(newest) {
-            let Ok(manifest) = self.catalog.manifest(&backup.summary.id).await else {
-                return false;
-            };
-            if manifest.keyspace(id).is_some_and(|saved| has_later(saved, range.span, revision)) {
-                return false;
-            }
-        }
-        self.catalog.hidden(newest.map(Backup::moment), u64::MAX).is_none()
-    }
-
-    /// Returns the newest data of the span of `range`, without reading it if that is avoidable.
-    async fn newest(&self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
-        let id = range.keyspace_id.0;
-        let found = match self.read.get(&(id, range.span)) {
-            Some(read) => read.clone()?,
-            None => RangeSource::find(self.catalog, id, range.span).await?,
-        };
-        let is_expected = || {
-            !self.catalog.unreadable().is_empty()
-                || newest_keyspaces(self.catalog).iter().any(|(_, saved)| saved.id == id)
-        };
-        match found {
-            None if is_expected() => Err(Error::Invalid("none can be read".into())),
-            found => Ok(found),
-        }
-    }
-
     async fn read_back(&mut self, range: &RangeRecovery) -> Result<Option<RangeSource>> {
         let id = range.keyspace_id.0;
         if let Some(read) = self.read.get(&(id, range.span)) {
@@ -416,43 +361,25 @@ impl Planner<'_> {
         self.read.insert((id, range.span), read.clone());
         read
     }
-
-    fn give_up(&mut self, id: u64, name: &str, problem: &str) {
-        self.offer.keyspaces.retain(|one| one.keyspace.as_ref().is_some_and(|one| one.id != id));
-        self.gap(format!("keyspace {name:?} is not restored: {problem}"));
-    }
-
-    fn gap(&mut self, gap: String) {
-        if !self.gaps.contains(&gap) {
-            self.gaps.push(gap);
-        }
-    }
 }
 
-/// Returns whether a backup has a part of `span` at a later revision than `revision`.
-fn has_later(saved: &KeyspaceBackup, span: Span, revision: u64) -> bool {
-    saved.spans.iter().any(|one| one.upto > revision && overlap(one.span(), span).is_some())
-}
-
-/// Returns the keyspaces that the store does not show to be dropped, each with its newest backup.
-fn newest_keyspaces(catalog: &Catalog) -> Vec<(&Backup, &KeyspaceSummary)> {
+/// Returns the keyspaces that `backups`, newest first, do not show to be dropped, each with its
+/// newest backup.
+fn newest_keyspaces<'a>(backups: &[&'a Backup]) -> Vec<(&'a Backup, &'a KeyspaceSummary)> {
     let mut found: Vec<(&Backup, &KeyspaceSummary)> = Vec::new();
-    let backups = catalog.newest_first().into_iter();
-    for backup in backups.filter(|backup| backup.summary.scope.prefix.is_empty()) {
-        for saved in &backup.summary.keyspaces {
+    // Once a backup of the whole cluster was seen: the keyspaces that it lacks.
+    let mut open: Option<&[u64]> = None;
+    for &backup in backups.iter().filter(|backup| backup.summary.scope.prefix.is_empty()) {
+        let summary = &backup.summary;
+        for saved in
+            summary.keyspaces.iter().filter(|it| open.is_none_or(|ids| ids.contains(&it.id)))
+        {
             if found.iter().all(|(_, newer)| newer.id != saved.id && newer.name != saved.name) {
                 found.push((backup, saved));
             }
         }
-        if backup.summary.scope.keyspaces.is_empty() {
-            break;
-        }
+        let is_whole = summary.scope.keyspaces.is_empty() && !summary.is_salvage;
+        open = open.or(is_whole.then_some(&backup.moment().cut.lacking_ids));
     }
     found
-}
-
-/// Returns whether a keyspace of `backup` was created after `map` was made.
-fn is_forgotten(map: &MapResponse, backup: &Backup, saved: &KeyspaceSummary) -> bool {
-    backup.summary.system_revision > map.revision
-        && map.keyspaces.iter().all(|known| known.id != saved.id)
 }

@@ -1,9 +1,13 @@
 //! The tenants in a backup, and what a restore does with them.
-//!
-//! Tenants are saved and imported together with the users, all or none.
+
+use bytes::{Buf, Bytes};
+use holdfast_wire::v1::{KeyspaceKind, Tenant};
+use prost::Message;
 
 use crate::format::Manifest;
 
+/// The magic and the version of an export of users that has tenants.
+const EXPORT_WITH_TENANTS: &[u8] = b"HFUS\x02";
 /// The number of tenants that a sentence lists.
 const NAMES_MAX: usize = 10;
 
@@ -27,22 +31,54 @@ impl Manifest {
         let (imported, without_key) = (saved.tenants, saved.tenants_without_key);
         Tenants { imported, without_key, ..Tenants::default() }
     }
+
+    /// Makes each tenant the owner of the keyspace of its name, unless that has recorded one.
+    pub(crate) fn with_owners(mut self) -> Self {
+        let content = self.contents.users.as_ref().map_or(&[][..], |users| &users.content);
+        let (_, tenants) = split(content).unwrap_or_default();
+        for own in self.contents.keyspaces.iter_mut().map(|keyspace| &mut keyspace.settings) {
+            if own.owner.is_empty() && own.kind() == KeyspaceKind::Etcd {
+                own.owner
+                    .extend(tenants.iter().find(|it| it.name == own.name).map(Tenant::as_owner));
+            }
+        }
+        self
+    }
 }
 
 impl Tenants {
-    /// Returns the effect of not importing `saved` into a cluster that has the tenants `present`.
-    pub(crate) fn skipped(saved: &[String], present: &[String]) -> Self {
-        let (kept, left_out) = saved.iter().cloned().partition(|name| present.contains(name));
-        Self { kept, left_out, ..Self::default() }
-    }
-
     /// Returns the work that is left to the operator, one sentence each.
     pub fn warnings(&self) -> Vec<String> {
-        let reason = "only a restore of all keyspaces into a cluster without users or tenants \
-                      imports tenants";
-        let left_out = left_out_warning(&self.left_out, reason);
+        let left_out = listed(&self.left_out).map(|names| {
+            format!(
+                "only the cluster's roles have access to a tenant's data without that tenant; to \
+                 give it to {names}, run `holdfast tenant add {} --existing-keyspace` with the \
+                 previous options",
+                argument(&self.left_out)
+            )
+        });
         missing_key_warning(&self.without_key).into_iter().chain(left_out).collect()
     }
+}
+
+/// Whether two exports of users are equal, apart from the private keys that only one may have.
+pub(crate) fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    one == other || split(one).is_some_and(|one| Some(one) == split(other))
+}
+
+/// Splits an export that has tenants into all that precedes them, and the tenants without their
+/// private keys. `roles/export.rs` in `holdfast-access` defines the format.
+fn split(export: &[u8]) -> Option<(&[u8], Vec<Tenant>)> {
+    let (_is_enabled, mut rest) = export.strip_prefix(EXPORT_WITH_TENANTS)?.split_first()?;
+    let (roles, users) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
+    for _ in 0..roles.checked_add(users)? {
+        let length = prost::decode_length_delimiter(&mut rest).ok()?;
+        rest = rest.get(length..)?;
+    }
+    let (head, count) = (export.strip_suffix(rest)?, rest.try_get_u32_le().ok()?);
+    let tenants = (0..count).map(|_| Tenant::decode_length_delimited(&mut rest).ok());
+    let tenants = tenants.map(|tenant| Some(Tenant { private_key: Bytes::new(), ..tenant? }));
+    Some((head, tenants.collect::<Option<_>>()?))
 }
 
 /// Returns the warning for tenants that were restored from an unencrypted backup, if there are any.
@@ -50,16 +86,6 @@ pub fn missing_key_warning(names: &[String]) -> Option<String> {
     Some(format!(
         "an unencrypted backup has no server key for {}, whose clients cannot verify the nodes \
          until you run `holdfast tenant alter {} --ca-key FILE`, or the same with --server-key",
-        listed(names)?,
-        argument(names)
-    ))
-}
-
-/// Returns the warning for tenants that only a backup has, if there are any.
-pub(crate) fn left_out_warning(names: &[String], reason: &str) -> Option<String> {
-    Some(format!(
-        "the access of {} is not restored, because {reason}; run `holdfast tenant add {} \
-         --existing-keyspace` with the previous options",
         listed(names)?,
         argument(names)
     ))

@@ -264,7 +264,12 @@ impl Chain {
             id,
             cut_id: self.wall_ms,
             cuts: cuts.iter().map(cut).collect(),
-            keyspaces: vec![KeyspaceSummary { id: KEYSPACE_ID, name, is_base }],
+            keyspaces: vec![KeyspaceSummary {
+                id: KEYSPACE_ID,
+                name,
+                is_base,
+                is_suspended: false,
+            }],
             ..<_>::default()
         };
         let content = manifest.encode(self.archive.key(), &*self.random).unwrap();

@@ -144,6 +144,7 @@ fn creation(name: &str, like: &v1::Keyspace, is_suspended: bool) -> v1::CreateKe
         quota_bytes: like.quota_bytes,
         limits: like.limits,
         suspended: is_suspended,
+        owner: like.owner.clone(),
         ..v1::CreateKeyspaceRequest::default()
     }
 }
@@ -224,7 +225,7 @@ impl Destination for ClusterKeyspace {
             keyspaces: vec![self.name.clone()],
             holder: holder.to_owned(),
             keep_ms: MARKS_KEPT.as_secs() * 1_000,
-            retain_cut_id: 0,
+            ..v1::CutRequest::default()
         };
         let cut = self.backups.cut(request).await?;
         let id = cut.keyspaces.iter().find(|one| one.name == self.name).map(|one| one.id);

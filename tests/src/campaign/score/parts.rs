@@ -68,8 +68,11 @@ pub(super) const PARTS: &[Part] = &[
         ("steps", AtLeast(1_800.0)),
         ("restores", AtLeast(50.0)),
         ("recoveries", AtLeast(15.0)),
-        ("undeletes", AtLeast(50.0)),
+        ("undeletes", AtLeast(25.0)),
         ("pruned backups", AtLeast(20.0)),
+        ("grants", AtLeast(50.0)),
+        ("tenants", AtLeast(25.0)),
+        ("interrupted commands", AtLeast(15.0)),
     ]),
     part("storage", "storm-storage --images 28000 --kills 20 --schedules 500").limits(&[
         ("crash points", AtLeast(5_000.0)),

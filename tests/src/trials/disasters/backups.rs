@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit::Random;
 use serde_json::Value;
+use tokio::time::sleep;
 
-use super::model::{Backup, Damage, State, Store, keys};
+use super::model::{Backup, Cell, Damage, EXTRA, Key, SHOP, State, Store, keys};
 use super::world::{DEAD_AFTER, STORE, World};
 
 const MANIFEST: &str = "MANIFEST";
@@ -15,16 +17,97 @@ const MANIFEST: &str = "MANIFEST";
 const OBJECT: &str = "000001.data";
 /// The limit for commands that only report to the cluster, which may have no quorum.
 const BRIEFLY: &str = "--timeout 1s";
+/// A little more than the usual duration of a backup.
+const BACKUP_MS: u64 = 250;
+const WRITE_PAUSE: Duration = Duration::from_millis(2);
 
 impl World {
     pub(super) async fn back_up(&mut self, is_full: bool) -> Result<()> {
-        let flag = if is_full { "--full" } else { "" };
-        let created = self.must(&format!("backup create {STORE} {flag}")).await?;
+        if let Some(recording) = self.recording.take() {
+            return self.stop_recording(recording).await;
+        }
+        let line = format!("backup create {STORE} {}", if is_full { "--full" } else { "" });
+        let created = match self.loss.take() {
+            Some(loss) => self.back_up_after_loss(&line, loss).await?,
+            None => self.must(&line).await?,
+        };
+        self.note_own_backup(&created, self.live.clone())
+    }
+
+    fn note_own_backup(&mut self, created: &Value, state: State) -> Result<()> {
         for history in self.histories.values_mut() {
             history.backed_up(created["kind"] == "full");
         }
         self.count("backups");
-        self.note_backup(&created, self.live.clone())
+        self.note_backup(created, state)
+    }
+
+    /// Backs up while a client writes one key after another. The backup must have the first few.
+    pub(super) async fn back_up_beside_writes(&mut self) -> Result<()> {
+        if self.loss.is_some() || !self.store.is_undamaged() {
+            return self.back_up(false).await;
+        }
+        let (client, line) =
+            (self.client().await?.keyspace(SHOP), format!("backup create {STORE}"));
+        let mut states = vec![self.live.clone()];
+        let mut running = self.launch(&self.endpoints(), &line)?;
+        for key in keys().filter(|key| key.0 == SHOP).collect::<Vec<_>>().into_iter().cycle() {
+            let value = format!("write {} of step {}", states.len(), self.live.step);
+            client.put(key.1.clone(), value.clone()).await?;
+            self.live.cells.insert(key, Cell::Live(value));
+            states.push(self.live.clone());
+            sleep(WRITE_PAUSE).await;
+            if !running.is_running() {
+                break;
+            }
+        }
+        let created = self.finish(running, &line).await?;
+        ensure!(created.code == 0, "a backup beside writes has failed");
+        let found = self.look_into(created.json["id"].as_str().unwrap_or_default(), SHOP).await?;
+        let is_it =
+            |state: &State| state.values().iter().filter(|(key, _)| key.0 == SHOP).eq(&found);
+        let state = states.into_iter().find(is_it).context("a backup is no consistent cut")?;
+        self.count("backups beside writes");
+        self.note_own_backup(&created.json, state)
+    }
+
+    pub(super) async fn interrupt_backup(&mut self, pick: u64) -> Result<()> {
+        if self.loss.is_some() {
+            return self.back_up(false).await;
+        }
+        let (line, mut random) = (format!("backup create {STORE}"), Random::new(pick));
+        let running = self.launch(&self.endpoints(), &line)?;
+        sleep(Duration::from_millis(random.below(BACKUP_MS))).await;
+        self.interrupt(running, &line, random.chance(30)).await?;
+        self.histories.values_mut().for_each(|history| history.backed_up(true));
+        self.note_new_backups(&self.live.clone()).await.map(drop)
+    }
+
+    /// Backs up while a node is down that has the only replica of a range of [`EXTRA`].
+    pub(super) async fn back_up_during_outage(&mut self) -> Result<()> {
+        let map = self.settle().await?;
+        let single = map.ranges.iter().find(|range| range.replicas.len() == 1);
+        let Some(range) = single.filter(|_| self.loss.is_none()) else { return Ok(()) };
+        self.stop_node(self.cluster.number_of(range.replicas[0].node_id).await?).await?;
+        self.write(SHOP, range.id).await?;
+        let created = self.run(&format!("backup create {STORE}")).await?;
+        let is_reported = created.code == 1 && created.json["missing"].to_string().contains(EXTRA);
+        ensure!(is_reported, "the backup must take what is available, and report the rest");
+        self.note_own_backup(&created.json, self.live.without_extra())?;
+        self.histories.entry(EXTRA).or_default().backed_up(true);
+        self.count("outages");
+        self.start_node().await
+    }
+
+    /// Adds the backups that the model does not know as those of `state`, and returns them.
+    pub(super) async fn note_new_backups(&mut self, state: &State) -> Result<Vec<Value>> {
+        let trace_bytes = self.trace.len();
+        let listed = self.run(&format!("backup list {STORE}")).await?.json;
+        self.trace.truncate(trace_bytes);
+        let mut new = listed["backups"].as_array().cloned().unwrap_or_default();
+        new.retain(|one| one["id"].as_str().is_some_and(|id| self.store.get(id).is_none()));
+        new.iter().try_for_each(|one| self.note_backup(one, state.clone()))?;
+        Ok(new)
     }
 
     pub(super) async fn salvage(&mut self) -> Result<()> {
@@ -146,9 +229,11 @@ impl World {
 
 /// Returns the newest state that can be restored: for each key with salvages, and then without.
 fn restorable(store: &Store) -> Vec<Option<(usize, usize)>> {
-    let of_key = |key| {
+    let of_key = |key: Key| {
         let states = store.sound().map(|backup| &backup.state);
-        states.filter(|state| state.cells.contains_key(&key)).map(State::order).max()
+        let states = states.filter(|state| state.cells.contains_key(&key));
+        let newest = states.max_by_key(|state| state.order());
+        newest.filter(|state| state.keyspaces.contains(key.0)).map(State::order)
     };
     keys().map(of_key).chain([store.best().map(|best| best.state.order())]).collect()
 }

@@ -4,16 +4,20 @@
 //! and on a model (`model.rs`). The other files each have some steps with their rules. In short:
 //!
 //! * If a command succeeds, the data is what it reported, and the newest that the store could give.
+//! * A credential reads exactly what was granted to it in that state.
 //! * `prune` never deletes the newest state that can be restored.
 //! * A command that the model knows to be possible is not refused.
 
+mod access;
 mod backups;
 mod deletions;
 mod keyspaces;
 mod model;
 mod nodes;
+mod points;
 mod restores;
 mod schedule;
+mod setbacks;
 mod world;
 
 use std::collections::BTreeMap;
@@ -28,7 +32,7 @@ use self::world::World;
 use super::Figure;
 
 /// Runs mostly wait, so several share the machine.
-const RUNS_AT_ONCE: usize = 3;
+const RUNS_AT_ONCE: usize = 5;
 
 /// The number of checked results of each kind, such as `restores`.
 type Counts = BTreeMap<&'static str, usize>;

@@ -13,6 +13,8 @@ use anyhow::{Result, bail, ensure};
 pub(super) const SHOP: &str = "shop";
 /// The keyspace that some runs create later.
 pub(super) const EXTRA: &str = "extra";
+/// The name that all tenants get, one after another.
+pub(super) const TENANT: &str = "blue";
 pub(super) const PREFIXES: [&str; 3] = ["k/a/", "k/b/", "k/c/"];
 const KEYS_PER_PREFIX: usize = 8;
 
@@ -20,6 +22,11 @@ const KEYS_PER_PREFIX: usize = 8;
 pub(super) type Key = (&'static str, String);
 /// The result of scanning a cluster.
 pub(super) type Values = BTreeMap<Key, String>;
+
+/// A user or a tenant, and the step at which it got a credential.
+pub(super) type Holder = (&'static str, usize);
+/// All that credentials can read: a keyspace, and there the secret of a tenant, if it has one.
+pub(super) type Readings = BTreeSet<(Holder, &'static str, Option<String>)>;
 
 /// The last change of a key. No two steps write the same value.
 #[derive(Clone, Debug)]
@@ -31,8 +38,9 @@ pub(super) enum Cell {
 }
 
 /// The data of the cluster at one step, or the part of it that one node has.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct State {
+    /// The number of recoveries, and of losses that the operator has accepted.
     pub recoveries: usize,
     pub step: usize,
     pub keyspaces: BTreeSet<&'static str>,
@@ -40,6 +48,9 @@ pub(super) struct State {
     pub cells: BTreeMap<Key, Cell>,
     /// Whether ranges of [`EXTRA`] are missing.
     pub is_partial: bool,
+    pub readings: Readings,
+    /// The name and the keys of the keyspace that a restore has last replaced and suspended.
+    pub replaced: Option<(String, Values)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +113,27 @@ pub(super) fn newest(mut sources: Vec<Source<'_>>, found: &Values) -> Result<BTr
     keys().chain(found.keys().cloned()).map(explain).collect()
 }
 
+/// Checks that credentials read what they could in the newest binding source, or in a newer one.
+/// After a partial result, they may read less.
+pub(super) fn newest_readings(
+    mut sources: Vec<Source<'_>>,
+    found: &Readings,
+    is_complete: bool,
+) -> Result<()> {
+    sources.sort_by_key(|source| Reverse(source.state.order()));
+    for Source { state: State { readings, step, .. }, is_binding } in sources {
+        if found == readings || !is_complete && found.is_subset(readings) {
+            return Ok(());
+        }
+        ensure!(
+            !is_binding,
+            "credentials read {found:?}, but were granted {readings:?} at step {step}"
+        );
+    }
+    ensure!(found.is_empty(), "credentials read {found:?}, which no source grants");
+    Ok(())
+}
+
 impl Cell {
     pub fn value(&self) -> Option<&String> {
         match self {
@@ -113,8 +145,30 @@ impl Cell {
 
 impl State {
     pub fn empty() -> Self {
-        let cells = keys().map(|key| (key, Cell::Unwritten)).collect();
-        Self { recoveries: 0, step: 0, keyspaces: BTreeSet::new(), cells, is_partial: false }
+        Self { cells: keys().map(|key| (key, Cell::Unwritten)).collect(), ..Self::default() }
+    }
+
+    pub fn values(&self) -> Values {
+        let live = |(key, cell): (&Key, &Cell)| Some((key.clone(), cell.value()?.clone()));
+        self.cells.iter().filter_map(live).collect()
+    }
+
+    /// Returns this state as the only source of a command.
+    pub fn alone(&self) -> Vec<Source<'_>> {
+        vec![Source { state: self, is_binding: true }]
+    }
+
+    /// Returns the secret of the tenant, if there is one.
+    pub fn secret(&self) -> Option<String> {
+        self.readings.iter().find(|(holder, ..)| holder.0 == TENANT)?.2.clone()
+    }
+
+    /// Returns the backup of this state while [`EXTRA`] is unavailable.
+    pub fn without_extra(&self) -> Self {
+        let mut state = Self { is_partial: true, ..self.clone() };
+        state.keyspaces.remove(EXTRA);
+        state.cells.retain(|key, _| key.0 != EXTRA);
+        state
     }
 
     /// Returns a value that is greater for a newer state.
@@ -124,7 +178,7 @@ impl State {
 
     /// Checks that `found` has exactly the live keys of this state.
     pub fn check(&self, found: &Values) -> Result<()> {
-        newest(vec![Source { state: self, is_binding: true }], found).map(drop)
+        newest(self.alone(), found).map(drop)
     }
 }
 

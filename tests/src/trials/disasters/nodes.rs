@@ -7,8 +7,10 @@ use holdfast_model::{Span, position};
 use holdfast_wire::v1::MapResponse;
 use tokio::time::sleep;
 
-use super::model::{EXTRA, Source, State, Store, newest};
-use super::world::{Lost, PATIENCE, STORE, World, connect, scan};
+use super::model::{EXTRA, State, Store, newest};
+use super::schedule::Recovery;
+use super::setbacks::Loss;
+use super::world::{Lost, PATIENCE, STORE, World, scan};
 use crate::eventually;
 
 /// The pause between two looks at a cluster during a long wait.
@@ -59,6 +61,7 @@ impl World {
     }
 
     pub(super) async fn lose(&mut self, survivor: usize) -> Result<()> {
+        self.snapshot = None;
         let others: Vec<usize> = (1..=3).rev().filter(|node| *node != survivor).collect();
         let mut ids = Vec::new();
         for &node in &others {
@@ -109,28 +112,45 @@ impl World {
         Ok(state)
     }
 
-    pub(super) async fn recover(&mut self, step: usize, uses_store: bool) -> Result<()> {
-        let ids = &self.lost.as_ref().context("no node is lost")?.ids;
-        let mut line = format!("cluster recover --lost {ids}");
+    pub(super) async fn recover(&mut self, step: usize, how: Recovery) -> Result<()> {
+        let lost = format!("--lost {}", self.lost.as_ref().context("no node is lost")?.ids);
         let trace_bytes = self.trace.len();
         eventually(PATIENCE, async || {
             sleep(LOOK).await;
             self.trace.truncate(trace_bytes);
-            self.must(&format!("{line} --dry-run")).await
+            self.must(&format!("cluster recover {lost} --dry-run")).await
         })
         .await?;
-        let mut store = Store::default();
-        if uses_store && self.store.sound().next().is_some() {
-            store = self.store.clone();
+        let mut line = format!("cluster recover --yes {}", if how.names_lost { &lost } else { "" });
+        let uses_store = how.uses_store && self.store.sound().next().is_some();
+        if uses_store {
             line += &format!(" --from {STORE}");
         }
-        let mut sources = self.recover_from(&store, &line).await?;
-        sources.push(Source { state: &self.live, is_binding: true });
+        if let Some(after_ms) = how.interrupted_ms {
+            let running = self.launch(&self.endpoints(), &line)?;
+            sleep(Duration::from_millis(after_ms)).await;
+            self.interrupt(running, &line, true).await?;
+        }
+        let store = if uses_store { self.store.clone() } else { Store::default() };
+        let is_complete = self.recover_from(&store, &line).await?;
+        let kept = self.live.clone();
+        self.note_new_backups(&kept).await?;
+        let mut sources = if is_complete { store.for_complete() } else { store.for_partial(true) };
+        sources.extend(kept.alone());
         let (keyspaces, found) = scan(&self.client().await?).await?;
-        let cells = newest(sources, &found).context("the recovery has not kept the newest data")?;
-        let recoveries = self.live.recoveries + 1;
-        self.live = State { recoveries, step, keyspaces, cells, is_partial: false };
+        let cells = newest(sources.clone(), &found).context("the recovery has lost newer data")?;
+        let is_exact = is_complete || !uses_store;
+        let readings = self.check_readings(&self.endpoints()[0], sources, is_exact).await?;
+        let recoveries = kept.recoveries + 1;
+        self.live = State { recoveries, step, keyspaces, cells, readings, ..State::default() };
         self.count("recoveries");
+        if !is_exact {
+            self.revoke_all().await?;
+        }
+        if !uses_store || !is_complete {
+            let kept = self.loss.take().map_or(kept, |earlier| earlier.kept);
+            self.loss = Some(Loss { kept, is_unnoticed: !uses_store });
+        }
         for keyspace in self.live.keyspaces.clone() {
             self.restart_history(keyspace).await?;
         }
@@ -139,24 +159,30 @@ impl World {
         self.serving().await
     }
 
-    /// Accepts more loss after each refusal, and returns the sources that the result must reflect.
-    async fn recover_from<'a>(&mut self, store: &'a Store, line: &str) -> Result<Vec<Source<'a>>> {
-        if self.run(&format!("{line} --yes")).await?.code == 0 {
-            ensure!(!store.cannot_complete(&self.live), "ranges were given up without --empty");
-            return Ok(store.for_complete());
+    /// Accepts more loss after each refusal. Returns whether all data in `store` was used.
+    async fn recover_from(&mut self, store: &Store, line: &str) -> Result<bool> {
+        let is_compared = line.contains("--from");
+        if self.run(line).await?.code == 0 {
+            ensure!(!store.cannot_complete(&self.live), "ranges were given up without consent");
+            // Scripts that name the lost nodes go on working while the survivor knows of no backup.
+            ensure!(
+                is_compared || line.contains("--lost"),
+                "the store was ignored without consent"
+            );
+            return Ok(true);
         }
         self.count("refusals");
-        // Newer backups leave out a replaced keyspace, so older damage can hide data of it.
-        let is_readable =
-            store.is_undamaged() || store.is_damage_superseded() && !self.has_replaced;
+        // Older damage can hide data of a keyspace that only the survivor still has.
+        let is_superseded = store.is_damage_superseded() && !self.has_dropped;
+        let is_readable = is_compared && (store.is_undamaged() || is_superseded);
         ensure!(!is_readable || !store.completes(&self.live), "a possible recovery was refused");
-        if self.run(&format!("{line} --yes --empty")).await?.code == 0 {
-            return Ok(store.for_complete());
+        if self.run(&format!("{line} --empty")).await?.code == 0 {
+            return Ok(true);
         }
         ensure!(!is_readable, "a possible recovery with --empty was refused");
-        self.must(&format!("{line} --yes --empty --allow-partial")).await?;
+        self.must(&format!("{line} --allow-partial")).await?;
         self.count("partial results");
-        Ok(store.for_partial(true))
+        Ok(false)
     }
 
     pub(super) async fn revive(&mut self) -> Result<()> {
@@ -165,12 +191,14 @@ impl World {
         (1..=3).try_for_each(|node| self.cluster.node_mut(node).kill())?;
         nodes.iter_mut().try_for_each(|node| node.start())?;
         let endpoints: Vec<String> = nodes.iter().map(|node| node.client.clone()).collect();
-        state.check(&scan(&connect(endpoints.clone()).await?).await?.1)?;
+        state.check(&scan(&self.connect(endpoints.clone()).await?).await?.1)?;
         let outcome = self.run_at(&endpoints, &format!("backup create {STORE}")).await?;
         if outcome.code == 0 {
             let is_known = self.store.sound().any(|one| one.state.recoveries > state.recoveries);
             ensure!(!is_known, "lost nodes were backed up into the store of the recovered cluster");
             self.note_backup(&outcome.json, state)?;
+            let kept = State::empty();
+            self.loss.get_or_insert(Loss { kept, is_unnoticed: false });
         }
         nodes.into_iter().try_for_each(|node| node.discard())?;
         (1..=3).try_for_each(|node| self.cluster.node_mut(node).start())?;

@@ -1,5 +1,7 @@
 //! The certificates of tenants: their rotation and removal, and CAs that are related to others.
 
+use std::process::{Command, Stdio};
+
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Dialer, Fleet, Options, PATIENCE, scenario, until};
 use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
@@ -108,7 +110,8 @@ fn a_ca_that_others_also_trust_grants_nothing_outside_its_keyspace() {
         // An operator adds a tenant's CA to the node's own by mistake.
         let file = fleet.directory.join("certs/n1/ca.crt");
         write(&file, &(std::fs::read_to_string(&file)? + &top.certificate));
-        node.logs("reloaded the certificates").await?;
+        node.logs("such a CA cannot be one of the cluster").await?;
+        until(async || fleet.cli.reports("cluster status", 3, "is or was a tenant's")).await?;
         let impostor = dialer(&fleet, &[], Some(&top.sign(&root())))?;
         let caller = whoami(&impostor, &node.client).await?;
         ensure!(caller.tenant == "top" && !caller.administers, "{caller:?}");
@@ -116,6 +119,50 @@ fn a_ca_that_others_also_trust_grants_nothing_outside_its_keyspace() {
             let refusal = impostor.https(port, "GET /livez", "", "").await.err();
             ensure!(format!("{refusal:?}").contains("alert"), "{port}: {refusal:?}");
         }
+        // Neither the removal of the tenant nor a restart makes its CA count.
+        fleet.cli.ok("tenant remove top --yes")?;
+        for restarts in [false, true] {
+            if restarts {
+                cluster.node_mut(1).stop().await?;
+                cluster.start_node(1).await?;
+            }
+            until(async || fleet.cli.ok("tenant list")).await?;
+            let caller = whoami(&impostor, &cluster.node(1).client).await;
+            ensure!(caller.is_err(), "after a restart: {restarts}; {caller:?}");
+        }
+        Ok(())
+    });
+}
+
+/// Returns the names of the CAs whose certificates a node asks for.
+fn requested_cas(address: &str, server_name: &str) -> Result<String> {
+    let arguments = ["s_client", "-connect", address, "-servername", server_name];
+    let output = Command::new("openssl").args(arguments).stdin(Stdio::null()).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let names = text.lines().skip_while(|line| !line.starts_with("Acceptable client certificate"));
+    Ok(names.take(2).collect())
+}
+
+#[test]
+fn first_tenant_changes_nothing_for_the_clients_of_the_cluster() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let optional = |_| vec!["tls.client_certificates=optional".to_owned()];
+        let fleet = Fleet::bootstrap(cluster, optional).await?;
+        let address = &cluster.node(1).client;
+        let Ok(before) = requested_cas(address, "localhost") else {
+            println!("SKIPPED: openssl is not installed");
+            return Ok(());
+        };
+        let blue = fleet.add("blue", "").await?;
+        until(async || whoami(&blue, address).await).await?;
+        ensure!(!before.is_empty() && requested_cas(address, "localhost")? == before);
+        ensure!(requested_cas(address, "blue.test")?.is_empty());
+
+        // This tenant needs an empty list, so that clients present certificates of other CAs.
+        fleet.cli.reports("tenant add red", 0, "--server-name")?;
+        let mesh = dialer(&fleet, &[], Some(&Authority::new("mesh").sign(&subject("root", 2))))?;
+        let caller = until(async || whoami(&mesh, address).await).await?;
+        ensure!(caller.user.is_empty() && !caller.administers, "{caller:?}");
         Ok(())
     });
 }

@@ -4,6 +4,7 @@ mod certificates;
 mod isolation;
 mod limits;
 mod maintenance;
+mod owners;
 
 use anyhow::Result;
 use holdfast_tests::trials::come_and_go;

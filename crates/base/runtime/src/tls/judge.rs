@@ -1,5 +1,6 @@
 //! The configuration of one incoming handshake, and the verification of its client's certificate.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
@@ -7,7 +8,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+};
 
 use super::certificate::Certificate;
 use super::keyring::{Material, provider};
@@ -22,8 +25,12 @@ pub(super) struct Judge {
     pub entrance: Entrance,
     /// The tenant that the entrance selects.
     pub selected: Option<Arc<Tenant>>,
+    /// Whether the client is asked for any certificate, instead of one of the node's own CAs.
+    pub asks_for_any: bool,
     /// The tenant that has accepted the certificate.
     pub certified: OnceLock<Arc<Tenant>>,
+    /// Whether the certificate proves nothing, because it was presented only for that reason.
+    pub is_ignored: AtomicBool,
 }
 
 impl std::fmt::Debug for Judge {
@@ -77,7 +84,7 @@ impl ClientCertVerifier for Judge {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // Many clients withhold a certificate whose CA is not listed, and a full list would reveal
         // the tenants. An empty one asks for any certificate.
-        match self.expects_tenants() {
+        match self.asks_for_any {
             true => &[],
             false => self.material.verifier.of_handshakes().root_hint_subjects(),
         }
@@ -96,11 +103,21 @@ impl ClientCertVerifier for Judge {
             self.certified.get_or_init(|| tenant.clone());
             return Ok(ClientCertVerified::assertion());
         }
-        if self.rules.client_auth == ClientAuth::None {
-            // Only tenants were asked. The port ignores this certificate.
+        let verified = verifier.verify_client_cert(certificate, others, now);
+        let is_ignored = match self.rules.client_auth {
+            // Only tenants were asked.
+            ClientAuth::None => true,
+            // Without tenants, the client would have known to withhold it.
+            ClientAuth::Optional if self.asks_for_any && self.selected.is_none() => {
+                verified.as_ref().err() == Some(&CertificateError::UnknownIssuer.into())
+            }
+            _ => false,
+        };
+        if is_ignored {
+            self.is_ignored.store(true, Ordering::Relaxed);
             return Ok(ClientCertVerified::assertion());
         }
-        let verified = verifier.verify_client_cert(certificate, others, now)?;
+        let verified = verified?;
         if self.rules.client_auth != ClientAuth::Nodes {
             return Ok(verified);
         }

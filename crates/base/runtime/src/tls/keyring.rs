@@ -1,10 +1,11 @@
 //! Certificates and keys in files that are replaced while they are in use.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use holdfast_env::lock::Mutex;
@@ -21,6 +22,7 @@ use super::certificate::{Certificate, date};
 use super::looks::{Looks, stamps};
 use super::nodes::NodeNames;
 use super::open::{Open, Shown};
+use super::tenants::Directory;
 use super::unsupported::{Unsupported, issuer_of};
 use super::verifier::Verifier;
 use super::{Error, Files, Tenants, formats, pem, problems, revocation};
@@ -93,6 +95,10 @@ pub struct Keyring {
     pub(super) refused: AtomicU64,
     /// The tenants that its ports recognize, once the node knows where to find them.
     pub(super) tenants: OnceLock<Arc<Tenants>>,
+    /// The keyspaces to which one of its ports is dedicated.
+    pub(super) dedicated: Mutex<BTreeSet<Arc<str>>>,
+    /// Whether the files, as they were last read, have a CA that is or was a tenant's.
+    has_conflict: AtomicBool,
 }
 
 impl std::fmt::Debug for Keyring {
@@ -131,6 +137,8 @@ impl Keyring {
             bad_files,
             refused,
             tenants: OnceLock::new(),
+            dedicated: Mutex::default(),
+            has_conflict: AtomicBool::new(false),
         }))
     }
 
@@ -158,7 +166,12 @@ impl Keyring {
         if !self.looks.lock().call_for_reading(found, is_patient) {
             return Ok(false);
         }
-        let read = read_all(&self.files, &self.demands, &self.nodes);
+        let read = read_all(&self.files, &self.demands, &self.nodes).and_then(|material| {
+            let directory = self.tenants.get().map(|tenants| tenants.directory());
+            let conflict = directory.and_then(|directory| directory.conflict(&material));
+            self.has_conflict.store(conflict.is_some(), Ordering::Relaxed);
+            conflict.map_or(Ok(material), |what| Err(Error(self.conflict_text(&what))))
+        });
         let is_news = self.looks.lock().have_read(read.as_ref().err());
         match read {
             Ok(material) => {
@@ -172,6 +185,26 @@ impl Keyring {
                 if is_news { Err(error) } else { Ok(false) }
             }
         }
+    }
+
+    /// Notes whether the content in use has a CA of `directory`.
+    pub(super) fn compare_with(&self, directory: &Directory) {
+        if let Some(what) = directory.conflict(&self.material())
+            && !self.has_conflict.swap(true, Ordering::Relaxed)
+        {
+            tracing::error!("{}", self.conflict_text(&what));
+        }
+    }
+
+    /// Describes the last conflict with a tenant, unless the files have been corrected since.
+    pub(super) fn conflict(&self) -> Option<String> {
+        let what = "a CA that is or was a tenant's (the node's log has the name)";
+        self.has_conflict.load(Ordering::Relaxed).then(|| self.conflict_text(what))
+    }
+
+    fn conflict_text(&self, what: &str) -> String {
+        let file = self.files.ca.as_deref().unwrap_or(Path::new("ca.crt")).display();
+        format!("{file} has {what}; remove it, because such a CA cannot be one of the cluster")
     }
 
     /// Closes the connections with one other node on which this one has presented a certificate of

@@ -46,7 +46,7 @@ pub use keyring::{Demands, Keyring};
 pub use nodes::{NODE_URI, NodeNames};
 pub use revocation::check_lists;
 pub use server::{ClientAuth, PortRules, ServerNet, ServerTls};
-pub use tenants::{Selector, Tenancy, TenantSettings, TenantUsage, Tenants};
+pub use tenants::{KeyHash, Selector, Tenancy, TenantSettings, TenantUsage, Tenants};
 pub use unsupported::Unsupported;
 
 pub(crate) use encrypted::Encrypted;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::CertificateDer;
@@ -81,6 +81,7 @@ impl ServerTls {
     #[must_use]
     pub fn with_tenants(self, keyspace: Option<&str>) -> Self {
         let keyspace = keyspace.map(Arc::from);
+        self.0.keyring.dedicated.lock().extend(keyspace.clone());
         let entrance = Entrance { admits_tenants: true, keyspace, server_name: None };
         Self(Arc::new(Shared { keyring: self.0.keyring.clone(), rules: self.0.rules, entrance }))
     }
@@ -161,8 +162,20 @@ impl ServerTls {
         let directory = tenants.directory();
         let selected = directory.selected(&entrance).cloned();
         let material = keyring.material();
-        let certified = OnceLock::new();
-        let judge = Judge { material, rules: *rules, tenants, entrance, selected, certified };
+        // A tenant with neither a server name nor a port has only its certificate to select it.
+        let is_shared = entrance.admits_tenants && entrance.keyspace.is_none();
+        let asks_for_any =
+            selected.is_some() || is_shared && directory.has_unaddressed(&keyring.dedicated.lock());
+        let judge = Judge {
+            material,
+            rules: *rules,
+            tenants,
+            entrance,
+            selected,
+            asks_for_any,
+            certified: OnceLock::new(),
+            is_ignored: AtomicBool::new(false),
+        };
         (Arc::new(judge), directory)
     }
 
@@ -176,7 +189,7 @@ impl ServerTls {
         if judge.certified.get().is_some() {
             return (proven(Some(chain), None), Arc::new(Shown::of_client(chain)));
         }
-        if chain.is_empty() || client_auth == ClientAuth::None {
+        if chain.is_empty() || judge.is_ignored.load(Ordering::Relaxed) {
             return (None, Arc::new(Shown::of_client(chain)));
         }
         let are_nodes = client_auth == ClientAuth::Nodes;

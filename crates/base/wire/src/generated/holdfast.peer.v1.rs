@@ -991,6 +991,9 @@ pub struct Frame {
     /// Whether `room` is limited by the inodes of the sender's file system.
     #[prost(bool, tag = "15")]
     pub lacks_inodes: bool,
+    /// Whether the sender has too little disk space for the import of a keyspace.
+    #[prost(bool, tag = "16")]
+    pub refuses_imports: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Reach {

@@ -40,6 +40,9 @@ pub struct Lineage {
     /// start at the floor of this time.
     #[prost(uint64, tag = "3")]
     pub began_at_ms: u64,
+    /// As in `ListSchedulesResponse`. From cluster version 7 on.
+    #[prost(uint64, repeated, tag = "4")]
+    pub recovered_revisions: ::prost::alloc::vec::Vec<u64>,
 }
 /// `sys/nodes/<id>`. Each node compares its own with its configuration at every start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -163,6 +166,9 @@ pub struct KeyspaceReplacement {
     /// Whether this keyspace was suspended before the replacement began.
     #[prost(bool, tag = "5")]
     pub was_suspended: bool,
+    /// As in `ReplaceKeyspaceRequest`. From cluster version 7 on.
+    #[prost(bool, tag = "6")]
+    pub keep_owner: bool,
 }
 /// Nested message and enum types in `KeyspaceReplacement`.
 pub mod keyspace_replacement {
@@ -545,6 +551,13 @@ pub struct AuthRecord {
     /// By name; stored as `sys/auth/tenants/<name>` beside a head. From cluster version 6 on.
     #[prost(message, repeated, tag = "10")]
     pub tenants: ::prost::alloc::vec::Vec<super::super::v1::Tenant>,
+    /// SHA-256 of the public keys of the CAs that tenants had and no longer have, oldest first. From
+    /// cluster version 7 on.
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    pub retired_cas: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The names of the tenants that were removed last, oldest first. From cluster version 7 on.
+    #[prost(string, repeated, tag = "12")]
+    pub removed_tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]

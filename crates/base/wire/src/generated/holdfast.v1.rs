@@ -756,6 +756,13 @@ pub struct ScheduleCondition {
     /// The last request after which a backup began and failed.
     #[prost(uint64, tag = "9")]
     pub failed: u64,
+    /// The time of the latest cut whose backup was begun. The cluster has forgotten any later backup
+    /// of this schedule. This field and the next one require cluster version 7.
+    #[prost(uint64, tag = "10")]
+    pub begun_cut_wall_ms: u64,
+    /// The time of the cut of a backup that the cluster was found to have forgotten, or 0.
+    #[prost(uint64, tag = "11")]
+    pub forgotten_cut_wall_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimScheduleRequest {
@@ -813,6 +820,11 @@ pub struct UpdateScheduleRequest {
     pub served: u64,
     #[prost(uint64, tag = "10")]
     pub failed: u64,
+    /// It never decreases.
+    #[prost(uint64, tag = "11")]
+    pub begun_cut_wall_ms: u64,
+    #[prost(uint64, optional, tag = "12")]
+    pub forgotten_cut_wall_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateScheduleResponse {
@@ -826,6 +838,14 @@ pub struct ListSchedulesRequest {}
 pub struct ListSchedulesResponse {
     #[prost(message, repeated, tag = "1")]
     pub schedules: ::prost::alloc::vec::Vec<BackupSchedule>,
+    /// For each of up to 16 recoveries, newest first: the highest revision of the system range that it
+    /// knew of, from its nodes and backups. A later backup from before that recovery was not compared
+    /// with the survivors.
+    #[prost(uint64, repeated, tag = "2")]
+    pub recovered_revisions: ::prost::alloc::vec::Vec<u64>,
+    /// A time not before the cut of the last backup that began, also of a deleted schedule, or 0.
+    #[prost(uint64, tag = "3")]
+    pub begun_cut_wall_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetScheduleRequest {
@@ -1938,6 +1958,10 @@ pub struct Tenant {
     /// the server.
     #[prost(uint64, tag = "11")]
     pub expires_at_s: u64,
+    /// Identifies the tenant in `Keyspace.owner`, also in backups and other clusters: its name, a
+    /// colon, and a hash of the first CA that it had. Set by the server from cluster version 7 on.
+    #[prost(string, tag = "12")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// A tenant to create or change. Its keyspace must exist, and be an etcd keyspace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1962,6 +1986,10 @@ pub struct ListUsersResponse {
     /// Sorted by name.
     #[prost(message, repeated, tag = "4")]
     pub tenants: ::prost::alloc::vec::Vec<Tenant>,
+    /// The names of the last 64 tenants that were removed since cluster version 7. Some may be in use
+    /// again.
+    #[prost(string, repeated, tag = "5")]
+    pub removed_tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeUsersRequest {
@@ -2125,12 +2153,59 @@ pub struct ImportUsersRequest {
     /// The `content` of an export.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
+    /// The other fields require cluster version 7. Older nodes ignore them.
+    #[prost(enumeration = "ImportMode", tag = "2")]
+    pub mode: i32,
+    /// Returns the response without changing anything.
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportUsersResponse {
-    /// False if the cluster already has users or tenants. Nothing was changed then.
+    /// False if the cluster already has users or tenants, and no mode was given. Nothing was changed
+    /// then. With `validate_only`, also if there is nothing to change.
     #[prost(bool, tag = "1")]
     pub imported: bool,
+    /// The parts of the export that a merge has left out, such as `user "anna"`, because the cluster
+    /// has something else under their names.
+    #[prost(string, repeated, tag = "2")]
+    pub conflicts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The names of the tenants among them.
+    #[prost(string, repeated, tag = "3")]
+    pub conflicting_tenants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The treatment of the users, roles and tenants that the cluster has before an import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ImportMode {
+    /// If there are users or tenants, nothing is imported.
+    Unspecified = 0,
+    /// They stay, and the others are added.
+    Merge = 1,
+    /// They are deleted, and authentication is enabled only if it is in the export.
+    Replace = 2,
+}
+impl ImportMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "IMPORT_MODE_UNSPECIFIED",
+            Self::Merge => "IMPORT_MODE_MERGE",
+            Self::Replace => "IMPORT_MODE_REPLACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IMPORT_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "IMPORT_MODE_MERGE" => Some(Self::Merge),
+            "IMPORT_MODE_REPLACE" => Some(Self::Replace),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod auth_client {
@@ -2798,6 +2873,10 @@ pub struct Keyspace {
     /// until `ranges` reaches it.
     #[prost(uint32, tag = "15")]
     pub ranges_requested: u32,
+    /// The `Tenant.owner` to which the data belongs, or empty. Unless that tenant exists and has the
+    /// name of the keyspace, only the roles of the cluster give access.
+    #[prost(string, tag = "16")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
 /// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
@@ -3152,8 +3231,8 @@ pub struct TransferLeaderResponse {
     /// The new leader.
     #[prost(uint64, tag = "1")]
     pub leader_node_id: u64,
-    /// Whether the leader is pinned: the balancer leaves it alone until the next election, transfer or
-    /// change of preferences. A node that becomes unfit to lead still gives the leadership up.
+    /// Whether the leader is pinned: the balancer leaves it alone until the next election, transfer,
+    /// replica move or change of preferences. A node that becomes unfit to lead still gives it up.
     #[prost(bool, tag = "2")]
     pub pinned: bool,
     /// The reason why the leader is not pinned. Empty before version 0.4.0.
@@ -3223,6 +3302,9 @@ pub struct CreateKeyspaceRequest {
     /// the keyspace does not allow it.
     #[prost(bool, tag = "12")]
     pub splits_optional: bool,
+    /// As in `Keyspace`, for a copy of a tenant's data. Ignored before cluster version 7.
+    #[prost(string, tag = "13")]
+    pub owner: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyspaceResponse {
@@ -3256,6 +3338,9 @@ pub struct AlterKeyspaceRequest {
     /// background until it is reached. The ranges of the keyspace must be allowed to split.
     #[prost(uint32, optional, tag = "8")]
     pub ranges: ::core::option::Option<u32>,
+    /// Clears `Keyspace.owner`, unless a tenant has the keyspace. Requires cluster version 7.
+    #[prost(bool, tag = "9")]
+    pub disown: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterKeyspaceResponse {
@@ -3751,6 +3836,10 @@ pub struct CutRequest {
     /// An earlier cut of the holder whose marks stay, or 0. Its other marks are released.
     #[prost(fixed64, tag = "4")]
     pub retain_cut_id: u64,
+    /// Without `keyspaces`: also includes the keyspaces that were replaced, and leaves out those that
+    /// stay unavailable for half of the deadline, or for 10 s. Ignored before version 0.4.0.
+    #[prost(bool, tag = "5")]
+    pub all_available: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CutResponse {
@@ -3777,6 +3866,9 @@ pub struct CutResponse {
     /// As in `MapResponse`, at the cut.
     #[prost(uint64, tag = "8")]
     pub recoveries: u64,
+    /// The keyspaces that `all_available` has left out.
+    #[prost(message, repeated, tag = "9")]
+    pub unavailable: ::prost::alloc::vec::Vec<Keyspace>,
 }
 /// The place of a cut in one span.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3831,6 +3923,9 @@ pub struct ReplaceKeyspaceRequest {
     /// revision. Excludes `only_if_empty` and `above`.
     #[prost(uint64, tag = "6")]
     pub discard_id: u64,
+    /// Lets `with` keep its owner, if it has one. Otherwise a tenant called `name` gets its data.
+    #[prost(bool, tag = "7")]
+    pub keep_owner: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplaceKeyspaceResponse {
@@ -5558,12 +5653,15 @@ pub mod cluster_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlanRecoveryRequest {
-    /// The nodes that will never return.
+    /// The nodes that will never return. From version 0.4.0 on, there may be none.
     #[prost(uint64, repeated, tag = "1")]
     pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
     /// The backups from which the caller can fill ranges.
     #[prost(message, optional, tag = "2")]
     pub backups: ::core::option::Option<RecoveryBackups>,
+    /// Adds the nodes that do not respond to the lost ones.
+    #[prost(bool, tag = "3")]
+    pub find_lost: bool,
 }
 /// The newest data in a backup store. A recovery deletes the survivors that are older, so read the
 /// backups back before you confirm its plan.
@@ -5572,12 +5670,23 @@ pub struct RecoveryBackups {
     #[prost(message, repeated, tag = "1")]
     pub spans: ::prost::alloc::vec::Vec<BackedUpSpan>,
     /// The keyspaces that the remaining nodes may not know. Unless they were dropped, they are created
-    /// again under their IDs, and their ranges count as ranges without a survivor.
+    /// again under their IDs, and their ranges count as ranges without a survivor. Settings that are
+    /// newer than those in a rebuilt system range replace them.
     #[prost(message, repeated, tag = "2")]
     pub keyspaces: ::prost::alloc::vec::Vec<BackedUpKeyspace>,
     /// The highest `CutResponse.recoveries` in the store. The cluster continues above it.
     #[prost(uint64, tag = "3")]
     pub recoveries: u64,
+    /// The highest `CutResponse.system_revision` in the store. This field and the following ones are
+    /// ignored before version 0.4.0.
+    #[prost(uint64, tag = "4")]
+    pub system_revision: u64,
+    /// The newest users, which replace older ones in a rebuilt system range.
+    #[prost(message, optional, tag = "5")]
+    pub users: ::core::option::Option<ExportUsersResponse>,
+    /// The revision of the system range in the backup that has them.
+    #[prost(uint64, tag = "6")]
+    pub users_revision: u64,
 }
 /// The newest backup of a span.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -44,7 +44,7 @@ impl Mark {
             keyspaces: vec![keyspace.to_owned()],
             holder: holder.clone(),
             keep_ms: KEEP_MS,
-            retain_cut_id: 0,
+            ..CutRequest::default()
         };
         // It exists before the request, which the client may cancel at any moment.
         let mut mark = Self { gateway: gateway.clone(), keyspace: keyspace.to_owned(), holder };

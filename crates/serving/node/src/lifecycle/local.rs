@@ -122,6 +122,13 @@ impl LocalNode for ThisNode {
         self.system.transfers.is_leaving_for_room(range)
     }
 
+    fn refuses_imports(&self, node: NodeId) -> bool {
+        match node == self.node() {
+            true => self.registry.refuses_imports(),
+            false => self.transport.refuses_imports(node),
+        }
+    }
+
     fn full_disks(&self, range: RangeId) -> ApiError {
         self.system.fitness.full_disks(range)
     }

@@ -60,6 +60,11 @@ pub trait InboundHandler: Send + Sync + 'static {
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, Refusal>>;
 
+    /// Whether this node has too little disk space for an import, for the other nodes.
+    fn refuses_imports(&self) -> bool {
+        false
+    }
+
     /// Whether inodes limit the room on the disk of this node, for the other nodes.
     fn lacks_inodes(&self) -> bool {
         false

@@ -70,6 +70,8 @@ pub(super) struct PeerNode {
     pub(super) changed_at_ms: AtomicU64,
     /// Whether inodes limit its room, as last reported.
     pub(super) lacks_inodes: AtomicBool,
+    /// Whether it has too little disk space for an import, as last reported.
+    pub(super) refuses_imports: AtomicBool,
     /// The room on its disk, as last reported: a [`Room`].
     pub(super) room: AtomicI32,
     /// Whether that disk does not answer, as last reported.
@@ -338,6 +340,7 @@ pub(super) async fn read(
                 silences = 0;
                 if is_lead {
                     node.lacks_inodes.store(frame.lacks_inodes, Ordering::Relaxed);
+                    node.refuses_imports.store(frame.refuses_imports, Ordering::Relaxed);
                     node.room.store(frame.room, Ordering::Relaxed);
                     node.disk_hangs.store(frame.disk_hangs, Ordering::Relaxed);
                     node.flushes_fail.store(frame.flushes_fail, Ordering::Relaxed);

@@ -309,7 +309,8 @@ where
 
     /// Adds the state of this node's disk to `frame`.
     fn with_disk(&self, frame: Frame) -> Frame {
-        let frame = Frame { lacks_inodes: self.inbound.lacks_inodes(), ..frame };
+        let refuses_imports = self.inbound.refuses_imports();
+        let frame = Frame { lacks_inodes: self.inbound.lacks_inodes(), refuses_imports, ..frame };
         let room = self.inbound.room().into();
         let disk_hangs = self.inbound.does_disk_hang();
         let flushes_fail = self.inbound.do_flushes_fail();

@@ -125,6 +125,10 @@ impl InboundHandler for Inbound {
         })
     }
 
+    fn refuses_imports(&self) -> bool {
+        self.registry().is_some_and(|registry| registry.refuses_imports())
+    }
+
     fn lacks_inodes(&self) -> bool {
         self.registry().is_some_and(|registry| registry.scarce_inodes().is_some())
     }

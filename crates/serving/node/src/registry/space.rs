@@ -48,6 +48,7 @@ pub(super) struct Space {
     /// Bytes that can be written before growth is refused, once `is_known`.
     room_bytes: AtomicU64,
     is_known: AtomicBool,
+    refuses_imports: AtomicBool,
     /// Clients' writes are refused because the journal is full.
     journal_refuses: Lasting,
     /// Logs do not advance because the journal is full.
@@ -118,6 +119,11 @@ impl Registry {
     /// Whether growth is refused because the disk is full.
     pub fn is_disk_full(&self) -> bool {
         self.room() == Room::None
+    }
+
+    /// Whether the disk keeps its remaining space for the keyspaces in service.
+    pub fn refuses_imports(&self) -> bool {
+        self.inner.space.refuses_imports.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes that can be written before growth is refused; `None` before the first
@@ -312,6 +318,10 @@ impl Registry {
         let usable = if level == Level::Exhausted { 0 } else { bytes.available };
         space.room_bytes.store(usable.saturating_sub(bytes.full), Ordering::Relaxed);
         space.is_known.store(true, Ordering::Release);
+        // An import is fast, and continues until the next check has reached the other nodes.
+        let reserve = (found.total_bytes / 10).min(bytes.good.saturating_mul(2));
+        let is_tight = level != Level::Plentiful || bytes.available < reserve;
+        space.refuses_imports.store(is_tight, Ordering::Relaxed);
         let before = self.measured_room();
         let now = self.now();
         space.is_good.note(level == Level::Plentiful, now);

@@ -253,7 +253,8 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
     create(&target, keyspace("ready", 1, true)).await;
     let gateway = target.node.gateway();
     let import = async |who: Call, content| {
-        let imported = gateway.import_users(&who, v1::ImportUsersRequest { content }).await;
+        let request = v1::ImportUsersRequest { content, ..<_>::default() };
+        let imported = gateway.import_users(&who, request).await;
         imported.map(|response| response.imported).map_err(|error| error.info().code())
     };
     let content = || exported.content.clone();
@@ -280,7 +281,8 @@ async fn largest_number_of_users_is_imported_and_exported_over_grpc() {
     let node = Running::single().await;
     create(&node, keyspace("ready", 1, true)).await;
     let mut auth = v1::auth_client::AuthClient::new(node.channel().await);
-    let mut request = tonic::Request::new(v1::ImportUsersRequest { content: content.clone() });
+    let mut request =
+        tonic::Request::new(v1::ImportUsersRequest { content: content.clone(), ..<_>::default() });
     request.set_timeout(PATIENCE);
     assert!(auth.import(request).await.unwrap().into_inner().imported);
     let again = auth.export(v1::ExportUsersRequest::default()).await.unwrap().into_inner();

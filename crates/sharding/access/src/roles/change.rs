@@ -43,6 +43,8 @@ pub struct Drawn {
     pub now_ms: u64,
     /// Whether the certificate of the caller makes it an administrator, whatever the record says.
     pub is_always_administrator: bool,
+    /// Whether the cluster version records the owners and the previous CAs of tenants.
+    pub has_owners: bool,
 }
 
 /// Makes a change.
@@ -101,8 +103,10 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         }
         Change::DeleteKey(id) => delete_key(record, id)?,
         Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, drawn),
-        Change::PutTenant(put) => tenants::put(record, &put.tenant.clone().unwrap_or_default())?,
-        Change::DeleteTenant(name) => tenants::delete(record, name)?,
+        Change::PutTenant(put) => {
+            tenants::put(record, &put.tenant.clone().unwrap_or_default(), drawn.has_owners)?;
+        }
+        Change::DeleteTenant(name) => tenants::delete(record, name, drawn.has_owners)?,
     }
     record.revision = next;
     check_result(record, drawn)
@@ -308,12 +312,14 @@ pub fn listed(record: &AuthRecord) -> v1::ListUsersResponse {
         has_password: !user.password_hash.is_empty(),
         keys: user.keys.iter().filter_map(|key| key.key.clone()).collect(),
     };
+    let tenant = |one: &v1::Tenant| v1::Tenant { owner: one.as_owner(), ..tenants::public(one) };
     let root = Role { name: ROOT.to_owned(), permissions: vec![everything()] };
     v1::ListUsersResponse {
         enabled: record.enabled,
         users: record.users.iter().map(user).collect(),
         roles: std::iter::once(root).chain(record.roles.iter().cloned()).collect(),
-        tenants: record.tenants.iter().map(tenants::public).collect(),
+        tenants: record.tenants.iter().map(tenant).collect(),
+        removed_tenants: record.removed_tenants.clone(),
     }
 }
 
@@ -330,6 +336,7 @@ mod tests {
             key: NewKey::draw(&SimEntropy::new(1)),
             now_ms: 5,
             is_always_administrator: false,
+            has_owners: true,
         }
     }
 

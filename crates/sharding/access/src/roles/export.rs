@@ -1,4 +1,4 @@
-//! The format in which users, roles and tenants are exported for a backup, and their import.
+//! The format in which users, roles and tenants are exported for a backup.
 //!
 //! ```text
 //! offset  size  field
@@ -24,8 +24,7 @@ use prost::Message;
 
 use super::ROOT;
 use super::change::{
-    Drawn, ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, check_result, checked, insert,
-    name_of, place_of, renew_token_key,
+    ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, checked, name_of, place_of,
 };
 use super::tenants::{self, TENANT_BYTES_MAX, TENANTS_BYTES_MAX, TENANTS_MAX};
 use crate::errors::ApiError;
@@ -89,10 +88,10 @@ pub fn exported(record: &AuthRecord) -> Bytes {
 /// The valid content of an export.
 #[derive(Default)]
 pub struct ExportedUsers {
-    enabled: bool,
-    roles: Vec<Role>,
-    users: Vec<AuthUser>,
-    tenants: Vec<Tenant>,
+    pub(super) enabled: bool,
+    pub(super) roles: Vec<Role>,
+    pub(super) users: Vec<AuthUser>,
+    pub(super) tenants: Vec<Tenant>,
 }
 
 impl ExportedUsers {
@@ -151,45 +150,6 @@ impl ExportedUsers {
         self.users.iter().map(|user| &user.password_hash[..]).filter(|hash| !hash.is_empty())
     }
 
-    /// Adds everything to a `record` without users and tenants, and gives it a new key for tokens.
-    /// Its other roles stay, and authentication is never disabled. Returns whether `record` has
-    /// these users now, as it also does after an earlier attempt.
-    ///
-    /// # Errors
-    /// As [`apply`](super::apply).
-    pub fn import(&self, record: &mut AuthRecord, drawn: &Drawn) -> Result<bool, ApiError> {
-        let is_imported = self.is_in(record);
-        if is_imported || !record.users.is_empty() || !record.tenants.is_empty() {
-            return Ok(is_imported);
-        }
-        for role in &self.roles {
-            insert(&mut record.roles, role.clone(), |role| role.name.clone());
-        }
-        record.users.clone_from(&self.users);
-        for tenant in &self.tenants {
-            record.revision += 1;
-            let revision = record.revision;
-            record.tenants.push(Tenant { id: revision, revision, ..tenant.clone() });
-        }
-        record.enabled |= self.enabled;
-        renew_token_key(record, true, drawn);
-        record.revision += 1;
-        check_result(record, drawn).map(|()| true)
-    }
-
-    fn is_in(&self, record: &AuthRecord) -> bool {
-        let has = |role: &Role| {
-            let found = record.roles.binary_search_by(|known| known.name.cmp(&role.name));
-            found.is_ok_and(|at| record.roles.get(at) == Some(role))
-        };
-        let [known, own] = [&record.tenants, &self.tenants].map(|all| all.iter());
-        (record.enabled || !self.enabled)
-            && known.map(tenants::portable).eq(own.map(tenants::portable))
-            && record.users.len() == self.users.len()
-            && record.users.iter().zip(&self.users).all(|(known, user)| portable(known) == *user)
-            && self.roles.iter().all(has)
-    }
-
     fn add_role(&mut self, role: Role) -> Result<(), ApiError> {
         let name = name_of("role", &role.name)?;
         if name == ROOT || self.roles.last().is_some_and(|last| last.name >= name) {
@@ -231,7 +191,7 @@ impl ExportedUsers {
 }
 
 /// Returns `user` without the state of its tokens, which means nothing in another cluster.
-fn portable(user: &AuthUser) -> AuthUser {
+pub(super) fn portable(user: &AuthUser) -> AuthUser {
     AuthUser { tokens_from: 0, ..user.clone() }
 }
 
@@ -261,10 +221,10 @@ fn invalid(why: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_wire::v1::{ApiKey, Permission};
+    use holdfast_wire::v1::{ApiKey, ImportMode, ImportUsersResponse, Permission};
 
     use super::*;
-    use crate::roles::NewKey;
+    use crate::roles::{Drawn, NewKey};
 
     fn source() -> AuthRecord {
         let permission = Permission { keyspace: "shop".into(), read: true, ..<_>::default() };
@@ -289,14 +249,50 @@ mod tests {
     }
 
     fn import(content: &[u8], record: &mut AuthRecord) -> Result<bool, ApiError> {
+        Ok(import_as(ImportMode::Unspecified, content, record)?.imported)
+    }
+
+    fn import_as(
+        mode: ImportMode,
+        content: &[u8],
+        record: &mut AuthRecord,
+    ) -> Result<ImportUsersResponse, ApiError> {
         let drawn = Drawn {
             token_key: "drawn".into(),
             password_hash: Bytes::new(),
             key: NewKey::default(),
             now_ms: 5,
             is_always_administrator: false,
+            has_owners: true,
         };
-        ExportedUsers::parse(content)?.import(record, &drawn)
+        ExportedUsers::parse(content)?.import(record, mode, &drawn)
+    }
+
+    #[test]
+    fn merge_keeps_what_the_cluster_has_and_lends_none_of_its_roles() {
+        let (content, mut record) = (exported(&source()), source());
+        record.users.remove(0);
+        record.users[0].password_hash = format!("$2a$04${}", "y".repeat(53)).into();
+        record.roles[0].permissions[0].keyspace = "bank".into();
+        let before = record.clone();
+        for _ in 0..2 {
+            let response = import_as(ImportMode::Merge, &content, &mut record).unwrap();
+            assert_eq!(response.conflicts, ["role \"clerk\"", "user \"root\""]);
+            assert!(record.roles == before.roles && record.users[1] == before.users[0]);
+            let anna = &record.users[0];
+            assert_eq!((anna.keys.len(), anna.roles.len(), anna.tokens_from), (1, 0, 81));
+            assert_eq!((record.revision, &record.token_key), (81, &before.token_key));
+        }
+    }
+
+    #[test]
+    fn replacement_leaves_only_the_export_and_ends_all_tokens() {
+        let (mut newer, mut record) = (source(), source());
+        newer.users.remove(0);
+        newer.roles.clear();
+        import_as(ImportMode::Replace, &exported(&newer), &mut record).unwrap();
+        assert_eq!(exported(&record), exported(&newer));
+        assert_eq!((record.revision, record.users[0].tokens_from), (81, 81));
     }
 
     #[test]

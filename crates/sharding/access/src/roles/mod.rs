@@ -15,6 +15,7 @@
 mod change;
 mod credentials;
 mod export;
+mod import;
 mod methods;
 mod queues;
 mod rules;
@@ -92,7 +93,9 @@ impl Roles {
             self.current.store(Some(Arc::new(rules)));
             self.are_enabled.store(are_enabled, Ordering::Release);
             let tenants = record.into_iter().flat_map(|record| &record.tenants);
-            self.tenants.replace(&tenants.map(settings_of).collect::<Vec<_>>());
+            let retired = record.into_iter().flat_map(|record| &record.retired_cas);
+            let retired = retired.filter_map(|hash| hash[..].try_into().ok()).collect();
+            self.tenants.replace(&tenants.map(settings_of).collect::<Vec<_>>(), retired);
         }
         // After the rules: from now on they count as those of that revision.
         self.unseen_from.fetch_max(as_of.saturating_add(1), Ordering::AcqRel);

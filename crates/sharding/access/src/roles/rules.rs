@@ -34,8 +34,8 @@ pub struct Rules {
     users: HashMap<Arc<str>, User>,
     /// The API keys, by id.
     keys: HashMap<Arc<str>, Key>,
-    /// The IDs of the tenants, by name.
-    tenants: HashMap<String, u64>,
+    /// The ID of each tenant and its identity as an owner, by name.
+    tenants: HashMap<String, (u64, String)>,
 }
 
 /// A user with what its roles allow.
@@ -95,6 +95,7 @@ impl Rules {
         }
         let key_of = |bytes: &Bytes| AuthTokenKey::try_from(bytes.as_ref()).ok();
         let replaced = Duration::from_millis(record.token_key_since_ms);
+        let tenants = record.tenants.iter();
         Self {
             is_enabled: record.enabled,
             revision: record.revision,
@@ -102,13 +103,18 @@ impl Rules {
             former_token_key: key_of(&record.former_token_key).map(|key| (key, replaced)),
             users,
             keys,
-            tenants: record.tenants.iter().map(|one| (one.name.clone(), one.id)).collect(),
+            tenants: tenants.map(|one| (one.name.clone(), (one.id, one.as_owner()))).collect(),
         }
     }
 
     /// Whether callers have to be users.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
+    }
+
+    /// Whether the tenant called `name` exists, and is `owner`.
+    pub fn is_owner(&self, name: &str, owner: &str) -> bool {
+        self.tenants.get(name).is_some_and(|(_, own)| own == owner)
     }
 
     /// The number of changes that led to these rules.
@@ -166,7 +172,7 @@ impl Rules {
                 }
                 Access::Administer | Access::ScheduleBackups => false,
             };
-            let exists = self.tenants.get(client.tenant) == Some(&client.id);
+            let exists = self.tenants.get(client.tenant).is_some_and(|(id, _)| *id == client.id);
             return if is_own && exists { Ok(()) } else { Err(ApiError::PermissionDenied) };
         }
         if !self.is_enabled {

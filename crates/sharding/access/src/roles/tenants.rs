@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_runtime::tls::{self, TenantSettings};
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1::Tenant;
@@ -20,6 +21,10 @@ pub(super) const TENANT_BYTES_MAX: usize = 256 << 10;
 pub(super) const TENANTS_BYTES_MAX: usize = 10 << 20;
 /// Maximum number of server names of one tenant.
 const SERVER_NAMES_MAX: usize = 64;
+/// Maximum number of previous CAs that are remembered. Every change of the users rewrites them.
+const RETIRED_CAS_MAX: usize = 4_096;
+/// Maximum number of names that are remembered, so that an interrupted removal can be repeated.
+const REMOVED_NAMES_MAX: usize = 64;
 
 /// Returns the part of a tenant that handshakes need.
 pub fn settings_of(tenant: &Tenant) -> TenantSettings<'_> {
@@ -47,7 +52,11 @@ pub fn check_tenant_size(tenant: &Tenant) -> Result<(), ApiError> {
 }
 
 /// Creates or changes a tenant, at the next revision of `record`.
-pub(super) fn put(record: &mut AuthRecord, given: &Tenant) -> Result<(), ApiError> {
+pub(super) fn put(
+    record: &mut AuthRecord,
+    given: &Tenant,
+    has_owners: bool,
+) -> Result<(), ApiError> {
     let name = &given.name;
     let stored = record.tenants.iter().find(|tenant| tenant.name == *name);
     match (stored, given.revision) {
@@ -60,7 +69,8 @@ pub(super) fn put(record: &mut AuthRecord, given: &Tenant) -> Result<(), ApiErro
     }
     let revision = record.revision + 1;
     let id = stored.map_or(revision, |stored| stored.id);
-    let mut tenant = Tenant { id, revision, ..given.clone() };
+    let owner = stored.filter(|_| has_owners).map(Tenant::as_owner).unwrap_or_default();
+    let mut tenant = Tenant { id, revision, owner, ..given.clone() };
     if tenant.private_key.is_empty() && !tenant.certificate.is_empty() {
         tenant.private_key = stored.map(|stored| stored.private_key.clone()).unwrap_or_default();
     }
@@ -76,14 +86,44 @@ pub(super) fn put(record: &mut AuthRecord, given: &Tenant) -> Result<(), ApiErro
     settings_of(&tenant)
         .check_against(&others.map(settings_of).collect::<Vec<_>>())
         .map_err(invalid)?;
+    let before = Vec::from_iter(stored.cloned());
     insert(&mut record.tenants, tenant, |tenant| tenant.name.clone());
+    retire_cas(record, &before, has_owners);
     Ok(())
 }
 
-pub(super) fn delete(record: &mut AuthRecord, name: &str) -> Result<(), ApiError> {
+/// Deletes a tenant, and the permissions that would apply to the next owner of its name.
+pub(super) fn delete(
+    record: &mut AuthRecord,
+    name: &str,
+    has_owners: bool,
+) -> Result<(), ApiError> {
     let place = record.tenants.iter().position(|tenant| tenant.name == name);
-    record.tenants.remove(place.ok_or_else(|| missing(name))?);
+    let deleted = record.tenants.remove(place.ok_or_else(|| missing(name))?);
+    for role in record.roles.iter_mut().filter(|_| !defect!(GRANTS_OUTLIVE_TENANT)) {
+        role.permissions.retain(|permission| permission.keyspace != name);
+    }
+    retire_cas(record, &[deleted], has_owners);
+    let names = &mut record.removed_tenants;
+    names.extend(has_owners.then(|| name.to_owned()));
+    names.drain(..names.len().saturating_sub(REMOVED_NAMES_MAX));
     Ok(())
+}
+
+/// Notes the CAs that tenants had `before`, and that none has now.
+pub(super) fn retire_cas(record: &mut AuthRecord, before: &[Tenant], has_owners: bool) {
+    let hashes = |tenants: &[Tenant]| -> Vec<Bytes> {
+        let hashes = tenants.iter().flat_map(|tenant| settings_of(tenant).ca_hashes());
+        hashes.map(|hash| Bytes::copy_from_slice(&hash)).collect()
+    };
+    if !has_owners || before.is_empty() && record.retired_cas.is_empty() {
+        return;
+    }
+    let mut seen: BTreeSet<Bytes> = hashes(&record.tenants).into_iter().collect();
+    let retired = &mut record.retired_cas;
+    retired.extend(hashes(before));
+    retired.retain(|hash| seen.insert(hash.clone()));
+    retired.drain(..retired.len().saturating_sub(RETIRED_CAS_MAX));
 }
 
 /// Refuses a tenant that nodes cannot use, and sets the fields that follow from the others.
@@ -91,10 +131,13 @@ pub(super) fn checked(tenant: Tenant) -> Result<Tenant, ApiError> {
     check_tenant_size(&tenant)?;
     let expires_at_s = settings_of(&tenant).check().map_err(invalid)?;
     let lacks_private_key = tenant.private_key.is_empty() && !tenant.certificate.is_empty();
-    Ok(Tenant { expires_at_s, lacks_private_key, ..tenant })
+    // Stored only if it does not follow from the CA, so that equal tenants have equal records.
+    let owner = Some(tenant.owner.clone()).filter(|owner| *owner != tenant.owner_by_ca());
+    Ok(Tenant { expires_at_s, lacks_private_key, owner: owner.unwrap_or_default(), ..tenant })
 }
 
-/// Checks the tenants of `record` together, and returns the bytes that they take in it.
+/// Checks the tenants of `record` together, and returns the bytes that they and their previous CAs
+/// take in it.
 pub(super) fn check_all(record: &AuthRecord) -> Result<usize, ApiError> {
     if !record.enabled && !record.tenants.is_empty() {
         return Err(refused(
@@ -109,7 +152,10 @@ pub(super) fn check_all(record: &AuthRecord) -> Result<usize, ApiError> {
         return Err(ApiError::Invalid(format!("server name {host:?} is given more than once")));
     }
     let bytes = AuthRecord { tenants: record.tenants.clone(), ..<_>::default() }.encoded_len();
-    at_most("total size of tenants in bytes", TENANTS_BYTES_MAX, bytes).map(|()| bytes)
+    at_most("total size of tenants in bytes", TENANTS_BYTES_MAX, bytes)?;
+    let (retired_cas, removed_tenants) =
+        (record.retired_cas.clone(), record.removed_tenants.clone());
+    Ok(bytes + AuthRecord { retired_cas, removed_tenants, ..<_>::default() }.encoded_len())
 }
 
 /// Returns `tenant` without its secret.

@@ -29,11 +29,11 @@ use prost::Message;
 use self::schedule::{describe, owned, reported, updated};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
-use crate::system_range::layout::{Records, Versioned, backup_key, backup_runner_key};
+use crate::system_range::layout::{LAST_BACKUP, Records, Versioned, backup_key, backup_runner_key};
 use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{SCHEDULE_CONDITIONS, Versions};
+use crate::versions::{BEGUN_BACKUPS, SCHEDULE_CONDITIONS, Versions};
 
 pub(crate) use schedule::{describe_all, marks_kept_ms};
 
@@ -83,8 +83,16 @@ impl BackupSchedules {
     pub(crate) async fn list(
         &self,
         deadline: Deadline,
-    ) -> Result<Vec<v1::BackupSchedule>, ApiError> {
-        Ok(describe_all(&*self.current_records(deadline).await?, self.clock.wall()))
+    ) -> Result<v1::ListSchedulesResponse, ApiError> {
+        let records = self.current_records(deadline).await?;
+        let store = self.system_range.store()?;
+        let lineage = records.lineage.clone();
+        let last = read_record::<u64>(&store, LAST_BACKUP.into(), deadline).await?;
+        Ok(v1::ListSchedulesResponse {
+            begun_cut_wall_ms: last.map_or(0, |last| last.value),
+            schedules: describe_all(&records, self.clock.wall()),
+            recovered_revisions: lineage.map(|it| it.value.recovered_revisions).unwrap_or_default(),
+        })
     }
 
     /// Acquires, renews or releases the right to run a schedule, and records a success. A `user`
@@ -115,12 +123,21 @@ impl BackupSchedules {
         if self.versions.common() < SCHEDULE_CONDITIONS {
             return Ok(None);
         }
+        let mut request = request.clone();
+        if self.versions.current() < BEGUN_BACKUPS {
+            (request.begun_cut_wall_ms, request.forgotten_cut_wall_ms) = (0, None);
+        }
         let name = &request.name;
         for _ in 0..ATTEMPTS_MAX {
             let stored = self.read(name, deadline).await?;
             let Some(old) = &stored.schedule else { return Ok(None) };
             let new = reported(&owned(name, Some(&old.value), user)?, request.clone());
-            let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
+            let mut steps = vec![put_step(backup_key(name), new.encode_to_vec())];
+            if request.begun_cut_wall_ms > 0 {
+                // The backups of two schedules can be noted in the opposite order of their cuts.
+                let time_ms = request.begun_cut_wall_ms.max(millis(self.clock.wall()));
+                steps.push(put_step(LAST_BACKUP.into(), time_ms.encode_to_vec()));
+            }
             if new == old.value || self.write(name, &stored, steps, deadline).await? {
                 let runner = stored.runner.as_ref().map(|runner| &runner.value);
                 return Ok(Some(describe(name, &new, runner, self.clock.wall())));

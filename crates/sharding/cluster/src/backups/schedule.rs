@@ -73,6 +73,8 @@ pub(super) fn reported(
         accepted: raised(was.accepted, request.accepted),
         served: raised(was.served, request.served),
         failed: raised(was.failed, request.failed),
+        begun_cut_wall_ms: was.begun_cut_wall_ms.max(request.begun_cut_wall_ms),
+        forgotten_cut_wall_ms: request.forgotten_cut_wall_ms.unwrap_or(was.forgotten_cut_wall_ms),
     };
     BackupScheduleRecord { condition: Some(condition), ..old.clone() }
 }

@@ -1,5 +1,6 @@
 //! The part of range 0's leader in a cut: it runs one attempt at a time, until one is valid.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,10 @@ use crate::versions::{SCHEDULE_CONDITIONS, Versions};
 const CUTS_WAITING_MAX: usize = 64;
 /// Time that a client is asked to wait if there are more.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Longest wait for a keyspace before a cut of all available ones leaves it out. It outlasts an
+/// election with slow disks.
+const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes cuts while this node leads range 0.
 pub(super) struct Coordinator {
@@ -74,6 +79,11 @@ struct Job<'a> {
     split_waits: u32,
     waits_for_split: bool,
     paused_us: u64,
+    /// The time from which unavailable keyspaces are left out, if the request allows that.
+    leaves_out_from: Option<Deadline>,
+    /// The IDs of those keyspaces, and of the ones that the previous attempt found unavailable.
+    left_out: BTreeSet<u64>,
+    unavailable: BTreeSet<u64>,
 }
 
 /// The marks of an attempt in which all gates were closed at one instant.
@@ -92,6 +102,15 @@ impl Job<'_> {
     /// Returns the deadline of a step that begins now, and may have to `wait` for commits.
     fn step_with(&self, wait: Duration) -> Deadline {
         self.deadline.min(Deadline::after(step_timeout(self.failures) + wait))
+    }
+
+    /// Notes the keyspaces that an attempt has found unavailable. One that is so twice in a row is
+    /// left out, once the others have waited long enough.
+    fn note_unavailable(&mut self, found: BTreeSet<u64>) {
+        if self.leaves_out_from.is_some_and(|from| from.has_passed()) {
+            self.left_out.extend(self.unavailable.intersection(&found));
+        }
+        self.unavailable = found;
     }
 
     /// Counts a failed attempt, and returns the pause before the next one.
@@ -133,6 +152,8 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let _place = self.places.try_acquire().map_err(|_| overloaded())?;
+        let patience = Deadline::after(UNAVAILABLE_MAX.min(deadline.remaining() / 2));
+        let may_leave_out = request.all_available && request.keyspaces.is_empty();
         let mut job = Job {
             request,
             purpose,
@@ -141,6 +162,9 @@ impl Coordinator {
             split_waits: 0,
             waits_for_split: false,
             paused_us: 0,
+            leaves_out_from: may_leave_out.then_some(patience),
+            left_out: BTreeSet::new(),
+            unavailable: BTreeSet::new(),
         };
         let mut error = overloaded();
         while let Ok(mut carried) = deadline.limit(self.turn.lock()).await {
@@ -177,11 +201,10 @@ impl Coordinator {
         job: &mut Job<'_>,
         carried: &mut Carried,
     ) -> Result<v1::CutResponse, ApiError> {
-        let names = &job.request.keyspaces;
         let current = system.replica.read(&ReadRequest::new(ReadLevel::Lease, job.step())).await;
         let current = current.map_err(|_| system_unavailable())?.point.revision;
         let records = self.records_at(system, current, job).await?;
-        let planned = Scope::of(&records, names)?;
+        let planned = Scope::of(&records, job.request, &job.left_out)?;
         let keep_ms = match job.purpose {
             Purpose::Backup => self.keep_ms(job.request, &records),
             Purpose::Scan => 0,
@@ -190,7 +213,7 @@ impl Coordinator {
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
         let records = self.records_at(system, Revision(point.revision), job).await?;
-        let scope = Scope::of(&records, names)?;
+        let scope = Scope::of(&records, job.request, &job.left_out)?;
         let spans = scope.spans(&marks.ranges)?;
         let mut keyspaces = scope.keyspaces;
         for keyspace in &mut keyspaces {
@@ -209,6 +232,7 @@ impl Coordinator {
             spans,
             paused_us: job.paused_us,
             recoveries: records.recoveries(),
+            unavailable: scope.unavailable,
         })
     }
 
@@ -246,6 +270,7 @@ impl Coordinator {
             scope.check_splits(|id| leaders.state(id)).inspect_err(|_| job.waits_for_split = true)
         });
         if let Err(error) = complete {
+            job.note_unavailable(scope.unavailable(|id| leaders.state(id)));
             // Attempts in quick succession would otherwise hold back decisions without a break.
             let deadline = job.step().min(Deadline::after(held));
             self.steps.open(&assignment, CutOpen { cut_id, mark: false }, deadline).await;

@@ -22,6 +22,8 @@ const NO_QUORUM: &str = "it has no reachable leader with a quorum";
 pub(super) struct Scope {
     /// By name.
     pub(super) keyspaces: Vec<v1::Keyspace>,
+    /// The keyspaces that are left out.
+    pub(super) unavailable: Vec<v1::Keyspace>,
     /// The index in `keyspaces` for each range ID.
     ranges: BTreeMap<u64, usize>,
     /// The children of planned splits among them. They take part once their parents have split.
@@ -31,22 +33,30 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    /// Selects the keyspaces with these `names`, or without names all that are in service. Those
-    /// that are being created or dropped do not exist for clients.
+    /// Selects the keyspaces of `request`, except those with the IDs `left_out`. Those that are
+    /// being created or dropped do not exist for clients.
     ///
     /// # Errors
     /// [`ApiError::UnknownKeyspace`].
-    pub(super) fn of(records: &Records, names: &[String]) -> Result<Self, ApiError> {
+    pub(super) fn of(
+        records: &Records,
+        request: &v1::CutRequest,
+        left_out: &BTreeSet<u64>,
+    ) -> Result<Self, ApiError> {
+        let names = &request.keyspaces;
         let existing = records.keyspaces.values().map(|record| &record.value);
         let existing = existing.filter(|record| !record.creating && !record.dropping);
         let is_selected = |keyspace: &v1::Keyspace| match names.is_empty() {
-            true => !keyspace.suspended,
+            // Other suspended keyspaces have never served clients, and may be partial copies.
+            true => {
+                !keyspace.suspended || request.all_available && !keyspace.original_name.is_empty()
+            }
             false => names.contains(&keyspace.name),
         };
-        let keyspaces: Vec<_> = existing
+        let (unavailable, keyspaces): (Vec<_>, Vec<_>) = existing
             .map(|record| settings(records, record))
             .filter(|keyspace| keyspace.name != SYSTEM_KEYSPACE && is_selected(keyspace))
-            .collect();
+            .partition(|keyspace| left_out.contains(&keyspace.id));
         if let Some(name) = names.iter().find(|name| keyspaces.iter().all(|k| k.name != **name)) {
             return Err(ApiError::UnknownKeyspace(name.clone()));
         }
@@ -58,6 +68,7 @@ impl Scope {
             ranges: ranges.chain(children.clone()).filter_map(index).collect(),
             children: children.map(|child| child.id).collect(),
             keyspaces,
+            unavailable,
             exportable: exportable(records),
         })
     }
@@ -87,6 +98,19 @@ impl Scope {
     pub(super) fn leaderless<'a>(&self, state: impl Fn(u64) -> Option<&'a CutRange>) -> Vec<u64> {
         let ids = self.range_ids().into_iter();
         ids.filter(|id| state(*id).is_none() && !self.children.contains(id)).collect()
+    }
+
+    /// Returns the IDs of the keyspaces with a range that has no leader or rejects clients, unless
+    /// that is true of all, or of range 0.
+    pub(super) fn unavailable<'a>(
+        &self,
+        state: impl Fn(u64) -> Option<&'a CutRange>,
+    ) -> BTreeSet<u64> {
+        let reports = self.ranges.keys().filter_map(|id| state(*id));
+        let suspended = reports.filter(|range| self.check_service(range).is_err());
+        let ranges = suspended.map(|range| range.range_id).chain(self.leaderless(&state));
+        let ids: Option<BTreeSet<_>> = ranges.map(|id| Some(self.keyspace_of(id)?.id)).collect();
+        ids.filter(|ids| ids.len() < self.keyspaces.len()).unwrap_or_default()
     }
 
     /// Checks that every range has a leader, of which `state` returns the report.
@@ -211,6 +235,7 @@ fn settings(records: &Records, record: &KeyspaceRecord) -> v1::Keyspace {
         replication_factor_requested: requested,
         // A keyspace in service that is taking another name has acknowledged writes.
         suspended: is_out_of_service(record),
+        owner: records.owner_of(&keyspace),
         ..keyspace
     }
 }
@@ -258,7 +283,12 @@ mod tests {
     }
 
     fn scope(names: &[&str]) -> Result<Scope, ApiError> {
-        Scope::of(&records(), &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
+        let keyspaces = names.iter().map(|name| (*name).to_owned()).collect();
+        Scope::of(&records(), &v1::CutRequest { keyspaces, ..<_>::default() }, &BTreeSet::new())
+    }
+
+    fn all_of(records: &Records) -> Scope {
+        Scope::of(records, &v1::CutRequest::default(), &BTreeSet::new()).unwrap()
     }
 
     fn marked(range_id: u64, start: u64, end: u64) -> CutRange {
@@ -306,7 +336,7 @@ mod tests {
             let mut records = records();
             let successor = &mut records.keyspaces.get_mut("old").unwrap().value;
             successor.replacement = Some(KeyspaceReplacement { was_suspended, ..<_>::default() });
-            let scope = Scope::of(&records, &[]).unwrap();
+            let scope = all_of(&records);
             assert_eq!(scope.range_ids().contains(&40), !was_suspended);
             let suspended = CutRange { suspended: true, ..marked(40, 0, 0) };
             assert_eq!(scope.check_service(&suspended).is_ok(), was_suspended);
@@ -322,7 +352,7 @@ mod tests {
             shop.successor_id = successor_id;
             records.unfilled.extend(is_unfilled.then_some(RangeId(10)));
             let suspended = CutRange { suspended: true, ..marked(10, 0, 0) };
-            let spans = Scope::of(&records, &[]).unwrap().spans(&[suspended]);
+            let spans = all_of(&records).spans(&[suspended]);
             let is_exported = successor_id == 0 && !is_unfilled;
             assert_eq!(spans.ok().map(|spans| spans.len()), is_exported.then_some(1));
         }
@@ -334,7 +364,7 @@ mod tests {
         let child = Some(v1::Range { id: 12, keyspace_id: 1, ..v1::Range::default() });
         let value = SplitRecord { child, ..SplitRecord::default() };
         records.splits.insert(RangeId(10), Versioned { value, revision: 1 });
-        let scope = Scope::of(&records, &[]).unwrap();
+        let scope = all_of(&records);
         assert_eq!(scope.range_ids(), [0, 10, 11, 12].into());
         for (end, has_child) in [(8, false), (8, true), (4, false), (4, true)] {
             let mut led = vec![marked(0, 0, 0), marked(10, 0, end), marked(11, 8, 0)];

@@ -303,6 +303,7 @@ impl Health {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
         let problems = found.into_iter().flatten().chain(unfit).chain(self.replacements.list());
+        let problems = problems.chain(self.roles.tenants().conflicts());
         problems.chain(self.verdicts.divergent_ranges()).collect()
     }
 

@@ -6,6 +6,9 @@ use holdfast_replica::Hosted;
 
 use super::Health;
 
+const FILL_REMEDY: &str = "a recovery is restoring data from a backup; if it was interrupted, \
+                           continue it with `holdfast cluster recover --from STORE`";
+
 impl Health {
     /// Returns for each kind of operation whether this node knows of one that is not finished.
     pub fn unfinished_operations(&self) -> [(&'static str, bool); 2] {
@@ -32,7 +35,7 @@ impl Health {
         let records = self.system_range.load();
         let record = &records.keyspaces.get(&keyspace.name)?.value;
         Some(if records.unfilled.contains(&hosted.group.range) {
-            self.fill_remedy()
+            FILL_REMEDY.into()
         } else if record.replacement.is_some() || record.successor_id != 0 {
             "a replacement of the keyspace is in progress".into()
         } else if keyspace.kind == KeyspaceKind::Etcd {
@@ -49,24 +52,12 @@ impl Health {
     /// Describes a recovery that has not restored all data, on the node that leads range 0.
     pub(super) fn unfinished_fill(&self) -> Option<String> {
         let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads());
-        (leads && self.awaits_fill()).then(|| self.fill_remedy())
+        (leads && self.awaits_fill()).then(|| FILL_REMEDY.into())
     }
 
     fn awaits_fill(&self) -> bool {
         let map = self.map.load();
         let is_needed = |id: &RangeId| map.keyspace_of_range(*id).is_some_and(|one| !one.suspended);
         self.system_range.peek().unfilled.iter().any(is_needed)
-    }
-
-    fn fill_remedy(&self) -> String {
-        let records = self.system_range.load();
-        let lineage = records.lineage.iter();
-        let lost = lineage.flat_map(|known| &known.value.lost_node_ids).map(u64::to_string);
-        let lost = lost.collect::<Vec<_>>().join(",");
-        format!(
-            "a recovery is restoring data from a backup; if it was interrupted, continue it with \
-             `holdfast cluster recover --lost {} --from STORE`",
-            if lost.is_empty() { "NODES" } else { &lost }
-        )
     }
 }

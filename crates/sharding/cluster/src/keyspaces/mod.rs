@@ -41,7 +41,7 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS, REQUEST_LIMITS, SPLITS};
+use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, OWNERS, QUOTAS, REQUEST_LIMITS, SPLITS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
@@ -140,8 +140,9 @@ impl Keyspaces {
                 });
             }
             // A copy with the last decision can still lack the end of an upgrade.
-            let may_be_old = Splits::from(request.splits()).may_split()
-                && self.system_range.peek().cluster_version() < SPLITS;
+            let version = self.system_range.peek().cluster_version();
+            let may_be_old = Splits::from(request.splits()).may_split() && version < SPLITS
+                || !request.owner.is_empty() && version < OWNERS;
             let records =
                 self.system_range.current_records(attempt > 0 || may_be_old, deadline).await?;
             replacement::check_unreserved(&records, &request.name)?;
@@ -212,6 +213,7 @@ impl Keyspaces {
             _ if splits.may_split() => (1, History::default()),
             _ => (RANGES_PER_KEYSPACE_DEFAULT, History::default()),
         };
+        let may_have_owner = records.has_owners() && request.kind() == v1::KeyspaceKind::Etcd;
         let keyspace = v1::Keyspace {
             id: cluster.next_keyspace_id,
             name: request.name.clone(),
@@ -232,6 +234,7 @@ impl Keyspaces {
             splits: stored_splits(splits),
             range_bytes,
             ranges_requested: 0,
+            owner: if may_have_owner { request.owner.clone() } else { String::new() },
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();
@@ -301,8 +304,8 @@ impl Keyspaces {
         let quota_bytes = request.quota_bytes.unwrap_or_default();
         self.check_limits(quota_bytes, request.limits, deadline).await?;
         let needed = if request.replication_factor.is_some() { MOVES } else { OLDEST };
-        let records = match splitting::needs_splits(request) {
-            // This node's copy may lack the last splits.
+        let records = match splitting::needs_splits(request) || request.disown {
+            // This node's copy may lack the last splits or tenants.
             true => self.system_range.current_records(true, deadline).await?,
             false => self.system_range.records_for_version(needed, deadline).await?,
         };
@@ -323,6 +326,9 @@ impl Keyspaces {
             keyspace.quota_bytes = request.quota_bytes.unwrap_or(keyspace.quota_bytes);
             keyspace.limits = with_limits(keyspace.limits, request.limits);
             splitting::alter(keyspace, request, &records)?;
+            if request.disown {
+                disown(keyspace, &records)?;
+            }
             if let Some(factor) = factor {
                 keyspace.replication_factor = self.possible_replicas(factor);
                 record.replicas_wanted = factor;
@@ -383,7 +389,21 @@ fn described(records: &Records, record: KeyspaceRecord) -> v1::Keyspace {
     let requested = if records.allows_moves() { records.replicas_wanted(&record) } else { 0 };
     let keyspace = record.keyspace.unwrap_or_default();
     let ranges = range_count(records, &keyspace);
-    v1::Keyspace { replication_factor_requested: requested, ranges, ..keyspace }
+    let owner = records.owner_of(&keyspace);
+    v1::Keyspace { replication_factor_requested: requested, ranges, owner, ..keyspace }
+}
+
+/// Clears the owner of a keyspace, unless a tenant would get it by that.
+fn disown(keyspace: &mut v1::Keyspace, records: &Records) -> Result<(), ApiError> {
+    keyspace.owner.clear();
+    match records.owner_of(keyspace).split_once(':') {
+        None => Ok(()),
+        Some((tenant, _)) => Err(ApiError::FailedPrecondition(format!(
+            "keyspace {:?} would belong to tenant {tenant:?}; run `holdfast tenant remove {tenant} \
+             --keep-data` first",
+            keyspace.name
+        ))),
+    }
 }
 
 /// Returns the limits in `old` with those that `change` names, 0 being none; `None` if nothing is

@@ -57,6 +57,7 @@ fn edit(record: &mut AuthRecord, change: &Change) -> Result<(), ApiError> {
         key: NewKey::draw(&SimEntropy::new(record.revision)),
         now_ms: 5,
         is_always_administrator: true,
+        has_owners: true,
     };
     apply(record, change, &drawn)
 }

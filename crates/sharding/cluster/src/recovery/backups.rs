@@ -8,13 +8,17 @@
 use std::collections::BTreeMap;
 
 use holdfast_env::defect;
+use holdfast_gateway::roles::ExportedUsers;
 use holdfast_model::{RangeId, Span};
 use holdfast_placement::recovery::{Condition, Fate, RangeRemains};
+use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1::{self, BackupComparison, RecoveryAction};
 
 use super::inventory::{Inventory, Listed, Source};
 use super::splits::span_of;
 use super::surveys::{SYSTEM_RANGE, Surveys};
+use crate::system_range::layout::Records;
+use crate::system_range::transaction::revision_of;
 
 /// Compares what remains of `range` with its backup.
 pub(super) fn compare(
@@ -53,6 +57,42 @@ pub(super) fn compare(
         // The ranges of a suspended keyspace are not filled.
         Some(false) if !listed.keyspace.suspended => BackupComparison::Newer,
         _ => BackupComparison::Unusable,
+    }
+}
+
+/// Returns the users of the backups if range 0 was forced, and has not changed its own since them.
+pub(super) fn newer_users(records: &Records, surveys: &Surveys) -> Option<ExportedUsers> {
+    let is_newer = revision_of(records.auth.as_ref()) < surveys.backups.users_revision;
+    let is_due = surveys.is_rolled_back() && is_newer && !defect!(RECOVERY_KEEPS_USERS);
+    let saved = surveys.backups.users.as_ref().filter(|_| is_due)?;
+    // The gateway has checked them.
+    ExportedUsers::parse(&saved.content).ok()
+}
+
+/// Does the same for the settings in the record of a keyspace, which is at `revision`. It also
+/// records the owner, since the users that imply it may be replaced.
+pub(super) fn fill_settings(
+    records: &Records,
+    surveys: &Surveys,
+    record: &mut KeyspaceRecord,
+    revision: u64,
+) {
+    let Some(own) = record.keyspace.as_mut().filter(|_| surveys.is_rolled_back()) else { return };
+    let later = surveys.backups.keyspaces.iter().filter(|one| one.system_revision > revision);
+    if let Some(saved) = later.flat_map(|one| &one.keyspace).find(|one| one.id == own.id) {
+        (own.history, own.quota_bytes, own.limits) =
+            (saved.history, saved.quota_bytes, saved.limits);
+        (own.splits, own.range_bytes) = (saved.splits, saved.range_bytes);
+        own.ranges_requested = saved.ranges_requested;
+        if records.has_owners() {
+            own.owner.clone_from(&saved.owner);
+        }
+        if saved.replication_factor_requested > 0 {
+            record.replicas_wanted = saved.replication_factor_requested;
+        }
+    }
+    if records.has_owners() {
+        own.owner = records.owner_of(own);
     }
 }
 

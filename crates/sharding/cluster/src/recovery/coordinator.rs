@@ -128,7 +128,14 @@ impl Coordinator {
         let planned = async {
             let backups = request.backups.as_ref();
             let records = self.system_range.load();
-            let round = self.survey(&request.lost_node_ids, backups, records, true).await?;
+            let mut lost = request.lost_node_ids.clone();
+            if request.find_lost {
+                let (_, silent) = self.survey_all(&lost, backups, &records).await;
+                lost.extend(
+                    silent.keys().filter(|node| **node != self.own.id()).map(|node| node.0),
+                );
+            }
+            let round = self.survey(&lost, backups, records, true).await?;
             Ok(plan(&round.records, &round.surveys, &round.inventory))
         };
         let planned = deadline.limit(planned).await;
@@ -177,14 +184,13 @@ impl Coordinator {
         Err(ApiError::OutcomeUnknown { reason, deadline: is_late })
     }
 
-    /// Surveys all nodes that are not `lost`. If `is_first`, checks that a recovery may begin.
-    async fn survey(
+    /// Surveys all nodes that are not `lost`, and returns why the others have not responded.
+    async fn survey_all(
         &self,
         lost: &[u64],
         backups: Option<&v1::RecoveryBackups>,
-        records: Arc<Records>,
-        is_first: bool,
-    ) -> Result<Round, String> {
+        records: &Records,
+    ) -> (Surveys, BTreeMap<NodeId, String>) {
         let own = self.own.id();
         let mut surveys = Surveys::new(lost.iter().copied().map(NodeId).collect());
         surveys.backups = backups.cloned().unwrap_or_default();
@@ -199,9 +205,23 @@ impl Coordinator {
                     Err(problem) => drop(failed.insert(*node, problem)),
                 }
             }
-            next = surveys.members(&records);
+            next = surveys.members(records);
             next.retain(|node, _| !surveys.nodes.contains_key(node) && !failed.contains_key(node));
         }
+        let members = surveys.members(records);
+        failed.retain(|node, _| members.contains_key(node) || *node == own);
+        (surveys, failed)
+    }
+
+    /// Surveys all nodes that are not `lost`. If `is_first`, checks that a recovery may begin.
+    async fn survey(
+        &self,
+        lost: &[u64],
+        backups: Option<&v1::RecoveryBackups>,
+        records: Arc<Records>,
+        is_first: bool,
+    ) -> Result<Round, String> {
+        let (surveys, failed) = self.survey_all(lost, backups, &records).await;
         if let Some(NodeId(node)) = surveys.nodes.keys().find(|node| surveys.gone().contains(node))
         {
             return Err(format!(
@@ -209,8 +229,6 @@ impl Coordinator {
                  stop it permanently and ask a remaining node"
             ));
         }
-        let members = surveys.members(&records);
-        failed.retain(|node, _| members.contains_key(node) || *node == own);
         if let Some((NodeId(node), problem)) = failed.first_key_value() {
             // The remedy must not repeat a mistyped ID, but the missing node may know more nodes.
             if let (true, Some(NodeId(unknown))) = (is_first, surveys.unknown_lost_node()) {
@@ -397,7 +415,7 @@ impl Run<'_> {
             attempt,
             coordinator_node_id: self.coordinator.own.id().0,
             lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
-            started_at_ms: surveys.wall_ms(),
+            started_at_ms: surveys.started_at_ms().unwrap_or_else(|| surveys.wall_ms()),
             plan: surveys.next_notes().encode_to_vec().into(),
             held_range_ids: held.iter().map(|range| range.0).collect(),
         };

@@ -3,8 +3,9 @@
 //! They do not fit one transaction. The coordinator writes a prefix of them, and computes them
 //! again from a new read of range 0 and new surveys, until none is left.
 //!
-//! * The count of recoveries rises above that of all maps and offered backups, once for each set of
-//!   lost nodes. New keyspaces start at the floor of its time.
+//! * The count of recoveries rises above that of all maps and offered backups, once, however often
+//!   the recovery is repeated. New keyspaces start at the floor of its time.
+//! * A forced range 0 gets the users and the settings of a backup, unless its own are newer.
 //! * Lost nodes are removed, and remaining nodes that range 0 has forgotten are added.
 //! * Each replica of a range that was not forced gets a record, so that its leader can remove it.
 //! * Drops are completed. A creation is abandoned if a range is missing and none has data.
@@ -31,6 +32,7 @@ use holdfast_wire::system::v1::{
 use holdfast_wire::v1;
 use prost::Message;
 
+use super::backups;
 use super::inventory::{Inventory, Listed, Source};
 use super::plan::unfilled;
 use super::surveys::Surveys;
@@ -39,8 +41,10 @@ use crate::system_range::convert;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::versions::{LINEAGE, RECOVERY};
+use crate::versions::{BEGUN_BACKUPS, LINEAGE, RECOVERY};
 
+/// The number of recoveries for which the cluster can tell that a backup was not compared.
+const RECOVERED_REVISIONS_MAX: usize = 16;
 /// Operations of a transaction, besides the two for the cluster's own record.
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 /// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may
@@ -133,20 +137,30 @@ impl<'a> Mending<'a> {
         self.writes.push(Write { key, value: None, unchanged: None });
     }
 
-    /// Counts this recovery, unless range 0 has counted the loss of these nodes already.
+    /// Counts this recovery, unless range 0 has done so already.
     fn lineage(&mut self) {
         let (records, surveys) = (self.records, self.surveys);
         let version = surveys.cluster_version().max(records.cluster_version());
         let known = records.lineage.as_ref().map(|known| known.value.clone()).unwrap_or_default();
         let mut lost: BTreeSet<u64> = known.lost_node_ids.iter().copied().collect();
         lost.extend(surveys.lost.iter().map(|node| node.0));
-        if version < LINEAGE || lost.len() == known.lost_node_ids.len() {
+        // A recovery from corruption loses no node.
+        let started_at_ms = surveys.started_at_ms().filter(|_| surveys.holds_ranges()).unwrap_or(0);
+        let is_new = lost.len() > known.lost_node_ids.len() || known.began_at_ms < started_at_ms;
+        if version < LINEAGE || !is_new {
             return;
         }
+        let seen = surveys.best_map().map_or(0, |map| map.revision);
+        let seen = seen.max(surveys.backups.system_revision);
+        let recoveries = known.recoveries.max(surveys.recoveries()).saturating_add(1);
+        let revisions =
+            (known.recoveries..recoveries).map(|_| seen).chain(known.recovered_revisions);
+        let count = if version >= BEGUN_BACKUPS { RECOVERED_REVISIONS_MAX } else { 0 };
         let next = Lineage {
-            recoveries: known.recoveries.max(surveys.recoveries()).saturating_add(1),
+            recoveries,
             lost_node_ids: lost.into_iter().collect(),
-            began_at_ms: known.began_at_ms.max(surveys.wall_ms()),
+            began_at_ms: known.began_at_ms.max(surveys.wall_ms()).max(started_at_ms),
+            recovered_revisions: revisions.take(count).collect(),
         };
         let unchanged = Some(revision_of(records.lineage.as_ref()));
         self.put(Bytes::from_static(layout::LINEAGE), unchanged, &next);
@@ -325,6 +339,7 @@ impl<'a> Mending<'a> {
         let founders: BTreeSet<u64> = founders.map(|replica| replica.id).collect();
         let mut next = known.value.clone();
         next.unconfirmed_replicas.retain(|replica| founders.contains(replica));
+        backups::fill_settings(self.records, self.surveys, &mut next, known.revision);
         if next != known.value {
             layout::forget_plan(&mut next);
             self.put(layout::keyspace_key(name), Some(known.revision), &next);
@@ -361,6 +376,9 @@ impl<'a> Mending<'a> {
                 "the settings of keyspace {name:?} were lost; check them with `holdfast keyspace \
                  show {name}`"
             ));
+        }
+        if !self.records.has_owners() {
+            keyspace.owner.clear();
         }
         let requested = std::mem::take(&mut keyspace.replication_factor_requested);
         let replicas_wanted = requested.max(keyspace.replication_factor);
@@ -452,19 +470,21 @@ pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes)
     let mut transaction = Transaction::new(records);
     transaction.cluster = raised(&transaction.cluster, surveys);
     let seen = surveys.nodes.values().map(|node| node.users_revision).max().unwrap_or(0);
-    if !surveys.is_rolled_back() || (records.auth.is_none() && seen == 0) {
+    let saved = backups::newer_users(records, surveys);
+    if !surveys.is_rolled_back() || (records.auth.is_none() && seen == 0 && saved.is_none()) {
         return transaction;
     }
-    let mut auth = records.auth.as_ref().map(|auth| (*auth.value).clone()).unwrap_or_default();
+    let mut auth = records.users();
     // Nodes ignore users with a lower revision than they know.
     auth.revision = auth.revision.max(seen) + MARGIN;
+    if let Some(saved) = saved {
+        saved.replace(&mut auth, records.has_owners());
+    }
     (auth.token_key, auth.former_token_key) = (key, Bytes::new());
     auth.token_key_since_ms = surveys.wall_ms();
-    if auth.is_head {
-        auth.tokens_from = auth.revision;
-    }
     auth.users.iter_mut().for_each(|user| user.tokens_from = auth.revision);
-    transaction.put(Bytes::from_static(layout::AUTH), revision_of(records.auth.as_ref()), &auth);
+    transaction.require(Bytes::from_static(layout::AUTH), revision_of(records.auth.as_ref()));
+    transaction.steps.extend(records.change_of_users(auth, OPERATIONS_MAX - 1));
     transaction
 }
 

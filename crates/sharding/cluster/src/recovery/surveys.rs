@@ -58,6 +58,16 @@ impl Surveys {
         self.fences().next().is_some()
     }
 
+    /// Returns the time at which the unfinished recovery has begun, if there is one.
+    pub(super) fn started_at_ms(&self) -> Option<u64> {
+        self.fences().map(|fence| fence.started_at_ms).min()
+    }
+
+    /// Whether the unfinished recovery rebuilds any range.
+    pub(super) fn holds_ranges(&self) -> bool {
+        self.fences().any(|fence| !fence.held_range_ids.is_empty())
+    }
+
     /// Whether range 0 is forced by this recovery, and so may have forgotten changes.
     pub(super) fn is_rolled_back(&self) -> bool {
         self.fences().any(|fence| fence.held_range_ids.contains(&SYSTEM_RANGE.0))
@@ -147,8 +157,8 @@ impl Surveys {
         if let Some((silence, NodeId(lost), NodeId(hearer))) = too_short {
             if silence.is_zero() {
                 return Err(format!(
-                    "node {lost} is not lost: node {hearer} is connected to it; leave it out of \
-                     --lost, or stop it permanently"
+                    "node {lost} is not lost: node {hearer} is connected to it; make it reachable \
+                     for all nodes and leave it out of --lost, or stop it permanently"
                 ));
             }
             return Err(format!(

@@ -21,6 +21,7 @@
 //!  sys/unfilled/<id>      empty; a recovery has created the range again, to be filled
 //!  sys/backups/<name>     BackupScheduleRecord: interval and last success of a backup schedule
 //!  sys/backup-runners/<name>  BackupRunnerRecord: the process that runs it, under a lease
+//!  sys/last-backup        UInt64Value: a time not before the cut of the last backup that began
 //!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
 //!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
 //! ```
@@ -69,6 +70,8 @@ pub(crate) const AUTH: &[u8] = b"sys/auth";
 pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
 /// The record whose revision is that of the last deletion of a divergence record by a check.
 pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
+/// The record by which a cluster tells a backup of a deleted schedule from one that it has lost.
+pub(crate) const LAST_BACKUP: &[u8] = b"sys/last-backup";
 const BACKUPS: &str = "sys/backups/";
 const BACKUP_RUNNERS: &str = "sys/backup-runners/";
 const NODES: &str = "sys/nodes/";
@@ -409,8 +412,13 @@ impl Records {
                 let most = u32::try_from(map.nodes.len()).unwrap_or(u32::MAX).max(1);
                 keyspace.replication_factor_requested = self.replicas_wanted(record);
                 keyspace.replication_factor = keyspace.replication_factor_requested.clamp(1, most);
+                if most == 4 && keyspace.replication_factor_requested > most {
+                    // A fourth voter is added only if the zones allow it.
+                    keyspace.replication_factor = self.replicas_max(keyspace.id).clamp(3, most);
+                }
             }
             let limits = keyspace.request_limits();
+            map.put_owner(KeyspaceId(keyspace.id), &self.owner_of(&keyspace));
             let keyspace = KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)?;
             map.put_keyspace(keyspace, limits);
         }
@@ -425,6 +433,13 @@ impl Records {
             }
         }
         Ok(map)
+    }
+
+    /// Returns the greatest number of replicas that a range of `keyspace` has.
+    fn replicas_max(&self, keyspace: u64) -> u32 {
+        let ranges = self.ranges.values().filter_map(|record| record.value.range.as_ref());
+        let ranges = ranges.filter(|range| range.keyspace_id == keyspace);
+        ranges.map(|range| range.replicas.len() as u32).max().unwrap_or(0)
     }
 
     /// Returns the replica of `range` that is replaced because it differs from the others.
@@ -465,9 +480,14 @@ impl Records {
         self.cluster_version() >= versions::SPREADING
     }
 
-    /// Returns the operator's preferences for leaders.
+    /// Returns the operator's preferences for leaders, without the nodes that were removed since.
     pub(crate) fn leader_preferences(&self) -> v1::LeaderPreferences {
-        self.leaders.as_ref().map(|record| record.value.clone()).unwrap_or_default()
+        let mut preferences = self.leaders.as_ref().map(|r| r.value.clone()).unwrap_or_default();
+        preferences.avoided_node_ids.retain(|id| {
+            let record = self.nodes.get(id);
+            record.is_some_and(|record| convert::node_state(&record.value) != NodeState::Removed)
+        });
+        preferences
     }
 
     /// Returns the recorded request rates.
@@ -489,6 +509,7 @@ pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
         ranges: 1,
         replication_factor,
         replication_factor_requested: 0,
+        owner: String::new(),
         original_name: String::new(),
         history: Some(holdfast_model::History::default().into()),
         compaction: v1::Compaction::Leveled.into(),
@@ -574,6 +595,43 @@ mod tests {
             records.set(&keyspace_key("a"), Some(&value), 3).unwrap();
             assert_eq!(records.map().unwrap().keyspaces.contains_key("a"), is_there);
         }
+    }
+
+    fn set(records: &mut Records, key: &[u8], value: &impl Message) {
+        records.set(key, Some(&value.encode_to_vec()), 3).unwrap();
+    }
+
+    fn node(id: u64) -> NodeRecord {
+        NodeRecord { node: Some(v1::Node { id, ..v1::Node::default() }), ..NodeRecord::default() }
+    }
+
+    #[test]
+    fn four_nodes_show_four_replicas_only_once_a_range_has_them() {
+        let mut records = Records::default();
+        let version = ClusterVersion { version: versions::MOVES, ..ClusterVersion::default() };
+        set(&mut records, VERSION, &version);
+        (1..=4).for_each(|id| set(&mut records, &node_key(id), &node(id)));
+        let five = KeyspaceRecord { replicas_wanted: 5, ..keyspace(false, false) };
+        set(&mut records, &keyspace_key("a"), &five);
+        for count in [3, 4] {
+            let replicas = (1..=count).map(|id| v1::Replica { id, node_id: id, voter: true });
+            let (replicas, end) = (replicas.collect(), 1 << 32);
+            let range = v1::Range { id: 1, keyspace_id: 7, end, replicas, ..v1::Range::default() };
+            let record = RangeRecord { range: Some(range), ..RangeRecord::default() };
+            set(&mut records, &range_key(RangeId(1)), &record);
+            assert_eq!(u64::from(records.map().unwrap().keyspaces["a"].replication_factor), count);
+        }
+    }
+
+    #[test]
+    fn a_removed_node_is_no_longer_avoided() {
+        let mut records = Records::default();
+        let state = holdfast_wire::system::v1::node_record::State::Removed.into();
+        set(&mut records, &node_key(1), &node(1));
+        set(&mut records, &node_key(2), &NodeRecord { state, ..node(2) });
+        let avoided = v1::LeaderPreferences { avoided_node_ids: vec![1, 2], ..<_>::default() };
+        set(&mut records, LEADERS, &avoided);
+        assert_eq!(records.leader_preferences().avoided_node_ids, [1]);
     }
 
     #[test]

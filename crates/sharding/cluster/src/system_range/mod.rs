@@ -8,6 +8,7 @@ pub(crate) mod follow;
 pub(crate) mod layout;
 pub(crate) mod map_discovery;
 pub(crate) mod map_file;
+mod owners;
 pub(crate) mod past;
 mod splits;
 pub(crate) mod store;

@@ -12,7 +12,8 @@
 //! The migration copies users and roles to their own keys in several transactions. Its last step
 //! replaces the single record by the head. An interrupted migration therefore changes nothing that
 //! a reader sees, and any node can continue it. An import of users works in the same way, from a
-//! single record without users.
+//! single record without users. A change of more records than one transaction holds is written as a
+//! single record, and migrated again.
 //!
 //! Invariants:
 //! * Every write to these keys compares the revision of `sys/auth`, and every change of the users
@@ -73,7 +74,23 @@ impl Records {
 
     /// Whether a tenant has this name.
     pub(crate) fn has_tenant(&self, name: &str) -> bool {
-        self.has_separate_users() && self.user_records.tenants.contains_key(name)
+        self.tenant(name).is_some()
+    }
+
+    /// Returns the tenant with this name.
+    pub(crate) fn tenant(&self, name: &str) -> Option<&Tenant> {
+        match &*self.auth.as_ref()?.value {
+            AuthRecord { is_head: true, .. } => self.user_records.tenants.get(name),
+            AuthRecord { tenants, .. } => tenants.iter().find(|tenant| tenant.name == name),
+        }
+    }
+
+    /// Returns at most `steps_max` writes that store `next` at once. If its separate records need
+    /// more, that is a single record, which the migration separates again.
+    pub(crate) fn change_of_users(&self, next: AuthRecord, steps_max: usize) -> Vec<TxnStep> {
+        let separate = self.has_separate_users().then(|| self.writes_of_users(next.clone()));
+        let separate = separate.filter(|steps| steps.len() <= steps_max);
+        separate.unwrap_or_else(|| vec![put_step(Bytes::from_static(AUTH), next.encode_to_vec())])
     }
 
     /// Returns all users and roles as a single record, whatever their format. Cost: a copy of them.

@@ -1,8 +1,10 @@
-//! Migrates the users from a single record to separate ones after an upgrade.
+//! Migrates the users from a single record to separate ones, and records the implied owners of
+//! keyspaces. Both are first due after an upgrade.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_gateway::api::ApiError;
 use holdfast_model::RangeId;
 use holdfast_runtime::{Deadline, Stop};
 
@@ -33,24 +35,31 @@ impl UserMigration {
         }
     }
 
-    /// Migrates the users to separate records once all nodes can read them. The leader of range 0
-    /// does it, so that not every node writes the same copies.
+    /// Writes the records once all nodes can read them. The leader of range 0 does it, so that not
+    /// every node writes the same copies.
     pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
-            let records = self.system_range.load();
-            if records.has_separate_users() {
-                return;
-            }
-            let leads = || self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            // A single record without users may belong to an import that is in progress.
-            let has_users = records.auth.as_ref().is_some_and(|auth| !auth.value.users.is_empty());
-            if has_users && self.users.allows_separate_users() && leads() {
-                let migrated = self.users.separate_users(&records, Deadline::after(MIGRATION_MAX));
-                if let Some(Err(error)) = stop.or(migrated).await {
-                    tracing::warn!(%error, "cannot migrate the users yet; will retry");
-                }
+            if self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
+                && let Some(Err(error)) = stop.or(self.migrate()).await
+            {
+                tracing::warn!(%error, "cannot migrate the users yet; will retry");
             }
         }
+    }
+
+    async fn migrate(&self) -> Result<(), ApiError> {
+        let (records, deadline) = (self.system_range.load(), Deadline::after(MIGRATION_MAX));
+        // A single record without users may belong to an import that is in progress.
+        let has_users = records.auth.as_ref().is_some_and(|auth| !auth.value.users.is_empty());
+        if has_users && self.users.allows_separate_users() {
+            return self.users.separate_users(&records, deadline).await;
+        }
+        let owners = records.writes_of_implied_owners();
+        if !owners.is_empty() {
+            self.rounds.go_on();
+            self.users.write_with_users(&records, owners, deadline).await?;
+        }
+        Ok(())
     }
 }

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_gateway::roles::{Roles, UserChange};
-use holdfast_kv::command::TxnStep;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::AuthRecord;
@@ -23,7 +22,7 @@ use crate::shared::own_node::OwnNode;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{AUTH, Records};
 use crate::system_range::store::{at_revision, put_step};
-use crate::system_range::transaction::revision_of;
+use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL, SystemRange};
 use crate::versions::{OLD_VERSION, USER_RECORDS, USERS, Versions};
 
@@ -132,15 +131,11 @@ impl Users {
             let mut users = records.users();
             change(&mut users)?;
             let changes = users.revision;
-            let steps = if records.has_separate_users() {
-                records.writes_of_users(users)
-            } else if self.allows_separate_users() {
+            if !records.has_separate_users() && self.allows_separate_users() {
                 self.separate_users(&records, deadline).await?;
                 continue;
-            } else {
-                vec![put_step(Bytes::from_static(AUTH), users.encode_to_vec())]
-            };
-            if self.write_users(&records, steps, deadline).await? {
+            }
+            if self.write_change(&records, users, true, deadline).await? {
                 self.await_users(changes, deadline).await;
                 return Ok(());
             }
@@ -148,8 +143,8 @@ impl Users {
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
 
-    /// Makes a change that may add any number of users to a cluster that has none. All of them take
-    /// effect at once. Nothing is written if `change` leaves the users as they are.
+    /// Makes a change that may affect any number of users, but gives no keyspace another owner. All
+    /// of it takes effect at once. Nothing is written if `change` leaves the users as they are.
     ///
     /// # Errors
     /// Those of `change`, after which nothing has changed.
@@ -164,8 +159,14 @@ impl Users {
             let mut users = before.clone();
             change(&mut users)?;
             let changes = users.revision;
-            assert!(users == before || before.users.is_empty(), "an import overwrites no user");
-            if users == before || self.replace_empty(&records, users, deadline).await? {
+            let is_done = if users == before {
+                true
+            } else if before.users.is_empty() && before.tenants.is_empty() {
+                self.replace_empty(&records, users, deadline).await?
+            } else {
+                self.write_change(&records, users, false, deadline).await?
+            };
+            if is_done {
                 self.await_users(changes, deadline).await;
                 return Ok(());
             }
@@ -218,7 +219,8 @@ impl Users {
             return self.replace_empty(records, users, deadline).await.map(drop);
         }
         for steps in records.writes_of_users(users).chunks(STEPS_MAX) {
-            if !self.write_users(records, steps.to_vec(), deadline).await? {
+            let change = Transaction { steps: steps.to_vec(), ..Transaction::default() };
+            if !self.write_with_users(records, change, deadline).await? {
                 return Ok(());
             }
         }
@@ -226,15 +228,35 @@ impl Users {
         Ok(())
     }
 
-    /// Runs `steps` if the users are still as in `records`; returns whether they were.
-    async fn write_users(
+    /// Stores `next`, with the owners that it changes, if the users are still as in `records`.
+    /// Returns whether they were.
+    async fn write_change(
         &self,
         records: &Records,
-        steps: Vec<TxnStep>,
+        next: AuthRecord,
+        gives_data: bool,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let unchanged = at_revision(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
-        self.system_range.store()?.transact(vec![unchanged], steps, deadline).await
+        let mut change = records.writes_of_owners(&next, gives_data);
+        let has_owners = !change.is_empty();
+        let steps_max = STEPS_MAX.saturating_sub(change.compares.len() + change.steps.len());
+        change.steps.extend(records.change_of_users(next, steps_max));
+        let is_written = self.write_with_users(records, change, deadline).await?;
+        if has_owners && !is_written {
+            self.follower.catch_up(deadline).await?;
+        }
+        Ok(is_written)
+    }
+
+    /// Carries out `change` if the users are still as in `records`; returns whether it did.
+    pub(crate) async fn write_with_users(
+        &self,
+        records: &Records,
+        mut change: Transaction,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        change.require(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
+        self.system_range.store()?.transact(change.compares, change.steps, deadline).await
     }
 
     /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are

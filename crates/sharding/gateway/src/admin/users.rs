@@ -1,16 +1,16 @@
 //! Users of the cluster: exchanging passwords for tokens; changes, export and import of users.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use bytes::Bytes;
 use futures_util::FutureExt;
 use holdfast_access::Interval;
+use holdfast_env::lock::Mutex;
 use holdfast_model::millis;
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, LoginResponse};
 
 use super::AdminService;
+use super::tenants::OWNERS_VERSION;
 use crate::api::{ApiError, Call, Password, Reply};
 use crate::audit::{Class, Steps};
 use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
@@ -192,15 +192,27 @@ impl AdminService {
         let users = ExportedUsers::parse(&request.content)?;
         users.password_hashes().try_for_each(|hash| self.authorizer.check_password_hash(hash))?;
         users.tenants().iter().try_for_each(|tenant| self.check_tenant(tenant))?;
+        let given = request.mode;
+        let unknown = |_| ApiError::Invalid(format!("mode has the unknown value {given}"));
+        let mode = v1::ImportMode::try_from(given).map_err(unknown)?;
+        if mode != v1::ImportMode::Unspecified || request.validate_only {
+            self.topology.require_version(OWNERS_VERSION, "a mode of import")?;
+        }
         let drawn = self.draw(call, Bytes::new());
-        let imported = AtomicBool::new(false);
+        let response = Mutex::new(v1::ImportUsersResponse::default());
         let make = |record: &mut AuthRecord| {
             check_administrator(record, &call.identity)?;
-            imported.store(users.import(record, &drawn)?, Ordering::Relaxed);
+            let before = record.revision;
+            let mut done = users.import(record, mode, &drawn)?;
+            done.imported &= !request.validate_only || record.revision > before;
+            *response.lock() = done;
             Ok(())
         };
-        self.cluster.import_users(call, &make).await?;
-        Ok(v1::ImportUsersResponse { imported: imported.into_inner() })
+        match request.validate_only {
+            true => make(&mut self.cluster.users(call).await?)?,
+            false => self.cluster.import_users(call, &make).await?,
+        }
+        Ok(std::mem::take(&mut *response.lock()))
     }
 
     fn draw(&self, call: &Call, password_hash: Bytes) -> Drawn {
@@ -210,6 +222,7 @@ impl AdminService {
             key: NewKey::draw(&*self.entropy),
             now_ms: millis(self.clock.wall()),
             is_always_administrator: call.identity.is_always_administrator(),
+            has_owners: self.topology.local.version() >= OWNERS_VERSION,
         }
     }
 }

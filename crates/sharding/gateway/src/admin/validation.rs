@@ -5,6 +5,7 @@ use holdfast_wire::v1;
 
 use crate::api::ApiError;
 use crate::limits::at_most;
+use crate::roles::ExportedUsers;
 use crate::validation::keyspace_name;
 
 /// Maximum number of nodes a cluster is founded with.
@@ -36,6 +37,11 @@ pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(),
     compaction_of(request.compaction)?;
     range_bytes(request.range_bytes)?;
     request_limits(request.limits)?;
+    at_most(
+        "size of the owner in bytes",
+        2 * holdfast_model::limits::NAME_BYTES_MAX,
+        request.owner.len(),
+    )?;
     let may_split = splits_of(request.splits)?;
     if may_split && !request.splits_optional && request.kind() == v1::KeyspaceKind::Etcd {
         let text = "an etcd keyspace always has exactly 1 range; set splits to never";
@@ -53,7 +59,8 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
             || request.limits.is_some()
             || request.splits.is_some()
             || request.range_bytes.is_some()
-            || request.ranges.is_some() => {}
+            || request.ranges.is_some()
+            || request.disown => {}
         None => {
             let text = "at least one of history, quota_bytes, limits, splits, range_bytes, ranges \
                         and replication_factor must be set";
@@ -132,6 +139,7 @@ fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
     if backups.spans.iter().any(|span| Span::new(span.start, span.end).is_none()) {
         return Err(ApiError::Invalid("a backed-up span must start before its end".into()));
     }
+    backups.users.iter().try_for_each(|users| ExportedUsers::parse(&users.content).map(drop))?;
     let total = backups.keyspaces.iter().flat_map(|saved| &saved.keyspace);
     let total = total.map(|keyspace| keyspace.ranges as usize).sum();
     at_most("number of ranges in backed-up keyspaces", BACKED_UP_RANGES_MAX, total)?;
@@ -156,9 +164,6 @@ fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
 }
 
 fn lost_nodes(ids: &[u64]) -> Result<(), ApiError> {
-    if ids.is_empty() {
-        return Err(ApiError::Invalid("lost_node_ids must name at least one node".into()));
-    }
     at_most("number of lost nodes", LOST_NODES_MAX, ids.len())?;
     ids.iter().copied().try_for_each(node_id)
 }

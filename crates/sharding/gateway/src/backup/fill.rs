@@ -39,6 +39,9 @@ impl BackupService {
         let operation: kv::Operation = match fill {
             Fill::Suspend => Suspend { order: 0 }.into(),
             Fill::Import(request) => {
+                if !request.versions.is_empty() {
+                    self.check_disk_space(range)?;
+                }
                 messages::import(request, || self.authorizer.draw_token_key())?.into()
             }
             Fill::Advance { above } => self.advance(call, range, above).await?.into(),
@@ -76,6 +79,18 @@ impl BackupService {
             empty: is_empty,
             compact_revision: compacted.0,
         })
+    }
+
+    /// Keeps the import of a keyspace from taking the disk space that those in service need. A
+    /// recovery fills ranges of such a keyspace, and may use all the space that its writes could.
+    fn check_disk_space(&self, range: RangeId) -> Result<(), ApiError> {
+        let map = self.topology.map.peek();
+        let is_copy = map.keyspace_of_range(range).is_some_and(|keyspace| keyspace.suspended);
+        let replicas = map.ranges.get(&range).filter(|_| is_copy).map(|range| &range.replicas);
+        let nodes = replicas.into_iter().flatten().map(|replica| replica.node);
+        let full: Vec<_> =
+            nodes.filter(|node| self.topology.local.refuses_imports(*node)).collect();
+        if full.is_empty() { Ok(()) } else { Err(ApiError::NoSpaceForImport(full)) }
     }
 
     /// Returns the command that advances `range` past `above`.

@@ -58,27 +58,29 @@ impl Gateway {
     }
 
     /// Whether `who` may see the metrics and problems of all keyspaces: it is a user of the
-    /// cluster, or there are no tenants.
+    /// cluster, or there are neither tenants nor data of one.
     pub fn may_monitor_all(&self, who: &Identity) -> bool {
-        let is_public = self.knows_tenants() && self.roles().tenants().is_empty();
+        let is_public = self.knows_tenants()
+            && self.roles().tenants().is_empty()
+            && !self.shared.parts.map.peek().has_owners();
         who.tenant().is_none()
             && (is_public || self.shared.authorizer.permit(who, Access::Observe).is_ok())
     }
 
-    /// Whether the metrics of a keyspace need credentials. Besides those of tenants, these are the
-    /// copies of a migration or a restore, which are suspended and may be named after a tenant.
+    /// Whether the metrics of a keyspace need credentials, because it has the data of a tenant.
     pub fn has_private_metrics(&self, keyspace: &KeyspaceDescriptor) -> bool {
-        let tenants = self.roles().tenants();
-        let may_be_copy = keyspace.suspended && !tenants.is_empty();
-        keyspace.kind == KeyspaceKind::Etcd
-            && (!self.knows_tenants() || tenants.has(&keyspace.name) || may_be_copy)
+        // The map of an older node has no owners.
+        let has_owner = self.shared.parts.map.peek().owner(keyspace.id).is_some()
+            || self.roles().tenants().has(&keyspace.name);
+        keyspace.kind == KeyspaceKind::Etcd && (!self.knows_tenants() || has_owner)
     }
 
     /// Whether a caller may see the metrics of `keyspace`. This needs no quorum, unless the caller
     /// is a user only of the keyspace, and this node has no replica of it.
     pub async fn may_monitor(&self, call: &Call, keyspace: &KeyspaceDescriptor) -> bool {
         if let Some(tenant) = call.identity.tenant() {
-            return tenant == keyspace.name;
+            let map = self.shared.parts.map.peek();
+            return tenant == keyspace.name && !self.shared.authorizer.is_orphan(&map, keyspace);
         }
         !self.has_private_metrics(keyspace)
             || self.may_monitor_all(&call.identity)

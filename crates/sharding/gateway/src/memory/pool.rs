@@ -80,7 +80,10 @@ mod tests {
     fn the_largest_answer_of_a_tenant_fits_beside_another_and_within_its_half() {
         let tenants = Arc::<Tenants>::default();
         let client_ca = include_bytes!("../../../../serving/node/tests/data/ca.crt");
-        tenants.replace(&[TenantSettings { name: "red", client_ca, ..<_>::default() }]);
+        tenants.replace(
+            &[TenantSettings { name: "red", client_ca, ..<_>::default() }],
+            <_>::default(),
+        );
         let pool = Pool::new(100, &tenants);
         let _held = [1, usize::MAX].map(|bytes| pool.try_take("red", bytes).unwrap());
         assert!(pool.try_take("red", 25).is_none() && pool.try_take("other", 74).is_some());

@@ -13,8 +13,8 @@ mod replica;
 use std::sync::Arc;
 
 use arc_swap::Guard;
-use holdfast_env::{Clock, Entropy};
-use holdfast_model::{KeyspaceKind, RangeId, SYSTEM_KEYSPACE};
+use holdfast_env::{Clock, Entropy, defect};
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceKind, RangeId, SYSTEM_KEYSPACE};
 use holdfast_runtime::Pool;
 
 use crate::api::{ApiError, Call, RequiredRole};
@@ -178,7 +178,20 @@ impl Authorizer {
 
     /// Whether `keyspace` can have users of its own, and `who` be one of them.
     pub(crate) fn may_ask_keyspace(&self, who: &Identity, keyspace: &str) -> bool {
-        self.topology.is_etcd(keyspace) && !who.is_foreign_to(keyspace)
+        let map = self.topology.map.peek();
+        let is_orphan = || map.keyspace(keyspace).is_ok_and(|known| self.is_orphan(&map, known));
+        self.topology.is_etcd(keyspace) && !who.is_foreign_to(keyspace) && !is_orphan()
+    }
+
+    /// Whether a keyspace has an owner that is not the tenant of its name. Only the roles of the
+    /// cluster then give access: neither its own users nor the certificates of any tenant do.
+    pub(crate) fn is_orphan(&self, map: &ClusterMap, keyspace: &KeyspaceDescriptor) -> bool {
+        let is_present = |owner| {
+            self.roles.rules().as_deref().is_some_and(|all| all.is_owner(&keyspace.name, owner))
+        };
+        map.has_users
+            && map.owner(keyspace.id).is_some_and(|owner| !is_present(owner))
+            && !defect!(COPY_LOSES_OWNER)
     }
 
     /// Leaves the settings, replicas and existence of a tenant's keyspace to the roles of the
@@ -187,7 +200,9 @@ impl Authorizer {
         if who.tenant().is_some() {
             return Err(ApiError::PermissionDenied);
         }
-        match self.roles.tenants().has(keyspace) {
+        let map = self.topology.map.peek();
+        let has_owner = map.keyspace(keyspace).is_ok_and(|known| map.owner(known.id).is_some());
+        match has_owner || self.roles.tenants().has(keyspace) {
             true => self.permit(who, Access::In { keyspace, verb: Verb::Admin, keys: Keys::None }),
             false => Ok(()),
         }

@@ -2,9 +2,9 @@
 //!
 //! Every operation that reaches a replica through the gateway, from whichever API, local or
 //! forwarded, is authorized in this file. In a keyspace with users of its own, the users in that
-//! replica's own state decide. In all others the rules of the cluster do, if it has users. The node
-//! that was asked has checked most of it before, but it knows neither the users of a keyspace nor
-//! the keys of a lease.
+//! replica's own state decide, unless it is an *orphan*: the data of a tenant that does not have it
+//! now. In all others the rules of the cluster do, if it has users. The node that was asked has
+//! checked most of it before, but it knows neither the users of a keyspace nor the keys of a lease.
 //!
 //! A command is authorized against the current state but applied to a later one. So it is stamped
 //! with its user and the revision of the keyspace's users it was checked against, and apply refuses
@@ -97,6 +97,8 @@ impl Authorizer {
         }
         match caller {
             Some(Caller::OfKeyspace { name, .. }) => command.user = Some(stamp(&name, &auth)),
+            // The keyspace has users, but is an orphan.
+            Some(Caller::OfCluster { .. }) if auth.is_enabled() => {}
             // If the keyspace gets users before this is applied, the caller counts as anonymous.
             _ if self.may_have_users(range) => command.user = Some(stamp("", &auth)),
             _ => {}
@@ -119,6 +121,10 @@ impl Authorizer {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         if let Query::Authenticate { .. } = query {
+            if self.is_orphaned(range) {
+                self.known_rules(who)?;
+                return Err(ApiError::Auth(AuthRefusal::AuthNotEnabled));
+            }
             // Clients present their expired token even when they ask for another one.
             return Ok(());
         }
@@ -200,10 +206,11 @@ impl Authorizer {
         interval: &Interval,
     ) -> Result<AllowedBy, ApiError> {
         let auth = replica.reader().auth().map_err(engine_error)?;
-        if let Some(caller) = self.checked_caller(replica.options().range, &auth, who)? {
+        let range = replica.options().range;
+        if let Some(caller) = self.checked_caller(range, &auth, who)? {
             caller.watches(interval)?;
         }
-        Ok(if auth.is_enabled() { AllowedBy::Keyspace } else { AllowedBy::Cluster })
+        Ok(if self.has_own_users(range, &auth) { AllowedBy::Keyspace } else { AllowedBy::Cluster })
     }
 
     /// Checks that `who` may read the keys of `interval` at `replica`.
@@ -255,9 +262,9 @@ impl Authorizer {
         interval: &Interval,
         allowed_by: AllowedBy,
     ) -> Result<(), ApiError> {
-        let has_own_users = replica.reader().auth().map_err(engine_error)?.is_enabled();
-        let (range, is_own) =
-            (replica.options().range, allowed_by == AllowedBy::Keyspace && has_own_users);
+        let (range, auth) = (replica.options().range, replica.reader().auth());
+        let has_own_users = self.has_own_users(range, &*auth.map_err(engine_error)?);
+        let is_own = allowed_by == AllowedBy::Keyspace && has_own_users;
         if who.is_system() || is_own && !self.may_be_namesake(range, who) {
             return Ok(());
         }
@@ -318,7 +325,7 @@ impl Authorizer {
         if who.is_system() {
             return Ok(None);
         }
-        if !auth.is_enabled() {
+        if !self.has_own_users(range, auth) {
             return self.caller_of_cluster(range, who);
         }
         let own = self.users.who(auth, who, &*self.clock);
@@ -330,6 +337,16 @@ impl Authorizer {
             stranger.may_in_cluster(Verb::Any, Keys::None)?;
         }
         Ok(Some(Caller::OfKeyspace { auth, name: own?.unwrap_or_default() }))
+    }
+
+    /// Whether the users in `auth` decide about the keyspace of `range`.
+    fn has_own_users(&self, range: RangeId, auth: &AuthStore) -> bool {
+        auth.is_enabled() && !self.is_orphaned(range)
+    }
+
+    fn is_orphaned(&self, range: RangeId) -> bool {
+        let map = self.topology.map.peek();
+        map.has_owners() && map.keyspace_of_range(range).is_some_and(|of| self.is_orphan(&map, of))
     }
 
     /// Whether a caller may have the name of a user of the keyspace from an unrelated CA: that of
@@ -364,6 +381,9 @@ impl Authorizer {
             ApiError::NotHere(format!("this node does not know the keyspace of range {}", range.0))
         })?;
         let keyspace = known.name.clone();
+        if !known.suspended && who.tenant().is_some() && self.is_orphan(&map, known) {
+            return Err(ApiError::PermissionDenied);
+        }
         if known.suspended {
             // The node that admitted the caller may know the keyspace by another name.
             let access = Access::In { keyspace: &keyspace, verb: Verb::Any, keys: Keys::None };

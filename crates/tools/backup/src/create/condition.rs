@@ -78,12 +78,15 @@ impl Job {
             // A single command that never succeeded must not leave an alert behind.
             Err(_) if before.last.is_none() && before.interval_ms == 0 => return,
             Err(error) => line(&error.to_string()),
-            Ok(created) if created.is_recorded => String::new(),
+            Ok(created) if created.is_recorded => match created.verdict.texts().as_slice() {
+                [] => String::new(),
+                gaps => line(&format!("the last backup is incomplete: {}", gaps.join("; "))),
+            },
             Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
         };
-        if !failure.is_empty() {
+        if !outcome.as_ref().is_ok_and(|created| created.is_recorded) {
             request.failed = was.requested;
-        } else if was.failure.is_empty()
+        } else if was.failure == failure
             && was.served == was.requested
             && was.store == place.address
         {

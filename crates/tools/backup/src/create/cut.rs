@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use holdfast_model::{SYSTEM_KEYSPACE, Span};
-use holdfast_wire::v1::{CutResponse, CutSpan, Keyspace};
+use holdfast_wire::v1::{CutResponse, CutSpan, Keyspace, ListSchedulesResponse};
 use parking_lot::Mutex;
 
 use super::malformed;
 use super::steps::CLOCK_STEP_MS_MAX;
+use crate::catalog::Catalog;
 use crate::format::{SpanPoint, cluster_name};
+use crate::verdict::{Held, Memory, State};
 use crate::{Error, Result};
 
 /// The numbers of cuts, and of points in them, that are kept between two backups.
@@ -25,8 +27,11 @@ pub struct Cut {
     pub wall_ms: u64,
     pub system_revision: u64,
     pub recoveries: u64,
-    /// The number of times that the cluster was set back, which only its store can tell.
+    /// As in [`crate::format::Summary`].
     pub setbacks: u64,
+    pub is_announced: bool,
+    /// The keyspaces that were left out.
+    pub unavailable: Vec<Keyspace>,
     /// By name.
     pub keyspaces: Vec<CutKeyspace>,
 }
@@ -64,7 +69,7 @@ impl Cut {
             keyspaces.push(CutKeyspace { settings, points });
         }
         keyspaces.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
-        let CutResponse { id, wall_ms, system_revision, recoveries, .. } = response;
+        let CutResponse { id, wall_ms, system_revision, recoveries, unavailable, .. } = response;
         Ok(Self {
             cluster: found,
             id,
@@ -72,6 +77,8 @@ impl Cut {
             system_revision,
             recoveries,
             setbacks: 0,
+            is_announced: false,
+            unavailable,
             keyspaces,
         })
     }
@@ -81,6 +88,24 @@ impl Cut {
         let at = self.keyspaces.binary_search_by(|one| one.settings.name.cmp(&settings.name));
         let found = self.keyspaces.get(at.ok()?).filter(|one| one.settings.id == settings.id)?;
         Some(&found.points)
+    }
+
+    /// Returns the state of the cluster at the cut. Its users and settings are the newest, unless
+    /// its `schedules` show that it has lost some.
+    pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> State {
+        let Self { recoveries, system_revision, .. } = *self;
+        let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
+            let spans = points.iter().map(|point| (point.span, Some(point.revision))).collect();
+            Held { settings: settings.clone(), prefix: <_>::default(), spans }
+        });
+        State {
+            lineage: catalog.lineage_of(recoveries),
+            system_revision: u64::MAX,
+            is_whole: true,
+            keyspaces: keyspaces.collect(),
+            memory: Some(Memory { recoveries, system_revision, schedules }),
+            ..State::default()
+        }
     }
 
     /// Returns whether no revision is lower than it was at `earlier`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::Error;
 use crate::format::{KeyId, Manifest, Summary};
 use crate::prune::Plan;
+use crate::verdict::{State, Verdict};
 use crate::verify::Report;
 
 /// Receives the events and the progress of a job. Its methods must not block.
@@ -88,6 +89,8 @@ pub struct Created {
     pub tenants: Vec<String>,
     /// Those for whose server certificate it has no key.
     pub tenants_without_key: Vec<String>,
+    /// The data of its scope that it lacks.
+    pub verdict: Verdict,
 }
 
 impl Created {
@@ -100,6 +103,7 @@ impl Created {
             elapsed,
             tenants: tenants.imported,
             tenants_without_key: tenants.without_key,
+            verdict: State::of_new(manifest).own_gaps(&|_| true),
         }
     }
 }

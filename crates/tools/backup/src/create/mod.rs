@@ -82,6 +82,8 @@ pub struct Options {
     pub full_every: Option<Duration>,
     /// Whether the store may be empty although the last backup was written to it.
     pub new_store: bool,
+    /// Whether the backup may supersede those that have changes which the cluster has lost.
+    pub allow_partial: bool,
     /// The time after which the cluster expects the next backup. `None` leaves it unchanged.
     pub interval: Option<Duration>,
 }

@@ -1,6 +1,7 @@
 //! The decisions of a backup: whether it can be an increment, which revisions it reads, and which
 //! recorded cuts it can restore.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,6 @@ pub fn obstacle(
         (summary.depth >= INCREMENTS_MAX, "the chain has reached its maximum length"),
         (cut.recoveries != summary.recoveries, "the cluster was recovered"),
         (cut.setbacks != summary.setbacks, "the cluster was set back"),
-        (cut.system_revision < summary.system_revision, "the cluster was set back"),
         (cut.wall_ms <= summary.wall_ms(), "the wall clock was set back"),
     ]
     .into_iter()
@@ -66,7 +66,8 @@ pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBa
 }
 
 /// Stores in `keyspaces` the cuts that they can be restored to, and returns their summaries. These
-/// are `cut`, and those of `recorded` after `after_ms` that lie within all increments.
+/// are `cut`, and those of `recorded` after `after_ms` that lie within the increments
+/// which they have.
 pub fn attach_cuts(
     keyspaces: &mut [KeyspaceBackup],
     cut: &Cut,
@@ -81,23 +82,27 @@ pub fn attach_cuts(
         let upto = points(&keyspace.spans, |span| span.upto);
         between.retain(|one| {
             let found = one.points(&keyspace.settings);
-            found.is_some_and(|found| is_at_or_after(found, &since) && is_at_or_after(&upto, found))
+            found.is_none_or(|found| is_at_or_after(found, &since) && is_at_or_after(&upto, found))
         });
     }
     for keyspace in keyspaces.iter_mut() {
         let earlier = between.iter().copied().filter(|_| !keyspace.is_base);
-        let cuts = earlier.chain([cut]).map(|one| {
-            (one.wall_ms, one.points(&keyspace.settings).expect("the cut has the keyspace"))
-        });
-        keyspace.cuts = pack_cuts(cuts);
+        let cuts = earlier.chain([cut]);
+        keyspace.cuts =
+            pack_cuts(cuts.filter_map(|one| Some((one.wall_ms, one.points(&keyspace.settings)?))));
     }
-    let is_increment = |id| keyspaces.iter().any(|one| one.settings.id == id && !one.is_base);
-    let summaries = between.iter().map(|one| {
-        let lacking = one.keyspaces.iter().filter(|keyspace| !is_increment(keyspace.settings.id));
-        let lacking = lacking.map(|keyspace| keyspace.settings.name.clone()).collect();
-        CutSummary { wall_ms: one.wall_ms, lacking }
-    });
-    summaries.chain([CutSummary { wall_ms: cut.wall_ms, lacking: Vec::new() }]).collect()
+    let summary = |one: &Cut| {
+        let restorable = keyspaces.iter().filter(|own| !own.is_base || one.wall_ms == cut.wall_ms);
+        let (had, others): (Vec<_>, Vec<_>) =
+            restorable.map(|own| &own.settings).partition(|own| one.points(own).is_some());
+        let had: BTreeSet<u64> = had.into_iter().map(|own| own.id).collect();
+        let existing = one.keyspaces.iter().map(|keyspace| &keyspace.settings);
+        let lacking = existing.chain(&one.unavailable).filter(|it| !had.contains(&it.id));
+        let ids: BTreeSet<u64> = lacking.clone().chain(others).map(|it| it.id).collect();
+        let lacking = lacking.map(|keyspace| keyspace.name.clone()).collect();
+        CutSummary { wall_ms: one.wall_ms, lacking, lacking_ids: ids.into_iter().collect() }
+    };
+    between.into_iter().chain([cut]).map(summary).collect()
 }
 
 fn points(spans: &[SpanBackup], revision: fn(&SpanBackup) -> u64) -> Vec<SpanPoint> {

@@ -18,6 +18,7 @@ use super::cut::{Cut, covers_ring};
 use super::{Created, Event, Job, malformed};
 use crate::catalog::Catalog;
 use crate::format::{CutSummary, KeyspaceBackup, Manifest, SpanBackup, SpanPoint, pack_cuts};
+use crate::verdict::{Gap, Kind};
 use crate::{Error, Result};
 
 /// The state of the cluster as the reachable nodes know it.
@@ -30,14 +31,18 @@ struct Survey {
 
 impl Job {
     /// Copies whatever the reachable nodes have into a full backup that no increment can follow.
-    /// A span that no node can provide is reported as a warning, and is missing from the backup.
+    /// The nodes that are known to be `lost` are not waited for.
     ///
     /// # Errors
     /// As for [`Job::create`].
-    pub async fn salvage(&self, stop: impl Future<Output = ()> + Send) -> Result<Created> {
+    pub async fn salvage(
+        &self,
+        lost: &[NodeId],
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Created> {
         let started = self.clock.monotonic();
         let mut stop = std::pin::pin!(stop);
-        let survey = until(&mut stop, self.survey()).await?;
+        let survey = until(&mut stop, self.survey(lost)).await?;
         let id = self.new_id(survey.cut.wall_ms);
         let full_because = Some("it is a salvage".to_owned());
         self.observer.event(Event::Started { id: id.clone(), full_because });
@@ -46,12 +51,23 @@ impl Job {
         let manifest = self.commit(&copier, manifest).await?;
         self.warn_of_secrets(&manifest, None);
         let elapsed = self.clock.monotonic() - started;
-        Ok(Created::of(&manifest, false, elapsed))
+        let mut created = Created::of(&manifest, false, elapsed);
+        let map = &survey.map;
+        if let Some(newer) = survey.statuses.iter().find(|one| one.map_revision > map.revision) {
+            let text = format!(
+                "node {} has a newer cluster map than node {}, so recent keyspaces or settings \
+                 may be left out; to include them, give only its address in --endpoints",
+                newer.node_id, map.node_id
+            );
+            created.verdict.add(Gap::new(Kind::Outdated, text));
+        }
+        Ok(created)
     }
 
-    async fn survey(&self) -> Result<Survey> {
-        let map = self.source.map().await?;
+    async fn survey(&self, lost: &[NodeId]) -> Result<Survey> {
+        let mut map = self.source.map().await?;
         let cluster = self.check_scope(&map)?;
+        map.nodes.retain(|node| !lost.contains(&NodeId(node.id)));
         let mut requests = Vec::new();
         for node in &map.nodes {
             requests.push(self.source.status(NodeId(node.id)));
@@ -71,12 +87,9 @@ impl Job {
         if statuses.is_empty() {
             return Err(failure);
         }
-        if let Some(newer) = statuses.iter().find(|status| status.map_revision > map.revision) {
-            self.warn(format!(
-                "node {} has a newer cluster map than node {}, so recent keyspaces or settings \
-                 may be left out; to include them, give only its address in --endpoints",
-                newer.node_id, map.node_id
-            ));
+        // Range 0 may have changed while the nodes were asked.
+        if statuses.iter().any(|status| status.map_revision > map.revision) {
+            map = self.source.map().await?;
         }
         let (wall_ms, system_revision) = (self.wall_ms(), map.revision);
         Ok(Survey {
@@ -94,7 +107,8 @@ impl Job {
     ) -> Result<Manifest> {
         let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
         chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
-            [] => keyspace.name != SYSTEM_KEYSPACE && !keyspace.suspended,
+            [] if keyspace.suspended => !keyspace.original_name.is_empty(),
+            [] => keyspace.name != SYSTEM_KEYSPACE,
             names => names.contains(&keyspace.name),
         });
         chosen.sort_by_key(|keyspace| &keyspace.name);
@@ -113,9 +127,9 @@ impl Job {
         summary.is_salvage = true;
         // A salvage is often behind the store, which is no setback.
         let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
-        summary.setbacks = catalog.newest_first().first().map_or(0, |one| one.summary.setbacks);
         summary.recoveries = survey.map.recoveries;
-        summary.cuts = vec![CutSummary { wall_ms: survey.cut.wall_ms, lacking: Vec::new() }];
+        summary.setbacks = catalog.lineage_of(summary.recoveries).setbacks;
+        summary.cuts = vec![CutSummary { wall_ms: survey.cut.wall_ms, ..CutSummary::default() }];
         self.finish(copier, summary, keyspaces, users).await
     }
 
@@ -125,7 +139,7 @@ impl Job {
         }
         let users = self.export_users(true).await;
         users
-            .inspect_err(|error| self.warn(format!("the users and tenants are left out: {error}")))
+            .inspect_err(|error| self.warn(format!("cannot read the users and tenants: {error}")))
             .ok()
     }
 }
@@ -249,7 +263,6 @@ async fn salvage_first(
             copied => return copied,
         }
     }
-    copier.job.warn(format!("{name} is missing from the backup: no reachable node has it"));
     Ok((vec![SpanBackup { is_missing: true, ..span }], 0))
 }
 

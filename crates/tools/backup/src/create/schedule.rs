@@ -96,7 +96,7 @@ impl Job {
     ///
     /// # Errors
     /// The job or the timetable is invalid, or the cluster rejects the first request. The store has
-    /// been emptied, or has backups from after a recovery that has excluded these nodes.
+    /// been emptied, or has backups with changes that these nodes lack.
     pub async fn run(
         &self,
         timetable: Timetable,
@@ -350,8 +350,8 @@ impl<'a> Runner<'a> {
             sleep(period).await;
             // The marks of the last backup retain the versions of this cut too.
             let keyspaces = self.job.scope.keyspaces.clone();
-            let response =
-                self.job.source.cut(CutRequest { keyspaces, ..Default::default() }).await;
+            let request = CutRequest { keyspaces, all_available: true, ..Default::default() };
+            let response = self.job.source.cut(request).await;
             let cut = response.map_err(Error::from).and_then(|cut| Cut::new(cut, cluster));
             let was_failing = std::mem::replace(&mut is_failing, cut.is_err());
             match cut {

@@ -17,11 +17,13 @@ use super::cut::{Cut, Recorded};
 use super::parent::Past;
 use super::place::Place;
 use super::{Created, Event, Job, Options, condition, plan};
+use crate::catalog::{Backup, Catalog};
 use crate::format::{
     Contents, Key, KeyspaceBackup, KeyspaceSummary, MANIFEST, Manifest, Summary, backup_id,
     backup_time_ms,
 };
 use crate::store::{Listing, StoreError};
+use crate::verdict::{Evidence, judge};
 use crate::{Error, Result};
 
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
@@ -81,7 +83,7 @@ impl Job {
             cuts_left -= 1;
             let mut cut = claim.guard(self.cut(cluster, retain_cut_id, last.as_deref())).await?;
             let written = async {
-                cut.setbacks = catalog.admit(cut.recoveries, cut.system_revision)?;
+                claim.guard(self.admit(&catalog, &mut cut, options)).await?;
                 let parent = parent.as_ref().map_err(String::clone);
                 let draft = Draft {
                     id: self.new_id(cut.wall_ms),
@@ -107,6 +109,36 @@ impl Job {
                 }
             }
         }
+    }
+
+    /// Refuses a cut that lacks changes which the store has, unless the operator accepts that.
+    /// Then has the cluster note the cut, so that it can later tell the same of this backup.
+    async fn admit(&self, catalog: &Catalog, cut: &mut Cut, options: Options) -> Result<()> {
+        catalog.admit(cut.recoveries, cut.system_revision)?;
+        let state = cut.state(catalog, self.source.list_schedules().await?);
+        let is_wanted = &|_: &str| !defect!(SETBACK_ACCEPTED);
+        let evidence =
+            Evidence { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
+        let mut verdict = judge(&state, &evidence).await;
+        // A backup that cannot be read is a reason for another one.
+        verdict.gaps.retain(|gap| gap.backup.is_some());
+        let ahead = verdict.gaps.first().and_then(|gap| catalog.backup(gap.backup.as_ref()?).ok());
+        let is_refused = ahead.is_some() && !options.allow_partial;
+        let request = UpdateScheduleRequest {
+            name: self.schedule.clone(),
+            begun_cut_wall_ms: if is_refused { 0 } else { cut.wall_ms },
+            forgotten_cut_wall_ms: ahead.map(|backup| backup.summary.wall_ms()),
+            ..Default::default()
+        };
+        let noted = self.source.update_schedule(request).await.unwrap_or_default().schedule;
+        cut.is_announced =
+            noted.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
+        cut.setbacks =
+            state.lineage.setbacks + u64::from(ahead.is_some() || is_set_back(catalog, cut));
+        let remedy = "The cluster's disks were set back, it is a copy, or a recovery has kept \
+                      older data. Get that data back with `holdfast restore --replace`, or give it \
+                      up; then run `holdfast backup create --allow-partial` once";
+        verdict.require(|_| options.allow_partial, "a new backup", remedy)
     }
 
     /// Writes a full backup of the cut of the increment that was just recorded.
@@ -145,6 +177,7 @@ impl Job {
             holder: self.schedule.clone(),
             keep_ms: 0,
             retain_cut_id,
+            all_available: true,
         };
         let mut cut = Cut::new(self.source.cut(request).await?, cluster)?;
         // Backups are ordered by their times, but the nodes' clocks differ a little.
@@ -228,6 +261,7 @@ impl Job {
             recoveries: cut.recoveries,
             setbacks: cut.setbacks,
             has_lineage: true,
+            is_announced: cut.is_announced,
             ..Summary::default()
         }
     }
@@ -250,7 +284,8 @@ impl Job {
         summary.bytes = objects.iter().map(|object| object.bytes).sum();
         for KeyspaceBackup { settings, is_base, spans, .. } in &keyspaces {
             let (id, name) = (settings.id, settings.name.clone());
-            summary.keyspaces.push(KeyspaceSummary { id, name, is_base: *is_base });
+            let (is_base, is_suspended) = (*is_base, settings.suspended);
+            summary.keyspaces.push(KeyspaceSummary { id, name, is_base, is_suspended });
             summary.versions += spans.iter().map(|span| span.versions.records).sum::<u64>();
             summary.missing_spans += spans.iter().filter(|span| span.is_missing).count() as u32;
         }
@@ -312,7 +347,11 @@ impl Job {
             ));
             return false;
         }
-        if let Err(error) = self.release_marks(summary.cut_id).await {
+        let is_complete = summary.cuts.last().is_some_and(|cut| cut.lacking.is_empty());
+        let available = summary.keyspaces.iter().map(|keyspace| keyspace.name.clone());
+        let keyspaces =
+            if is_complete { self.scope.keyspaces.clone() } else { available.collect() };
+        if let Err(error) = self.release_marks(keyspaces, summary.cut_id).await {
             self.warn(format!(
                 "the cluster retains the versions before backup {id} until the next backup: {error}"
             ));
@@ -323,13 +362,13 @@ impl Job {
     /// Releases the marks of a failed backup, unless the marks are another runner's by now.
     async fn abandon(&self, claim: &Claim<'_>, last: Option<String>, retain: u64) -> Result<()> {
         if claim.renew().await?.last.map(|last| last.backup) == last {
-            self.release_marks(retain).await?;
+            self.release_marks(self.scope.keyspaces.clone(), retain).await?;
         }
         Ok(())
     }
 
-    async fn release_marks(&self, retain_cut_id: u64) -> Result<()> {
-        let (keyspaces, holder) = (self.scope.keyspaces.clone(), self.schedule.clone());
+    async fn release_marks(&self, keyspaces: Vec<String>, retain_cut_id: u64) -> Result<()> {
+        let holder = self.schedule.clone();
         self.source.release_marks(ReleaseMarksRequest { keyspaces, holder, retain_cut_id }).await?;
         Ok(())
     }
@@ -362,6 +401,12 @@ impl Job {
             self.warn(format!("the backup has no server key for {tenants}; {remedy}"));
         }
     }
+}
+
+/// Returns whether the seeded defect lets a cut supersede a store that is ahead of it.
+fn is_set_back(catalog: &Catalog, cut: &Cut) -> bool {
+    let is_ahead = |newest: &&Backup| newest.summary.system_revision > cut.system_revision;
+    defect!(SETBACK_ACCEPTED) && catalog.newest_first().first().is_some_and(is_ahead)
 }
 
 /// Returns whether the cluster can no longer be read at the cut, but at a new one.

@@ -61,7 +61,7 @@ pub struct Summary {
     #[prost(uint64, tag = "9")]
     pub system_revision: u64,
     /// The cuts since the previous backup, by strictly ascending time. The last one is the backup's
-    /// own, and has all its keyspaces. The others have the keyspaces that are increments.
+    /// own, and has all its keyspaces. The others have the increments that they do not lack.
     #[prost(message, repeated, tag = "10")]
     pub cuts: Vec<CutSummary>,
     /// The keyspaces, by name.
@@ -83,8 +83,8 @@ pub struct Summary {
     /// The cluster's count of recoveries at the cut.
     #[prost(uint64, tag = "16")]
     pub recoveries: u64,
-    /// The number of times that a backup found the cluster behind the store without a recovery,
-    /// because all its disks were rolled back.
+    /// The number of times that the operator has accepted that the cluster is behind the store.
+    /// Version 0.3.0 counted without asking.
     #[prost(uint64, tag = "17")]
     pub setbacks: u64,
     /// The time after which the cluster expected the next backup, or 0.
@@ -93,6 +93,9 @@ pub struct Summary {
     /// Whether the two counts were recorded. Version 0.2.0 does not know them.
     #[prost(bool, tag = "19")]
     pub has_lineage: bool,
+    /// Whether the cluster had recorded the time of the cut before this manifest was written.
+    #[prost(bool, tag = "20")]
+    pub is_announced: bool,
 }
 
 /// The keys that a backup is limited to.
@@ -112,10 +115,14 @@ pub struct CutSummary {
     /// The time of the cut.
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
-    /// The keyspaces that existed at the cut, but cannot be restored to it: they were created,
-    /// dropped or replaced between the two backups around it, or their history was lost.
+    /// The keyspaces that existed at the cut, but cannot be restored to it: they were unavailable,
+    /// were created, dropped or replaced between the two backups around it, or lost their history.
     #[prost(string, repeated, tag = "2")]
     pub lacking: Vec<String>,
+    /// The IDs of these keyspaces, and of the others in the backup that the cut does not have.
+    /// Version 0.3.0 recorded none.
+    #[prost(uint64, repeated, tag = "3")]
+    pub lacking_ids: Vec<u64>,
 }
 
 /// A keyspace in a [`Summary`].
@@ -130,6 +137,9 @@ pub struct KeyspaceSummary {
     /// As in [`KeyspaceBackup`].
     #[prost(bool, tag = "3")]
     pub is_base: bool,
+    /// Whether it was suspended at that cut, as a keyspace is that has been replaced.
+    #[prost(bool, tag = "4")]
+    pub is_suspended: bool,
 }
 
 /// The places of the data of a backup.

@@ -82,17 +82,21 @@ impl Catalog {
         self.backups().iter().map(|backup| backup.summary.recoveries).max().unwrap_or(0)
     }
 
-    /// Returns [`Summary::setbacks`] for the backup of a cut that was taken after this catalog was
-    /// loaded.
+    /// Returns the lineage that a cluster with this many `recoveries` has in the store.
+    pub(crate) fn lineage_of(&self, recoveries: u64) -> Lineage {
+        let setbacks = self.newest_first().first().map_or(0, |newest| newest.summary.setbacks);
+        Lineage { recoveries, setbacks }
+    }
+
+    /// Checks a cut that was taken after this catalog was loaded.
     ///
     /// # Errors
     /// [`Error::Invalid`]: the cut is of nodes that a recovery has left behind.
-    pub fn admit(&self, recoveries: u64, system_revision: u64) -> Result<u64> {
+    pub(crate) fn admit(&self, recoveries: u64, system_revision: u64) -> Result<()> {
         let newest = self.newest_first().first().map(|backup| &backup.summary);
-        let ahead = newest
-            .filter(|one| one.recoveries == recoveries && one.system_revision > system_revision);
+        let newest = newest.filter(|one| one.recoveries == recoveries);
         if recoveries < self.recoveries()
-            || ahead.is_some_and(|one| one.is_recovered_since(system_revision))
+            || newest.is_some_and(|one| one.is_recovered_since(system_revision))
         {
             return Err(Error::Invalid(format!(
                 "{} has backups from after a recovery of this cluster that these nodes have \
@@ -101,7 +105,7 @@ impl Catalog {
                 self.archive().store().location()
             )));
         }
-        Ok(newest.map_or(0, |one| one.setbacks) + u64::from(ahead.is_some()))
+        Ok(())
     }
 
     /// Returns the reason why another backup may have a newer cut than `found`.
@@ -151,7 +155,7 @@ impl Catalog {
     }
 
     /// Returns the newest cut at or before `at_ms` that `is_suitable` accepts, but no salvage.
-    fn newest_readable(
+    pub(crate) fn newest_readable(
         &self,
         at_ms: u64,
         is_suitable: impl Fn(&Moment<'_>) -> bool,

@@ -7,7 +7,7 @@ use holdfast_model::Span;
 
 use super::Sources;
 use crate::catalog::{Catalog, Moment};
-use crate::format::{KeyspaceSummary, SpanBackup, Summary};
+use crate::format::KeyspaceSummary;
 use crate::{Error, Result, Snapshot};
 
 /// The condition that a cut has to meet.
@@ -19,24 +19,23 @@ pub(crate) struct Search<'a, 's> {
     /// The keyspaces, and the part of each, that are needed.
     pub is_wanted: &'s (dyn Fn(&KeyspaceSummary) -> bool + Sync),
     pub span: Span,
+    /// Whether their settings and the users are needed too.
+    pub wants_system_range: bool,
     /// The latest time of a cut.
     pub at_ms: u64,
-    /// Whether the operator accepts a result with gaps.
-    pub allows_partial: bool,
-    /// The reasons why the result is not the newest and whole state.
-    pub gaps: Vec<String>,
+    /// Whether an older backup may take the place of one that cannot be read.
+    pub may_skip: bool,
+    /// The reasons why backups were skipped.
+    pub skipped: Vec<Error>,
 }
 
 impl<'a> Search<'a, '_> {
-    /// Notes a gap, or returns it as the error if the result must be complete.
-    pub fn gap(&mut self, error: Error) -> Result<()> {
-        if !self.allows_partial {
+    /// Notes why a backup is skipped, or returns that as the error if none may be.
+    pub fn skip(&mut self, error: Error) -> Result<()> {
+        if !self.may_skip {
             return Err(error);
         }
-        let gap = format!("a backup that may have newer data is skipped: {error}");
-        if !self.gaps.contains(&gap) {
-            self.gaps.push(gap);
-        }
+        self.skipped.push(error);
         Ok(())
     }
 
@@ -57,7 +56,7 @@ impl<'a> Search<'a, '_> {
             if let Some((moment, error)) = failed.take()
                 && found.is_none_or(|found| !found.is_same_cut(&moment))
             {
-                self.gap(error)?;
+                self.skip(error)?;
             }
             let Some(found) = found else { return Ok(None) };
             let Err(error) = self.check(found).await else { return Ok(Some(found)) };
@@ -76,62 +75,22 @@ impl<'a> Search<'a, '_> {
                 && prefix.starts_with(&backup.summary.scope.prefix)
         });
         loop {
-            let error = match self.combine(Sources { base, salvages: salvages.clone() }).await {
+            let error = match self.combine(Sources::new(self.catalog, base, salvages.clone())).await
+            {
                 Ok(sources) => return Ok(sources),
                 Err(error) => error,
             };
             let culprit = self.catalog.culprit(&error);
             let at = salvages.iter().position(|one| Some(&*one.backup.summary.id) == culprit);
             salvages.remove(at.ok_or_else(|| error.clone())?);
-            self.gap(error)?;
+            self.skip(error)?;
         }
-    }
-
-    /// Returns the IDs of the backups that `is_apart` accepts and that have newer data than `base`,
-    /// each with the name of the keyspace.
-    pub async fn newer_apart(
-        &self,
-        base: Moment<'_>,
-        is_apart: Suitable<'_>,
-    ) -> Result<Vec<(&'a str, &'a str)>> {
-        let (mut seen, mut newer) = (BTreeSet::new(), Vec::new());
-        for backup in self.catalog.newest_first() {
-            let Summary { id, keyspaces, .. } = &backup.summary;
-            let is_later = backup.summary.rank() > base.backup.summary.rank();
-            if !is_later || backup.summary.wall_ms() > self.at_ms || !is_apart(&backup.moment()) {
-                continue;
-            }
-            for keyspace in keyspaces {
-                if !(self.is_wanted)(keyspace) || !seen.insert(&keyspace.name) {
-                    continue;
-                }
-                if base.keyspace(&keyspace.name).is_some_and(|own| own.id == keyspace.id) {
-                    let own = Snapshot::open(self.catalog, base, keyspace.id).await?;
-                    let other = self.catalog.manifest(id).await.ok();
-                    let other = other.as_ref().and_then(|other| other.keyspace(keyspace.id));
-                    let is_equal =
-                        |span: &SpanBackup| span.upto == own.point_at(span.start).revision;
-                    if other.is_some_and(|other| other.spans.iter().all(is_equal)) {
-                        continue;
-                    }
-                }
-                newer.push((id.as_str(), keyspace.name.as_str()));
-            }
-        }
-        Ok(newer)
-    }
-
-    /// Notes a backup that cannot be read, and may be newer than `found`.
-    pub fn mind_unreadable(&mut self, found: Option<Moment<'_>>) -> Result<()> {
-        // The time of a salvage says nothing about the age of its data.
-        let found = found.filter(|found| !found.backup.summary.is_salvage);
-        self.catalog.hidden(found, self.at_ms).map_or(Ok(()), |error| self.gap(error))
     }
 
     /// Checks that the wanted objects of `moment` exist. It reads them if an older backup would do
     /// in their place, or if damage is recorded, which may be repaired or affect other keys.
     pub async fn check(&self, moment: Moment<'_>) -> Result<()> {
-        let reads = self.allows_partial || self.catalog.damage(&moment.backup.summary.id).is_some();
+        let reads = self.may_skip || self.catalog.damage(&moment.backup.summary.id).is_some();
         let mut checked = BTreeSet::new();
         for keyspace in moment.keyspaces() {
             if (self.is_wanted)(keyspace) {
@@ -150,7 +109,9 @@ impl<'a> Search<'a, '_> {
         if sources.salvages.is_empty() {
             return Ok(sources);
         }
-        let mut used = BTreeSet::new();
+        // The newest source has the newest users and settings.
+        let newest = sources.by_rank().pop().map(|newest| newest.backup.summary.id.as_str());
+        let mut used = BTreeSet::from_iter(newest.filter(|_| self.wants_system_range));
         for keyspace in sources.keyspaces() {
             if (self.is_wanted)(keyspace) {
                 used.extend(sources.contributors(self.catalog, keyspace, self.span).await?);

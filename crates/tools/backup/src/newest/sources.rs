@@ -12,6 +12,8 @@ use crate::{Error, Result, Snapshot};
 
 /// The number of latest salvages among which [`Sources::find`] looks.
 const SALVAGES_MAX: usize = 16;
+/// The number of low bits of a hash that the earlier backups affect.
+const EARLIER_BITS: u32 = 16;
 
 /// The backups that some keys are read from.
 #[derive(Clone, Debug)]
@@ -20,11 +22,23 @@ pub(crate) struct Sources<'a> {
     pub base: Moment<'a>,
     /// The salvages that have newer data than that.
     pub salvages: Vec<Moment<'a>>,
+    /// The keyspaces that the cut lacks, each with the last backup before it that has the keyspace.
+    pub earlier: Vec<(&'a KeyspaceSummary, Moment<'a>)>,
 }
 
 impl<'a> Sources<'a> {
-    pub fn only(base: Moment<'a>) -> Self {
-        Self { base, salvages: Vec::new() }
+    pub fn new(catalog: &'a Catalog, base: Moment<'a>, salvages: Vec<Moment<'a>>) -> Self {
+        let own = &base.backup.summary;
+        let earlier = base.cut.lacking_ids.iter().filter_map(|id| {
+            catalog.newest_first().into_iter().find_map(|backup| {
+                let summary = &backup.summary;
+                let keyspace = summary.keyspaces.iter().find(|one| one.id == *id)?;
+                let fits = summary.rank() < own.rank() && summary.scope.prefix == own.scope.prefix;
+                (fits && catalog.damage(&summary.id).is_none()).then(|| (keyspace, backup.moment()))
+            })
+        });
+        let earlier = earlier.filter(|(keyspace, _)| base.cut.lacking.contains(&keyspace.name));
+        Self { base, salvages, earlier: earlier.collect() }
     }
 
     /// Returns the sources with this [`Sources::hash`], whatever the store has gained since.
@@ -32,21 +46,24 @@ impl<'a> Sources<'a> {
         let moments = catalog.moments();
         let all = moments.iter().rev().filter(|moment| moment.backup.summary.is_salvage);
         let all: Vec<Moment<'a>> = all.take(SALVAGES_MAX).copied().collect();
-        let bases: BTreeMap<_, _> = moments.iter().map(|one| (cut_hash(one), *one)).collect();
+        let bases = moments.iter().map(|one| (cut_hash(one) >> EARLIER_BITS, *one));
+        let bases: BTreeMap<_, _> = bases.collect();
         (0..1_u32 << all.len()).find_map(|subset| {
             let chosen = all.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
             let salvages: Vec<_> = chosen.map(|(_, salvage)| *salvage).collect();
-            let base = *bases.get(&(hash ^ salvages_hash(&salvages)))?;
-            Some(Self { base, salvages })
+            let base = *bases.get(&((hash ^ salvages_hash(&salvages)) >> EARLIER_BITS))?;
+            Some(Self::new(catalog, base, salvages)).filter(|found| found.hash() == hash)
         })
     }
 
     /// Returns a hash of the cuts and their backups. Cursors and temporary names store it.
     pub fn hash(&self) -> u64 {
-        cut_hash(&self.base) ^ salvages_hash(&self.salvages)
+        let earlier = self.earlier.iter().map(|(_, moment)| cut_hash(moment));
+        let earlier = earlier.fold(0, u64::wrapping_add) % (1 << EARLIER_BITS);
+        cut_hash(&self.base) ^ salvages_hash(&self.salvages) ^ earlier
     }
 
-    /// Returns all sources, from the oldest copy of the system range to the newest.
+    /// Returns the cut and the salvages, from the oldest copy of the system range to the newest.
     pub fn by_rank(&self) -> Vec<Moment<'a>> {
         let mut moments: Vec<_> = self.salvages.iter().copied().chain([self.base]).collect();
         moments.sort_by_key(|one| (one.backup.summary.rank(), &one.backup.summary.id));
@@ -59,7 +76,8 @@ impl<'a> Sources<'a> {
         let base = &self.base.backup.summary;
         let mut moments = self.by_rank();
         moments.retain(|one| base.is_salvage || one.backup.summary.rank() >= base.rank());
-        let mut named: BTreeMap<&str, &KeyspaceSummary> = BTreeMap::new();
+        let earlier = self.earlier.iter().map(|(one, _)| (one.name.as_str(), *one));
+        let mut named: BTreeMap<&str, &KeyspaceSummary> = earlier.collect();
         for keyspaces in moments.iter().map(Moment::keyspaces) {
             named.retain(|_, earlier| keyspaces.iter().all(|one| one.id != earlier.id));
             named.extend(keyspaces.into_iter().map(|one| (one.name.as_str(), one)));
@@ -114,7 +132,8 @@ impl<'a> Sources<'a> {
 
     async fn open_each(&self, catalog: &Catalog, id: u64) -> Result<Vec<(Moment<'a>, Snapshot)>> {
         let mut opened = Vec::new();
-        for moment in self.by_rank() {
+        let earlier = self.earlier.iter().filter(|(keyspace, _)| keyspace.id == id);
+        for moment in earlier.map(|(_, moment)| *moment).chain(self.by_rank()) {
             if moment.keyspaces().iter().any(|keyspace| keyspace.id == id) {
                 opened.push((moment, Snapshot::open(catalog, moment, id).await?));
             }

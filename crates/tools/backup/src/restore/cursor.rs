@@ -67,12 +67,6 @@ impl RestoreId {
     }
 }
 
-/// Whether `candidate` is a name under which a restore fills the keyspace `name`, and then keeps
-/// the replaced one.
-pub fn is_temporary_name(candidate: &str, name: &str) -> bool {
-    RestoreId::of_name(candidate).is_some_and(|restore| restore.temporary_name(name) == candidate)
-}
-
 /// The steps in which a range is filled, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {

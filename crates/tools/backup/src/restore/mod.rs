@@ -8,10 +8,10 @@
 //!   work on it at once. A range accepts an import only at its current cursor.
 //! * A restore never suspends a range, and drops only keyspaces that it has created.
 
+mod access;
 mod cursor;
 mod fill;
 mod import;
-pub(crate) mod owners;
 mod plan;
 mod range;
 mod run;
@@ -28,7 +28,6 @@ use bytes::Bytes;
 use crate::When;
 use crate::format::backup_time_ms;
 
-pub use cursor::is_temporary_name;
 pub use plan::{KeyspacePlan, Occupant, Plan, Users, plan};
 pub use range::{RangeSource, fill_range};
 pub use run::{Failure, Outcome, Restored, run};
@@ -51,7 +50,7 @@ pub struct Options {
     pub shift_ttls: bool,
     /// Whether a span is taken from a salvage if that is newer than the backup.
     pub salvage: bool,
-    /// Whether a result with [`Plan::gaps`] is accepted.
+    /// Whether the gaps in [`Plan::verdict`] are accepted.
     pub allow_partial: bool,
 }
 

@@ -1,34 +1,30 @@
 //! The plan of a restore, and all checks that are possible before anything is created.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use holdfast_client::{Backups, Client};
-use holdfast_env::Clock;
+use holdfast_client::Client;
+use holdfast_env::{Clock, defect};
 use holdfast_model::limits::{NAME_BYTES_MAX, RANGES_PER_KEYSPACE_MAX};
 use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span, Splits};
-use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
+use holdfast_wire::v1::{ImportMode, Keyspace, KeyspaceKind, MapResponse};
 
+use super::access::Receiver;
 use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary, restorer};
-use super::{Options, Point, owners, select};
-use crate::catalog::{Catalog, Layer, Moment};
-use crate::format::{KeyspaceSummary, Run, backup_time_ms, cluster_name, format_time};
+use super::{Options, Point, select};
+use crate::catalog::{Catalog, Moment};
+use crate::format::{KeyspaceSummary, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
 use crate::newest::Sources;
-use crate::tenants::{Tenants, listed};
+use crate::tenants::Tenants;
+use crate::verdict::{Evidence, Held, Memory, State, Verdict, judge};
 use crate::{Error, Result, Snapshot};
 
 /// The cluster version that can fill ranges.
 const CLUSTER_VERSION: u32 = 5;
 /// The cluster version that ends the leases whose keys a restore changes.
 const STALE_LEASES_VERSION: u32 = 6;
-/// The cluster version that has tenants.
-const TENANTS_VERSION: u32 = 6;
-/// The time for which a node that may be down is asked for its free disk space.
-const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
 /// The changes that a restore will make.
 #[derive(Clone, Debug)]
@@ -41,8 +37,8 @@ pub struct Plan {
     pub is_salvage: bool,
     /// The IDs of the other backups and salvages that spans are taken from.
     pub combined: Vec<String>,
-    /// The missing data, one sentence each. It is empty without [`Options::allow_partial`].
-    pub gaps: Vec<String>,
+    /// The missing data. There is none without [`Options::allow_partial`].
+    pub verdict: Verdict,
     /// Whether an interrupted restore is continued.
     pub is_continued: bool,
     /// The keyspaces, by name.
@@ -53,6 +49,8 @@ pub struct Plan {
     pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
+    /// The users, roles and tenants that the import leaves out.
+    pub(super) conflicts: Vec<String>,
     pub(super) restore: RestoreId,
     pub(super) options: Options,
 }
@@ -81,8 +79,8 @@ pub struct KeyspacePlan {
     /// The keyspace that has its name now.
     pub occupant: Occupant,
     pub(super) occupant_id: Option<u64>,
-    /// A low estimate of the size of one replica of all its ranges.
-    bytes_min: u64,
+    /// Whether a tenant of its name gets it, whoever has owned it.
+    pub(super) is_granted: bool,
     /// The ID of the keyspace that is filled, once it is known.
     pub(super) id: Option<u64>,
     /// The highest revision that the store knows of.
@@ -115,13 +113,15 @@ pub enum Users {
         count: u32,
         /// Whether that enables authentication.
         is_enabled: bool,
+        /// The treatment of those that the cluster has.
+        mode: ImportMode,
     },
 }
 
 /// Chooses the cut, and checks the options, the objects and the cluster. It changes nothing.
 ///
-/// If the same options were used for a restore that is unfinished, the plan continues that one,
-/// even if the options would select a later cut by now.
+/// If the same options were used for a restore that is unfinished, the plan continues that one. If
+/// they would select newer data by now, that is a gap.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the restore cannot succeed as it is asked for. Otherwise a manifest or an
@@ -136,68 +136,174 @@ pub async fn plan(
     let backups = client.backups();
     let survey = Survey { ranges: &backups, map: backups.current_map().await? };
     let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
-    let free_bytes = check_nodes(&backups, &survey.map, version).await?;
-    let command = select::command_hash(catalog.cluster(), options);
-    let unfinished = match survey.unfinished(command).await? {
-        None => lacking_users(&backups, catalog, options, &survey, command).await?,
-        unfinished => unfinished,
+    check_version(version)?;
+    let map = &survey.map;
+    let mut memory = Memory {
+        recoveries: map.recoveries,
+        system_revision: map.revision,
+        schedules: <_>::default(),
     };
-    let (sources, gaps) = match unfinished {
-        None => select::choose(catalog, options, clock.wall()).await?,
-        Some(restore) => {
-            let found = select::again(catalog, options, clock.wall(), restore.cut).await;
-            found.ok_or_else(|| cannot_continue(&survey.map, restore))?
-        }
-    };
-    let moment = with_users(catalog, &sources).await?;
-    let ids = sources.by_rank().into_iter().map(|source| source.backup.summary.id.clone());
-    let base = survey.next_base(command);
-    let mut plan = Plan {
-        backup: moment.backup.summary.id.clone(),
-        wall_ms: moment.cut.wall_ms,
-        is_salvage: sources.base.backup.summary.is_salvage || !sources.salvages.is_empty(),
-        combined: ids.filter(|id| *id != moment.backup.summary.id).collect(),
-        gaps,
-        is_continued: unfinished.is_some(),
-        keyspaces: Vec::new(),
-        users: users(&backups, catalog, moment, options, &survey.map).await?,
-        tenants: Tenants::default(),
-        warnings: warnings(catalog, sources.base, options, clock.wall()),
-        restore: unfinished.unwrap_or(RestoreId { command, cut: sources.hash(), base }),
-        options: options.clone(),
-    };
-    let mut checked = BTreeSet::new();
-    for source in sources.keyspaces() {
-        if select::is_selected(source, options) {
-            let snapshot = sources.open(catalog, source.id).await?;
-            if plan.is_continued {
-                snapshot.check_objects(&mut checked).await?;
-            }
-            let mut keyspace = plan.keyspace(&snapshot, sources.base, survey.map.nodes.len())?;
-            keyspace.above = highest_revision(catalog, &snapshot, source).await?;
-            plan.keyspaces.push(keyspace);
-            if !sources.salvages.is_empty() {
-                plan.warnings.extend(sources.unsalvaged(catalog, source).await?);
-            }
-        }
+    let is_own = cluster_name(&map.cluster_id) == catalog.cluster();
+    if is_own {
+        memory.schedules = backups.list_schedules().await?;
     }
+    let is_behind = is_own && !memory.forgotten(catalog).is_empty();
+    let receiver = Receiver { backups: &backups, map, version, is_behind };
+    let at_ms = select::latest_ms(catalog, &options.point, clock.wall())?;
+    let unfinished = unfinished(&receiver, catalog, options, &survey).await?;
+    let (sources, skipped) = match unfinished {
+        None => select::choose(catalog, options, at_ms).await?,
+        Some(restore) => {
+            let found = Sources::find(catalog, restore.cut);
+            (found.ok_or_else(|| cannot_continue(map, restore))?, Vec::new())
+        }
+    };
+    let mut plan = Plan::new(catalog, &sources, options, unfinished, &survey).await?;
+    plan.warnings = warnings(catalog, &sources, options, at_ms);
     if options.replace && version < STALE_LEASES_VERSION {
         let text = "holders of permits, leaderships and etcd locks may not learn of their loss; \
                     restart them, or run `holdfast cluster upgrade --finalize` first";
         plan.warnings.push(text.into());
     }
-    let is_live = !plan.is_continued && cluster_name(&survey.map.cluster_id) == catalog.cluster();
-    if is_live && let Point::Time(when) = options.point {
-        let at_ms = when.wall_ms(clock.wall());
-        plan.gaps.extend(unstored(&backups, catalog, sources.base, at_ms).await);
-    }
-    plan.check_gaps()?;
+    let mut state = State { skipped, ..state(catalog, &sources, options, at_ms) };
+    plan.add_keyspaces(catalog, &sources, map.nodes.len(), &mut state).await?;
+    let manifest = catalog.manifest(&plan.backup).await?;
+    state.left_out = receiver.plan(&mut plan, &manifest).await?;
+    let users = manifest.contents.users.clone().unwrap_or_default().content;
+    state.users = options.selection.is_none().then_some(users);
+    let selection = options.selection.as_ref();
+    let evidence = Evidence {
+        catalog,
+        at_ms: at_ms.filter(|_| !plan.is_continued || !defect!(RESTORE_CONTINUES_OUTDATED)),
+        is_wanted: &|name| selection.is_none_or(|selection| selection.keyspace == name),
+        prefix: selection.map_or(b"", |selection| &selection.prefix),
+        schedules: &memory.schedules.schedules,
+    };
+    plan.verdict = judge(&state, &evidence).await;
+    plan.require(catalog, &sources, map)?;
     plan.find_occupants(&survey).await?;
-    plan.check_disk_space(&free_bytes)?;
-    with_tenants(plan, &backups, catalog, version).await
+    Ok(plan)
+}
+
+/// Returns the state of `sources`, without the keyspaces and the users.
+fn state(catalog: &Catalog, sources: &Sources<'_>, options: &Options, at_ms: Option<u64>) -> State {
+    let mut state = State::of(sources.base);
+    for salvage in &sources.salvages {
+        state.system_revision = state.system_revision.max(salvage.backup.summary.system_revision);
+        state.lineage = state.lineage.max(salvage.backup.summary.lineage());
+    }
+    // The newest cut may lack a keyspace that was therefore found in an earlier one.
+    if let Some((at_ms, selection)) = at_ms.zip(options.selection.as_ref()) {
+        let name = &selection.keyspace;
+        let knows =
+            |one: &Moment<'_>| one.keyspace(name).is_some() || one.cut.lacking.contains(name);
+        let newest = catalog.newest_readable(at_ms, knows);
+        state.lacking.extend(newest.iter().flat_map(|newest| newest.cut.lacking.clone()));
+    }
+    state
 }
 
 impl Plan {
+    /// Returns the plan without its keyspaces, users and verdict.
+    async fn new(
+        catalog: &Catalog,
+        sources: &Sources<'_>,
+        options: &Options,
+        unfinished: Option<RestoreId>,
+        survey: &Survey<'_>,
+    ) -> Result<Self> {
+        let moment = with_users(catalog, sources).await?;
+        let earlier = sources.earlier.iter().filter(|(one, _)| select::is_selected(one, options));
+        let all = earlier.map(|(_, moment)| *moment).chain(sources.by_rank());
+        let ids: BTreeSet<_> = all.map(|source| source.backup.summary.id.clone()).collect();
+        let command = select::command_hash(catalog.cluster(), options);
+        let new = RestoreId { command, cut: sources.hash(), base: survey.next_base(command) };
+        Ok(Self {
+            backup: moment.backup.summary.id.clone(),
+            wall_ms: moment.cut.wall_ms,
+            is_salvage: sources.base.backup.summary.is_salvage || !sources.salvages.is_empty(),
+            combined: ids.into_iter().filter(|id| *id != moment.backup.summary.id).collect(),
+            verdict: Verdict::default(),
+            is_continued: unfinished.is_some(),
+            keyspaces: Vec::new(),
+            users: Users::None,
+            tenants: Tenants::default(),
+            warnings: Vec::new(),
+            conflicts: Vec::new(),
+            restore: unfinished.unwrap_or(new),
+            options: options.clone(),
+        })
+    }
+
+    /// Adds the selected keyspaces to the plan, and to the `state` that it results in.
+    async fn add_keyspaces(
+        &mut self,
+        catalog: &Catalog,
+        sources: &Sources<'_>,
+        nodes: usize,
+        state: &mut State,
+    ) -> Result<()> {
+        let mut checked = BTreeSet::new();
+        for source in sources.keyspaces() {
+            if !select::is_selected(source, &self.options) {
+                continue;
+            }
+            let is_earlier = sources.earlier.iter().any(|(one, _)| one.id == source.id);
+            let opened = async {
+                let snapshot = sources.open(catalog, source.id).await?;
+                if self.is_continued || is_earlier {
+                    snapshot.check_objects(&mut checked).await?;
+                }
+                Ok(snapshot)
+            };
+            let snapshot = match opened.await {
+                Err(error) if is_earlier && !self.is_continued => {
+                    state.skipped.push(error);
+                    continue;
+                }
+                opened => opened?,
+            };
+            let mut keyspace = self.keyspace(&snapshot, sources.base, nodes)?;
+            keyspace.above = highest_revision(catalog, &snapshot, source).await?;
+            state.keyspaces.push(Held::of(&snapshot, keyspace.prefix.clone()));
+            self.keyspaces.push(keyspace);
+            if !sources.salvages.is_empty() {
+                self.warnings.extend(sources.unsalvaged(catalog, source).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the gaps that the operator has not accepted, with the ways to close them.
+    fn require(&self, catalog: &Catalog, sources: &Sources<'_>, map: &MapResponse) -> Result<()> {
+        let accepts = |_| self.options.allow_partial && !self.keyspaces.is_empty();
+        if let Some(cause) = self.verdict.obstacle(accepts).and_then(|gap| gap.cause.clone()) {
+            return Err(cause);
+        }
+        let newer = self.verdict.gaps.iter().filter_map(|gap| gap.backup.as_ref());
+        let newer = newer.filter_map(|id| catalog.backup(id).ok()).next();
+        let own = &sources.base.backup.summary.id;
+        let remedy = match newer.map(|backup| &backup.summary) {
+            _ if self.keyspaces.is_empty() => "Nothing would be restored".to_owned(),
+            Some(_) if self.is_continued => format!(
+                "An interrupted restore has chosen its cut. To start over, drop {}; to finish it \
+                 nevertheless, add --allow-partial",
+                temporary_names(map, self.restore)
+            ),
+            Some(newer) if newer.is_salvage && !self.options.salvage => format!(
+                "Combine the two with --salvage, restore only the consistent backup with --at \
+                 {own}, or add --allow-partial"
+            ),
+            Some(newer) => format!(
+                "Restore with --at {own}, and then take the rest from --at {} with --keyspace and \
+                 --prefix; or add --allow-partial",
+                newer.id
+            ),
+            None => "To continue without that, add --allow-partial".to_owned(),
+        };
+        self.verdict.require(accepts, "the restore", &remedy)
+    }
+
     fn keyspace(
         &mut self,
         snapshot: &Snapshot,
@@ -231,7 +337,7 @@ impl Plan {
         } else if replicas_requested == 2 {
             self.warnings.push(holdfast_model::two_replicas_warning(&name));
         }
-        let (bytes, bytes_min) = sizes(snapshot);
+        let spans = snapshot.layers().iter().flat_map(|layer| &layer.spans);
         Ok(KeyspacePlan {
             prefix: select::prefix(moment, &self.options),
             temporary: self.restore.temporary_name(&name),
@@ -239,8 +345,8 @@ impl Plan {
             ranges,
             replicas: replicas_requested.min(nodes as u32),
             replicas_requested,
-            bytes,
-            bytes_min,
+            bytes: spans.map(|span| stored_bytes(&span.versions)).sum(),
+            is_granted: false,
             missing_spans: snapshot.missing_spans(),
             occupant: Occupant::None,
             occupant_id: None,
@@ -248,30 +354,6 @@ impl Plan {
             above: 0,
             source,
         })
-    }
-
-    /// Refuses a partial result that the operator has not chosen.
-    fn check_gaps(&mut self) -> Result<()> {
-        for KeyspacePlan { source, missing_spans, .. } in &self.keyspaces {
-            let spans: Vec<String> = missing_spans.iter().map(ToString::to_string).collect();
-            if !spans.is_empty() {
-                self.gaps.push(format!(
-                    "the backup lacks all keys of {} of {} ranges of keyspace {}: {}",
-                    spans.len(),
-                    source.ranges,
-                    source.name,
-                    spans.join(", ")
-                ));
-            }
-        }
-        if self.gaps.is_empty() || self.options.allow_partial {
-            return Ok(());
-        }
-        Err(Error::Invalid(format!(
-            "the restore would be incomplete: {}. To continue without that data, add \
-             --allow-partial",
-            self.gaps.join(". Also, ")
-        )))
     }
 
     fn warn_of_fewer_ranges(&mut self, snapshot: &Snapshot, name: &str, ranges: u32) {
@@ -325,43 +407,6 @@ impl Plan {
         }
         Err(not_empty(&taken, restored == self.keyspaces.len()))
     }
-
-    /// Refuses a restore that cannot fit.
-    fn check_disk_space(&mut self, free_bytes: &[Option<u64>]) -> Result<()> {
-        let new = || self.keyspaces.iter().filter(|keyspace| keyspace.id.is_none());
-        let copy: u64 = new().map(|keyspace| keyspace.bytes_min).sum();
-        let needed: u64 = new().map(|k| k.bytes_min.saturating_mul(k.replicas.into())).sum();
-        // A node holds at most one replica of each range.
-        let usable: u64 = free_bytes.iter().map(|free| free.unwrap_or(copy).min(copy)).sum();
-        if usable >= needed {
-            return Ok(());
-        }
-        let text = format!(
-            "the replicas need at least {} MiB of disk space, but the nodes have {} MiB for them",
-            needed.div_ceil(1 << 20),
-            usable >> 20
-        );
-        if new().all(|keyspace| keyspace.prefix.is_empty()) {
-            return Err(Error::Invalid(format!("{text}; add disk space or nodes")));
-        }
-        self.warnings.push(format!("if most keys have the prefix, {text}"));
-        Ok(())
-    }
-}
-
-/// Returns the stored size of all layers, and that of the keys of the base that must be left: each
-/// later version deletes at most one.
-fn sizes(snapshot: &Snapshot) -> (u64, u64) {
-    let total = |layers: &[Layer], of: fn(&Run) -> u64| -> u64 {
-        layers.iter().flat_map(|layer| &layer.spans).map(|span| of(&span.versions)).sum()
-    };
-    let (base, increments) = snapshot.layers().split_at(1);
-    // The parts of a range that split while it was read share their first records.
-    let keys = total(base, |run| run.records.saturating_sub(run.shared_records));
-    let left = keys.saturating_sub(total(increments, |run| run.records));
-    let bytes_min = u128::from(total(base, stored_bytes)) * u128::from(left);
-    let records = total(base, |run| run.records).max(1);
-    (total(snapshot.layers(), stored_bytes), (bytes_min / u128::from(records)) as u64)
 }
 
 /// Opens the keys that a plan restores into one keyspace.
@@ -407,46 +452,36 @@ async fn highest_revision(
     Ok(highest.unwrap_or(0))
 }
 
-/// Returns the restore by `command` that has put all its keyspaces into service, but has not
-/// imported its users. It may have left no temporary name behind.
-async fn lacking_users(
-    backups: &Backups,
+/// Returns the unfinished restore with these options, perhaps begun without `allow_partial`.
+async fn unfinished(
+    receiver: &Receiver<'_>,
     catalog: &Catalog,
     options: &Options,
     survey: &Survey<'_>,
-    command: u32,
 ) -> Result<Option<RestoreId>> {
-    let restorers = survey.map.keyspaces.iter().filter_map(restorer);
-    let own = restorers.filter(|restore| restore.command == command && !options.replace);
-    let Some(restore) = own.max_by_key(|restore| restore.base) else { return Ok(None) };
-    let Some(sources) = Sources::find(catalog, restore.cut) else { return Ok(None) };
-    let restorer_of = |name: &str| survey.keyspace(name).and_then(restorer);
-    if sources.keyspaces().iter().any(|source| restorer_of(&source.name) != Some(restore)) {
-        return Ok(None);
+    let strict = options.allow_partial.then(|| Options { allow_partial: false, ..options.clone() });
+    for options in [options].into_iter().chain(&strict) {
+        let command = select::command_hash(catalog.cluster(), options);
+        if let Some(restore) = survey.unfinished(command).await? {
+            return Ok(Some(restore));
+        }
+        // One that has put all its keyspaces into service may have left no temporary name behind.
+        let restorers = survey.map.keyspaces.iter().filter_map(restorer);
+        let own = restorers.filter(|restore| restore.command == command && !options.replace);
+        let own = own.max_by_key(|restore| restore.base).filter(|_| options.selection.is_none());
+        let Some(sources) = own.and_then(|own| Sources::find(catalog, own.cut)) else { continue };
+        let is_done = |source: &&KeyspaceSummary| {
+            source.is_suspended || survey.keyspace(&source.name).and_then(restorer) == own
+        };
+        let manifest =
+            catalog.manifest(&with_users(catalog, &sources).await?.backup.summary.id).await?;
+        if sources.keyspaces().iter().all(is_done)
+            && matches!(receiver.import(&manifest).await?.users, Users::Imported { .. })
+        {
+            return Ok(own);
+        }
     }
-    let moment = with_users(catalog, &sources).await?;
-    let users = users(backups, catalog, moment, options, &survey.map).await?;
-    Ok(matches!(users, Users::Imported { .. }).then_some(restore))
-}
-
-/// Describes the cuts up to `at_ms` that only the process of a running schedule has so far.
-async fn unstored(
-    backups: &Backups,
-    catalog: &Catalog,
-    found: Moment<'_>,
-    at_ms: u64,
-) -> Option<String> {
-    let name = &found.backup.summary.schedule;
-    let mut own = catalog.backups().iter().filter(|backup| backup.summary.schedule == *name);
-    own.all(|backup| backup.summary.wall_ms() < at_ms).then_some(())?;
-    let schedules = backups.list_schedules().await.ok()?.schedules;
-    schedules.iter().any(|one| one.name == *name && !one.runner.is_empty()).then(|| {
-        format!(
-            "schedule {name} has not stored the times after {} yet; run `holdfast backup create` \
-             with its store and options first",
-            format_time(found.cut.wall_ms)
-        )
-    })
+    Ok(None)
 }
 
 /// Returns the newest source that has the users, or else the base.
@@ -459,132 +494,46 @@ async fn with_users<'a>(catalog: &Catalog, sources: &Sources<'a>) -> Result<Mome
     Ok(sources.base)
 }
 
-async fn users(
-    backups: &Backups,
-    catalog: &Catalog,
-    moment: Moment<'_>,
-    options: &Options,
-    map: &MapResponse,
-) -> Result<Users> {
-    let manifest = catalog.manifest(&moment.backup.summary.id).await?;
-    let saved = manifest.contents.users.as_ref();
-    let saved = saved.filter(|saved| options.selection.is_none() && !saved.content.is_empty());
-    let Some(saved) = saved else { return Ok(Users::None) };
-    let present = match backups.export_users(<_>::default()).await {
-        // The caller is one of the cluster's users.
-        Err(holdfast_client::Error::PermissionDenied(_)) if map.has_users => {
-            return Ok(Users::Kept);
-        }
-        present => present?,
-    };
-    // A cluster can require authentication from its bootstrap on, before it has any user.
-    let has_nobody = present.users == 0 && present.tenants.is_empty();
-    let awaits_users = present.enabled && has_nobody && present.content != saved.content;
-    Ok(match present.content.is_empty() || awaits_users {
-        true => Users::Imported { count: saved.users, is_enabled: saved.enabled },
-        false => Users::Kept,
-    })
-}
-
-/// Completes a plan that has its keyspaces and its users.
-async fn with_tenants(
-    mut plan: Plan,
-    backups: &Backups,
-    catalog: &Catalog,
-    version: u32,
-) -> Result<Plan> {
-    let manifest = catalog.manifest(&plan.backup).await?;
-    let saved = manifest.tenants();
-    let is_restored = |name: &String| plan.keyspaces.iter().any(|one| one.source.name == *name);
-    let (restored, others): (Vec<_>, _) = saved.imported.iter().cloned().partition(is_restored);
-    if !matches!(plan.users, Users::Imported { .. }) {
-        if plan.keyspaces.iter().all(|one| one.source.kind() != KeyspaceKind::Etcd) {
-            return Ok(plan);
-        }
-        let present = match backups.export_users(<_>::default()).await {
-            // The caller may restore a keyspace, but not know the tenants.
-            Err(
-                holdfast_client::Error::PermissionDenied(_)
-                | holdfast_client::Error::Unauthenticated(_),
-            ) => return Ok(plan),
-            present => present?,
-        };
-        let export = manifest.contents.users.clone().unwrap_or_default().content;
-        plan.warnings.extend(owners::warnings(&plan.keyspaces, &export, &present.content));
-        plan.tenants = Tenants::skipped(&restored, &present.tenants);
-        return Ok(plan);
-    }
-    let Some(names) = listed(&saved.imported) else { return Ok(plan) };
-    if version < TENANTS_VERSION {
-        return Err(Error::Invalid(format!(
-            "restoring {names} requires cluster version {TENANTS_VERSION}, but the cluster is at \
-             version {version}; upgrade all nodes, then run `holdfast cluster upgrade --finalize`"
-        )));
-    }
-    plan.warnings.extend(listed(&others).map(|names| {
-        format!(
-            "this cut has no keyspace for {names}. A tenant has access to any keyspace of its \
-             name; restore that from a later cut, or run `holdfast tenant remove NAME --keep-data`"
-        )
-    }));
-    plan.tenants = saved;
-    Ok(plan)
-}
-
+/// Describes the choice of the cut, as far as that may surprise the operator.
 fn warnings(
     catalog: &Catalog,
-    moment: Moment<'_>,
+    sources: &Sources<'_>,
     options: &Options,
-    now: Duration,
+    at_ms: Option<u64>,
 ) -> Vec<String> {
+    let Moment { backup, cut } = sources.base;
     let mut warnings = Vec::new();
-    let scope = &moment.backup.summary.scope;
-    if options.selection.is_none() && !scope.keyspaces.is_empty() {
+    if options.selection.is_none() && !backup.summary.scope.keyspaces.is_empty() {
         let text = "the backup has only some keyspaces of its cluster, and no users or tenants";
         warnings.push(text.into());
     }
-    if options.selection.is_none() && !moment.is_complete() {
-        let lacking = moment.cut.lacking.join(", ");
-        warnings.push(format!("these keyspaces cannot be restored to this cut: {lacking}"));
-    }
-    if moment.backup.key_id.is_none() && catalog.archive().key().is_some() {
+    let replaced = sources.keyspaces().into_iter().filter(|one| one.is_suspended);
+    warnings.extend(replaced.filter(|_| options.selection.is_none()).map(|one| {
+        format!("keyspace {} had been replaced, so only --keyspace restores it", one.name)
+    }));
+    if backup.key_id.is_none() && catalog.archive().key().is_some() {
         let text = "the backup is not encrypted, so the key does not prove who has written it";
         warnings.push(text.into());
     }
-    if moment.backup.summary.recoveries < catalog.recoveries() {
+    if backup.summary.recoveries < catalog.recoveries() {
         let text = "the backup lacks the last recovery of the cluster: it is older, or of the \
                     nodes that were declared lost";
         warnings.push(text.into());
     }
     let times = catalog.newest_first().into_iter().map(|backup| backup.summary.wall_ms());
-    let last_ms = times.max().unwrap_or(moment.cut.wall_ms);
-    let last = format_time(last_ms);
-    let mut at_ms = 0;
-    if let Point::Time(when) = options.point {
-        at_ms = when.wall_ms(now);
-        warnings.extend((at_ms > last_ms).then(|| {
-            format!(
-                "the store ends at {last}. A running schedule stores later times with its next \
-                 backup; wait for that, or request it with `holdfast backup create`"
-            )
-        }));
-    } else if options.point == Point::Latest {
-        at_ms = u64::MAX;
-        warnings.extend(
-            (last_ms > moment.cut.wall_ms)
-                .then(|| format!("the store has a later backup, of {last}, which is not used")),
-        );
+    let (last_ms, at_ms) = (times.max().unwrap_or(cut.wall_ms), at_ms.unwrap_or(0));
+    if (last_ms + 1..u64::MAX).contains(&at_ms) {
+        warnings.push(format!(
+            "the store ends at {}. A running schedule stores later times with its next backup; \
+             wait for that, or request it with `holdfast backup create`",
+            format_time(last_ms)
+        ));
     }
-    let is_later = |time_ms| moment.cut.wall_ms < time_ms && time_ms <= at_ms;
+    let is_later = |time_ms| cut.wall_ms < time_ms && time_ms <= at_ms;
     let later = catalog.incomplete().iter().rfind(|id| backup_time_ms(id).is_some_and(is_later));
     warnings.extend(later.map(|id| {
         format!("the later backup {id} has no manifest; it is in progress, has failed, or lost it")
     }));
-    for unreadable in catalog.unreadable().iter().rev().take(1) {
-        if unreadable.wall_ms > moment.cut.wall_ms {
-            warnings.push(format!("a later backup cannot be read: {}", unreadable.error));
-        }
-    }
     warnings
 }
 
@@ -609,25 +558,14 @@ fn check_options(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Checks the cluster version, and returns the free disk space of each node as far as it is known.
-async fn check_nodes(
-    backups: &Backups,
-    map: &MapResponse,
-    version: u32,
-) -> Result<Vec<Option<u64>>> {
+fn check_version(version: u32) -> Result<()> {
     if version < CLUSTER_VERSION {
         return Err(Error::Invalid(format!(
             "a restore requires cluster version {CLUSTER_VERSION}, but the cluster is at version \
              {version}; upgrade all nodes, then run `holdfast cluster upgrade --finalize`"
         )));
     }
-    let mut requests = Vec::new();
-    for node in &map.nodes {
-        requests.push(holdfast_runtime::timeout(STATUS_LIMIT, backups.status(NodeId(node.id))));
-    }
-    let statuses = join_all(requests).await.into_iter().map(|status| status.ok()?.ok());
-    let known = statuses.map(|status| status.filter(|s| s.room_bytes > 0 || s.disk_full));
-    Ok(known.map(|status| status.map(|status| status.room_bytes)).collect())
+    Ok(())
 }
 
 fn not_empty(names: &[String], are_restored: bool) -> Error {
@@ -643,11 +581,15 @@ fn not_empty(names: &[String], are_restored: bool) -> Error {
 }
 
 fn cannot_continue(map: &MapResponse, restore: RestoreId) -> Error {
-    let names = map.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
-    let names: Vec<&str> = names.filter(|name| RestoreId::of_name(name) == Some(restore)).collect();
     Error::Invalid(format!(
         "this restore was interrupted, and its backup cannot be read any more; check the key, or \
-         start over after dropping these suspended keyspaces: {}",
-        names.join(", ")
+         start over after dropping {}",
+        temporary_names(map, restore)
     ))
+}
+
+fn temporary_names(map: &MapResponse, restore: RestoreId) -> String {
+    let names = map.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
+    let names: Vec<&str> = names.filter(|name| RestoreId::of_name(name) == Some(restore)).collect();
+    format!("these suspended keyspaces: {}", names.join(", "))
 }

@@ -11,6 +11,7 @@ use super::target::Target;
 use crate::catalog::{Catalog, Moment};
 use crate::merge::overlap;
 use crate::newest::{Search, Sources};
+use crate::verdict::Held;
 use crate::{Error, Result, Snapshot};
 
 /// The backup that a range is refilled from.
@@ -24,9 +25,10 @@ pub struct RangeSource {
     pub revision: u64,
     /// The lowest one. It differs if the span had several ranges, and is 0 if a part is missing.
     pub revision_min: u64,
-    /// The newer backups that were skipped because of [`Catalog::allowing_partial`], and the parts
-    /// of the span that are missing.
-    pub gaps: Vec<String>,
+    /// The revision of each part of the span, by position; `None` if the store lacks it.
+    pub parts: Vec<(Span, Option<u64>)>,
+    /// The reasons why newer backups were skipped, after [`Catalog::allowing_partial`].
+    pub skipped: Vec<Error>,
     /// The identity of the cut and of the salvages that are combined with it.
     pub hash: u64,
 }
@@ -37,7 +39,7 @@ impl RangeSource {
     ///
     /// # Errors
     /// The store cannot be read. Without [`Catalog::allowing_partial`], also if the newest data is
-    /// damaged or unreadable, or covers only a part of the span.
+    /// damaged.
     pub async fn find(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<Self>> {
         Ok(newest(catalog, keyspace_id, span).await?.map(|found| found.source))
     }
@@ -75,8 +77,9 @@ struct Found {
 impl Found {
     async fn open(catalog: &Catalog, sources: &Sources<'_>, id: u64, span: Span) -> Result<Self> {
         let snapshot = sources.open(catalog, id).await?;
-        let points = snapshot.points().iter().filter(|point| overlap(point.span, span).is_some());
-        let revisions = points.map(|point| point.revision);
+        let parts = Held::of(&snapshot, <_>::default()).spans.into_iter();
+        let parts: Vec<_> = parts.filter_map(|(all, at)| Some((overlap(all, span)?, at))).collect();
+        let revisions = parts.iter().map(|(_, revision)| revision.unwrap_or(0));
         let last = sources.salvages.iter().max_by_key(|salvage| salvage.cut.wall_ms);
         let Moment { backup, cut } = last.unwrap_or(&sources.base);
         let source = RangeSource {
@@ -84,7 +87,8 @@ impl Found {
             wall_ms: cut.wall_ms,
             revision: revisions.clone().max().unwrap_or(0),
             revision_min: revisions.min().unwrap_or(0),
-            gaps: Vec::new(),
+            parts,
+            skipped: Vec::new(),
             hash: sources.hash(),
         };
         Ok(Self { source, snapshot })
@@ -122,8 +126,9 @@ pub async fn fill_range(
     {
         return Err(Error::Invalid(format!(
             "range {range_id} is partly filled from a backup that is now unreadable or outdated; \
-             repair the store, or put the waiting ranges into service as they are with --empty in \
-             place of --from, and then get their keys with `holdfast restore --keyspace`"
+             repair the store, or put the waiting ranges into service as they are with \
+             --allow-partial in place of --from, and then get their keys with `holdfast restore \
+             --keyspace`"
         )));
     }
     let found = match begun.or(chosen.map(|source| source.hash)) {
@@ -180,28 +185,14 @@ async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Optio
         catalog,
         is_wanted: &|keyspace| keyspace.id == keyspace_id,
         span,
+        wants_system_range: false,
         at_ms: u64::MAX,
-        allows_partial: catalog.allows_partial(),
-        gaps: Vec::new(),
+        may_skip: catalog.allows_partial(),
+        skipped: Vec::new(),
     };
-    let base = search.base(&has_keyspace).await?;
-    search.mind_unreadable(base)?;
-    let Some(base) = base else { return Ok(None) };
+    let Some(base) = search.base(&has_keyspace).await? else { return Ok(None) };
     let sources = search.with_salvages(base, b"").await?;
     let mut found = Found::open(catalog, &sources, keyspace_id, span).await?;
-    let missing = found.snapshot.missing_spans().into_iter();
-    let missing: Vec<Span> = missing.filter_map(|missing| overlap(missing, span)).collect();
-    if missing.iter().map(|missing| missing.width()).sum::<u128>() == span.width() {
-        return Ok(None);
-    }
-    found.source.gaps = search.gaps;
-    for missing in missing {
-        let name = &found.snapshot.settings().name;
-        let gap = format!("the store lacks the keys of keyspace {name:?} in {missing}");
-        if !catalog.allows_partial() {
-            return Err(Error::Invalid(format!("{gap}; add --allow-partial to use the rest")));
-        }
-        found.source.gaps.push(gap);
-    }
-    Ok(Some(found))
+    found.source.skipped = search.skipped;
+    Ok(Some(found).filter(|found| found.source.parts.iter().any(|part| part.1.is_some())))
 }

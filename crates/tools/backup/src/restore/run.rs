@@ -16,7 +16,6 @@ use super::target::{Target, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
 use crate::create::expect_backups;
-use crate::tenants::Tenants;
 use crate::{Error, Result};
 
 /// The pause between looks at a keyspace that is being created, and the number of looks.
@@ -28,10 +27,6 @@ const CREATION_LOOKS_MAX: u32 = 240;
 pub struct Outcome {
     /// The keyspaces, by name.
     pub keyspaces: Vec<Restored>,
-    /// The effect on the users of the cluster.
-    pub users: Users,
-    /// The effect on the tenants of the backup.
-    pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
 }
@@ -147,20 +142,23 @@ impl Run<'_> {
             range.move_cursor(self.backups, <_>::default(), mark).await?;
             restored.replaced = Some(replaced.name.clone());
         }
-        let tenants = plan.tenants.clone();
-        let mut outcome = Outcome { keyspaces, users: plan.users, tenants, warnings: Vec::new() };
+        let mut outcome = Outcome { keyspaces, warnings: Vec::new() };
         if plan.options.selection.is_none()
             && let Err(error) = expect_backups(self.backups, &manifest.summary).await
         {
             let text = format!("late backups are not reported until the next one has run: {error}");
             outcome.warnings.push(text);
         }
-        if let (Users::Imported { .. }, Some(users)) = (plan.users, users) {
-            let request = ImportUsersRequest { content: users.content };
-            if !self.backups.import_users(request).await?.imported {
-                outcome.users = Users::Kept;
-                let present = self.backups.export_users(<_>::default()).await.unwrap_or_default();
-                outcome.tenants = Tenants::skipped(&users.tenants, &present.tenants);
+        if let (Users::Imported { mode, .. }, Some(users)) = (plan.users, users) {
+            let request = ImportUsersRequest {
+                content: users.content,
+                mode: mode.into(),
+                validate_only: false,
+            };
+            let response = self.backups.import_users(request).await?;
+            // The next plan has the difference among its gaps.
+            if !response.imported || response.conflicts != plan.conflicts {
+                return Err(conflict("the cluster's users have changed since the plan".into()));
             }
         }
         Ok(outcome)
@@ -249,6 +247,7 @@ impl Run<'_> {
             only_if_empty: !replaces_data,
             above: keyspace.above,
             discard_id: 0,
+            keep_owner: !keyspace.is_granted,
         };
         let replaced = self.backups.replace_keyspace(request).await;
         self.is_visible |= replaced.as_ref().err().is_none_or(ClusterError::is_unknown);
@@ -287,6 +286,7 @@ fn creation(keyspace: &KeyspacePlan) -> CreateKeyspaceRequest {
         splits: source.splits,
         range_bytes: source.range_bytes,
         splits_optional: false,
+        owner: source.owner.clone(),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_model::Span;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,72 +16,46 @@ use crate::{Error, Result, Snapshot, When};
 /// The amount by which a time may lie in the future, because clocks differ.
 const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 
-/// Returns the sources for `options` if the wall time is `now`, and what they lack. Their objects
-/// exist.
+/// Returns the sources for `options` up to the time `at_ms`, and the reasons why newer ones were
+/// skipped. The objects of the cut and of the salvages exist.
 pub(super) async fn choose<'a>(
     catalog: &'a Catalog,
     options: &Options,
-    now: Duration,
-) -> Result<(Sources<'a>, Vec<String>)> {
-    let selection = options.selection.as_ref();
+    at_ms: Option<u64>,
+) -> Result<(Sources<'a>, Vec<Error>)> {
     let mut search = Search {
         catalog,
         is_wanted: &|keyspace| is_selected(keyspace, options),
         span: Span::ALL,
-        at_ms: latest_ms(catalog, &options.point, now)?,
-        allows_partial: options.allow_partial,
-        gaps: Vec::new(),
+        wants_system_range: true,
+        at_ms: at_ms.unwrap_or(u64::MAX),
+        may_skip: options.allow_partial,
+        skipped: Vec::new(),
     };
-    let named = named(catalog, options).await?;
-    let base = match named {
+    let base = match named(catalog, options).await? {
         Some(named) if options.salvage && named.backup.summary.is_salvage => {
             let text = "with --salvage, --at must name a backup; omit one of the two options";
             return Err(Error::Invalid(text.into()));
         }
         Some(named) => search.check(named).await.map(|()| named)?,
-        None => newest(&mut search, selection).await?,
+        None => newest(&mut search, options.selection.as_ref()).await?,
     };
-    if named.is_some() && !options.salvage {
-        return Ok((Sources::only(base), search.gaps));
-    }
-    let mut sources = search.with_salvages(base, &prefix(base, options)).await?;
-    if !options.salvage && !base.backup.summary.is_salvage {
-        let id = &base.backup.summary.id;
-        search.gaps.extend(sources.salvages.drain(..).map(|salvage| {
-            format!(
-                "salvage {} has newer data than the backup; combine the two with --salvage, or \
-                 restore only the consistent backup with --at {id}",
-                salvage.backup.summary.id
-            )
-        }));
-    }
-    Ok((sources, search.gaps))
+    let sources = match options.salvage || at_ms.is_some() && base.backup.summary.is_salvage {
+        true => search.with_salvages(base, &prefix(base, options)).await?,
+        false => Sources::new(catalog, base, Vec::new()),
+    };
+    Ok((sources, search.skipped))
 }
 
-/// Returns the sources with `hash` that an interrupted restore has chosen, and what they lack.
-pub(super) async fn again<'a>(
-    catalog: &'a Catalog,
-    options: &Options,
-    now: Duration,
-    hash: u64,
-) -> Option<(Sources<'a>, Vec<String>)> {
-    let sources = Sources::find(catalog, hash)?;
-    if !options.allow_partial {
-        return Some((sources, Vec::new()));
-    }
-    let same = choose(catalog, options, now).await.ok().filter(|found| found.0.hash() == hash);
-    let gap = "the restore continues with its earlier choice, and may skip newer backups";
-    Some(same.unwrap_or_else(|| (sources, vec![gap.into()])))
-}
-
-/// Returns whether a restore with `options` includes `keyspace`.
+/// Returns whether a restore with `options` includes `keyspace`. One that had been replaced is
+/// restored only by name.
 pub(super) fn is_selected(keyspace: &KeyspaceSummary, options: &Options) -> bool {
-    options.selection.as_ref().is_none_or(|selection| selection.keyspace == keyspace.name)
+    options.selection.as_ref().map_or(!keyspace.is_suspended, |one| one.keyspace == keyspace.name)
 }
 
-/// Returns the latest time of a cut for `point`.
-fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Result<u64> {
-    let Point::Time(when) = point else { return Ok(u64::MAX) };
+/// Returns the latest time of a cut for `point`, unless that identifies one.
+pub(super) fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Result<Option<u64>> {
+    let Point::Time(when) = point else { return Ok((*point == Point::Latest).then_some(u64::MAX)) };
     let (at_ms, now_ms) = (when.wall_ms(now), now.as_millis() as u64);
     let times = catalog.backups().iter().map(|backup| backup.summary.wall_ms());
     if at_ms > times.fold(now_ms + CLOCK_SKEW_MS_MAX, u64::max) {
@@ -90,7 +65,7 @@ fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Result<u64> {
             format_time(now_ms)
         )));
     }
-    Ok(at_ms)
+    Ok(Some(at_ms))
 }
 
 /// Returns the cut that `options` identify by a backup or a revision.
@@ -129,47 +104,18 @@ async fn newest<'a>(
     search: &mut Search<'a, '_>,
     selection: Option<&Selection>,
 ) -> Result<Moment<'a>> {
-    let catalog = search.catalog;
-    let whole = search.base(&|moment| has_all(moment, selection)).await?;
-    let found = match whole {
+    let found = match search.base(&|moment| has_all(moment, selection)).await? {
         None => search.base(&|moment| has_part(moment, selection)).await?,
         whole => whole,
     };
-    search.mind_unreadable(found)?;
-    let found = found.ok_or_else(|| match search.gaps.first() {
-        None => none_found(catalog, selection, search.at_ms),
-        Some(gap) => Error::Invalid(format!("no backup can be restored; {gap}")),
-    })?;
-    if whole.is_some() && !found.backup.summary.is_salvage {
-        let is_apart = |one: &Moment<'_>| has_part(one, selection) && !has_all(one, selection);
-        for (id, name) in search.newer_apart(found, &is_apart).await? {
-            search.gaps.push(format!(
-                "keyspace {name:?} has a newer backup of its own or of a prefix; restore with --at \
-                 {}, and then take those keys from --at {id}",
-                found.backup.summary.id
-            ));
-        }
-    }
-    // A backup of some keys is complete only if no other keys were ever asked for.
-    let own = &found.backup.summary;
-    let other = catalog.newest_first().into_iter().find(|other| {
-        let scope = &other.summary.scope;
-        let adds_keyspace = |name| !own.scope.keyspaces.contains(name);
-        let adds_keyspaces = scope.keyspaces.iter().any(adds_keyspace)
-            || (scope.keyspaces.is_empty() && !own.scope.keyspaces.is_empty());
-        let adds_keys = !scope.prefix.starts_with(&own.scope.prefix)
-            || (selection.is_none() && adds_keyspaces)
-            || (own.is_salvage && scope.prefix != own.scope.prefix);
-        (whole.is_none() || own.is_salvage) && adds_keys && has_part(&other.moment(), selection)
-    });
-    search.gaps.extend(other.map(|other| {
-        format!(
-            "backup {} covers other keys than {}; restore each with --keyspace and --prefix, or \
-             choose one with --at",
-            other.summary.id, own.id
-        )
-    }));
-    Ok(found)
+    let Search { catalog, at_ms, .. } = *search;
+    // The cut may be in a backup that cannot be read.
+    let cause = || search.skipped.first().cloned().or_else(|| catalog.hidden(None, at_ms));
+    found.ok_or_else(|| match cause() {
+        None => none_found(catalog, selection, at_ms),
+        Some(cause) if !search.may_skip => cause,
+        Some(cause) => Error::Invalid(format!("no backup can be restored: {cause}")),
+    })
 }
 
 /// Returns the prefix of the keys that a restore of `moment` brings back.
@@ -180,7 +126,7 @@ pub(super) fn prefix(moment: Moment<'_>, options: &Options) -> Bytes {
 }
 
 /// Returns a hash of all that determines what a command imports, except for the state of the store.
-/// An interrupted restore can be continued with or without `replace`.
+/// An interrupted restore can be continued with or without `replace`, and with `allow_partial`.
 pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
     let point = match &options.point {
         Point::Latest => String::new(),
@@ -198,11 +144,12 @@ pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
     xxh3_64(&[text.as_bytes(), &prefix].concat()) as u32
 }
 
-/// Returns whether `moment` has all keys of the selection, or of the cluster.
-pub(super) fn has_all(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
+/// Returns whether `moment` has all keys of the selection, or is a cut of the whole cluster.
+fn has_all(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
     let scope = &moment.backup.summary.scope;
     match selection {
-        None => moment.is_complete() && scope.keyspaces.is_empty() && scope.prefix.is_empty(),
+        None if defect!(RESTORE_SKIPS_CUTS) && !moment.cut.lacking.is_empty() => false,
+        None => scope.keyspaces.is_empty() && scope.prefix.is_empty(),
         Some(Selection { keyspace, prefix, .. }) => {
             moment.keyspace(keyspace).is_some() && prefix.starts_with(&scope.prefix)
         }
@@ -213,7 +160,7 @@ pub(super) fn has_all(moment: &Moment<'_>, selection: Option<&Selection>) -> boo
 fn has_part(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
     let saved = &moment.backup.summary.scope.prefix;
     match selection {
-        None => moment.is_complete(),
+        None => true,
         Some(Selection { keyspace, prefix, .. }) => {
             moment.keyspace(keyspace).is_some()
                 && (prefix.starts_with(saved) || saved.starts_with(prefix))

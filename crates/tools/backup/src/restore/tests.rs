@@ -20,7 +20,9 @@ use super::import::BatchLimits;
 use super::target::{Ranges, Target};
 use super::{Options, Plan, Point, Selection, select};
 use crate::catalog::Catalog;
+use crate::newest::Sources;
 use crate::test_chain::{Chain, Cut};
+use crate::verdict::{self, Evidence, Held, judge};
 use crate::{Error, Result, Snapshot, When};
 
 const RESTORE: RestoreId = RestoreId { command: 1, cut: 2, base: 3 };
@@ -267,7 +269,8 @@ async fn time_selects_the_last_cut_at_or_before_it() {
     let choose = async |point, selection| {
         let options = Options { point, selection, ..Options::default() };
         let now = Duration::from_millis(last_ms + 500);
-        select::choose(&catalog, &options, now).await.map(|found| found.0.base.cut.wall_ms)
+        let at_ms = select::latest_ms(&catalog, &options.point, now)?;
+        select::choose(&catalog, &options, at_ms).await.map(|found| found.0.base.cut.wall_ms)
     };
     for cut in &chain.cuts {
         for point in [
@@ -294,7 +297,7 @@ async fn id_selects_the_full_backup_that_shares_the_cut_of_an_increment() {
     let id = chain.back_up_again().await;
     let catalog = chain.catalog().await;
     let options = Options { point: id.parse().unwrap(), ..Options::default() };
-    let moment = select::choose(&catalog, &options, Duration::ZERO).await.unwrap().0.base;
+    let moment = select::choose(&catalog, &options, None).await.unwrap().0.base;
     assert!(moment.backup.summary.id == id && moment.is_backup());
 }
 
@@ -315,7 +318,17 @@ async fn partial_restore_that_continues_still_reports_what_it_skips() {
     chain.archive.store().delete(&object).await.unwrap();
     let catalog = chain.catalog().await;
     let options = Options { allow_partial: true, ..Options::default() };
-    let (sources, gaps) = select::choose(&catalog, &options, Duration::ZERO).await.unwrap();
-    let again = select::again(&catalog, &options, Duration::ZERO, sources.hash()).await.unwrap();
-    assert!(!gaps.is_empty() && again.1 == gaps, "{gaps:?}");
+    let (sources, skipped) = select::choose(&catalog, &options, Some(u64::MAX)).await.unwrap();
+    let again = Sources::find(&catalog, sources.hash()).unwrap();
+    let held = Held::of(
+        &again.open(&catalog, crate::test_chain::KEYSPACE_ID).await.unwrap(),
+        <_>::default(),
+    );
+    let state = verdict::State { keyspaces: vec![held], ..verdict::State::of(again.base) };
+    let (catalog, at_ms) = (&catalog, Some(u64::MAX));
+    let evidence = Evidence { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules: &[] };
+    let gaps = judge(&state, &evidence).await.gaps;
+    assert!(
+        !skipped.is_empty() && gaps[0].backup.as_ref() == Some(&chain.backups.last().unwrap().id)
+    );
 }

@@ -28,7 +28,7 @@ use holdfast_wire::v1::BackupReadRequest;
 use parking_lot::Mutex;
 
 use crate::{Error, Result};
-pub use survey::{Deletion, Gap, Obstacle, Survey};
+pub use survey::{Deletion, Gap, Survey};
 pub use timeline::TimeBounds;
 
 /// The deletions to undo.

@@ -111,6 +111,15 @@ impl Undelete<'_> {
         if open.is_empty() || is_other && is_noted {
             return Ok(Vec::new());
         }
+        // The name may have been that of another tenant. A manifest that cannot be read is a gap.
+        let manifest = catalog.manifest(&last.summary.id).await;
+        let owner =
+            manifest.iter().find_map(|one| Some(&*one.keyspace(keyspace_id)?.settings.owner));
+        let own = self.map.owner(self.keyspace).unwrap_or_default();
+        if is_other && owner.map_or(!own.is_empty(), |owner| !owner.is_empty() && owner != own) {
+            selected.damage = manifest.err().or(selected.damage.take());
+            return Ok(Vec::new());
+        }
         let mut earlier = previous.tracks_before(&open).await?;
         selected.damage = previous.supply(&mut earlier).await?.or(selected.damage.take());
         Ok(earlier)

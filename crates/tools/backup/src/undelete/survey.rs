@@ -16,6 +16,7 @@ use super::timeline::{TimeBounds, Verdict};
 use super::{Options, Selection, Undelete};
 use crate::catalog::Catalog;
 use crate::format::FRAME_BYTES;
+use crate::verdict::{self, Kind};
 use crate::{Error, Result};
 
 /// Maximum number of ranges that are read at the same time.
@@ -76,28 +77,27 @@ pub struct Gap {
     pub time: TimeBounds,
 }
 
-/// The reason why the keys of a survey must not be put back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// Keys may be missing or outdated.
-    Gaps,
-    /// The operator has not decided on the uncertain deletions.
-    Uncertain,
-}
-
 impl Survey {
-    /// Returns the deviation from an exact result that the options do not allow.
-    pub fn obstacle(&self) -> Option<Obstacle> {
-        match self.options.allow_partial || self.is_complete() {
-            true => None,
-            false if self.gaps.is_empty() => Some(Obstacle::Uncertain),
-            false => Some(Obstacle::Gaps),
-        }
+    /// Returns the kind of gap that the options do not accept, if there is one.
+    pub fn obstacle(&self) -> Option<Kind> {
+        Some(self.verdict().obstacle(|_| self.options.allow_partial)?.kind)
     }
 
     /// Whether the keys to put back are known to include all selected ones.
     pub fn is_complete(&self) -> bool {
-        self.gaps.is_empty() && (self.uncertain_keys == 0 || self.options.include_uncertain)
+        self.verdict().gaps.is_empty()
+    }
+
+    fn verdict(&self) -> verdict::Verdict {
+        let is_uncertain = self.uncertain_keys > 0 && !self.options.include_uncertain;
+        let found = [
+            (!self.gaps.is_empty(), Kind::Absent, "no source has some revisions"),
+            (is_uncertain, Kind::Uncertain, "some deletions may be outside the selection"),
+        ];
+        let gaps = found.into_iter().filter(|(applies, ..)| *applies);
+        verdict::Verdict {
+            gaps: gaps.map(|(_, kind, text)| verdict::Gap::new(kind, text.into())).collect(),
+        }
     }
 }
 

@@ -130,8 +130,30 @@ async fn keyspaces_that_cannot_be_continued_become_bases() {
         jobs.versions.retain(|place, _| place.1 <= 20);
         jobs.ranges[0].revision = 20;
     });
-    assert_eq!(bases(&world.create().await), ["jobs"]);
+    let refusal = world.try_create(false).await.unwrap_err().to_string();
+    assert!(refusal.contains("has newer data of keyspace \"jobs\""), "{refusal}");
+    let accepting = Options { allow_partial: true, ..Options::default() };
+    assert!(
+        bases(&world.job.create(accepting, pending()).await.unwrap().summary).contains(&"jobs")
+    );
     assert_eq!(world.check_cuts().await, 4);
+    assert!(bases(&world.create().await).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unavailable_keyspace_is_a_gap_and_stops_no_other() {
+    let world = World::new();
+    world.create().await;
+    world.change(1);
+    world.with(|state| state.unavailable = vec!["jobs".into()]);
+    let created = world.job.create(Options::default(), pending()).await.unwrap();
+    assert_eq!(created.summary.cuts[0].lacking, ["jobs"]);
+    assert!(created.verdict.texts().concat().contains("\"jobs\" is left out"));
+
+    world.with(|state| state.unavailable.clear());
+    let created = world.job.create(Options::default(), pending()).await.unwrap();
+    assert!(created.verdict.gaps.is_empty());
+    assert_eq!(world.check_cuts().await, 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -68,8 +68,13 @@ async fn write(archive: &Archive, records: &Records, object_bytes: usize) -> Man
         chain: ID.into(),
         schedule: "nightly".into(),
         cut_id: 8,
-        cuts: vec![CutSummary { wall_ms: WALL_MS, lacking: Vec::new() }],
-        keyspaces: vec![KeyspaceSummary { id: 1, name: "shop".into(), is_base: true }],
+        cuts: vec![CutSummary { wall_ms: WALL_MS, ..<_>::default() }],
+        keyspaces: vec![KeyspaceSummary {
+            id: 1,
+            name: "shop".into(),
+            is_base: true,
+            is_suspended: false,
+        }],
         ..Summary::default()
     };
     let mut manifest =

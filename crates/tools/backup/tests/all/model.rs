@@ -37,6 +37,8 @@ pub struct State {
     pub cuts: BTreeMap<u64, BTreeMap<String, Keys>>,
     pub schedules: BTreeMap<String, Schedule>,
     pub is_down: bool,
+    /// The keyspaces that cuts leave out.
+    pub unavailable: Vec<String>,
     pub rejects_success: bool,
     pub before_read: Option<Hook>,
     /// The applied index of each range on each reachable node.
@@ -134,6 +136,10 @@ impl State {
         let mut keys = BTreeMap::new();
         for (name, keyspace) in &mut self.keyspaces {
             if !request.keyspaces.is_empty() && !request.keyspaces.contains(name) {
+                continue;
+            }
+            if self.unavailable.contains(name) {
+                cut.unavailable.push(keyspace.settings(name));
                 continue;
             }
             keys.insert(name.clone(), keyspace.keys_at(|_| u64::MAX));
@@ -293,7 +299,7 @@ impl Source for Model {
                 last: one.last.clone(),
                 ..Default::default()
             });
-            Ok(v1::ListSchedulesResponse { schedules: schedules.collect() })
+            Ok(v1::ListSchedulesResponse { schedules: schedules.collect(), ..Default::default() })
         })
     }
 

@@ -51,6 +51,20 @@ async fn chain_is_kept_while_a_time_needs_it_or_nothing_better_exists() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn chain_is_kept_while_later_ones_lack_one_of_its_keyspaces() {
+    let world = World::new();
+    world.create().await;
+    world.with(|state| state.unavailable = vec!["jobs".into()]);
+    for _ in 0..2 {
+        world.try_create(true).await.unwrap();
+    }
+    assert_eq!(kept(&world, Duration::ZERO).await, [true, false, true]);
+    world.with(|state| state.unavailable.clear());
+    world.create().await;
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn clock_that_is_ahead_does_not_shorten_the_retention_period() {
     let world = World::new();
     chains(&world).await;

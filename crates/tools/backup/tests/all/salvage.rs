@@ -25,9 +25,11 @@ async fn salvage_reads_the_newest_replicas_and_reports_the_spans_that_no_node_ha
             }
         }));
     });
-    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    let created = world.job.salvage(&[], pending()).await.unwrap();
+    assert!(created.verdict.texts().concat().contains("no source has the keys of keyspace \"shop"));
+    let salvage = created.summary;
     assert_eq!((salvage.is_salvage, salvage.missing_spans), (true, 1));
-    for text in ["node 2 is left out", "node 3 cannot provide range 102", "range 103 of keyspace"] {
+    for text in ["node 2 is left out", "node 3 cannot provide range 102"] {
         assert!(world.reported(text), "{text}");
     }
     let catalog = world.catalog().await;
@@ -52,7 +54,7 @@ async fn salvage_of_a_range_that_loses_its_history_continues_at_a_later_revision
             Ok(())
         }));
     });
-    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    let salvage = world.job.salvage(&[], pending()).await.unwrap().summary;
     let catalog = world.catalog().await;
     let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
     assert_eq!(found["jobs"].len(), 41);
@@ -78,7 +80,7 @@ async fn salvage_reads_each_half_of_a_split_that_its_map_lacks_at_its_own_revisi
             Ok(())
         }));
     });
-    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    let salvage = world.job.salvage(&[], pending()).await.unwrap().summary;
     let catalog = world.catalog().await;
     let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
     assert_eq!(found["jobs"], world.with(|state| state.keyspace("jobs").keys_at(|_| u64::MAX)));

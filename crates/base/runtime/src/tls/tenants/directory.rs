@@ -1,13 +1,14 @@
 //! All tenants at one time, and the choice of one for a connection.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, Error};
 
 use super::issuers::Link;
-use super::tenant::{Authority, Tenant, host_of};
+use super::tenant::{Authority, KeyHash, Tenant, host_of, is_related, key_hash};
+use crate::tls::keyring::Material;
 use crate::tls::problems::refusal;
 
 /// Maximum number of signatures that are tried in search of a client's CA. Many CAs can have one
@@ -31,11 +32,13 @@ pub(in crate::tls) struct Directory {
     by_name: BTreeMap<Arc<str>, Arc<Tenant>>,
     by_server_name: HashMap<String, Arc<Tenant>>,
     by_key: HashMap<Arc<[u8]>, Arc<Tenant>>,
+    /// The CAs that tenants no longer have.
+    pub(super) retired: BTreeSet<KeyHash>,
 }
 
 impl Directory {
-    pub(super) fn of(tenants: Vec<Arc<Tenant>>) -> Self {
-        let mut directory = Self::default();
+    pub(super) fn of(tenants: Vec<Arc<Tenant>>, retired: BTreeSet<KeyHash>) -> Self {
+        let mut directory = Self { retired, ..Self::default() };
         for tenant in tenants {
             for name in &tenant.server_names {
                 directory.by_server_name.insert(host_of(name).to_owned(), tenant.clone());
@@ -64,10 +67,38 @@ impl Directory {
         self.by_server_name.get(host)
     }
 
+    /// Whether a tenant has neither a server name nor one of the `dedicated` ports.
+    pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
+        self.all().any(|one| one.server_names.is_empty() && !dedicated.contains(&one.name))
+    }
+
     /// Returns the tenant that a connection asks for before it presents a certificate.
     pub fn selected(&self, entrance: &Entrance) -> Option<&Arc<Tenant>> {
         let by_name = entrance.server_name.as_deref().and_then(|host| self.named(host));
         by_name.or_else(|| self.get(entrance.keyspace.as_deref()?))
+    }
+
+    /// Describes a CA in the node's own files that is or was a tenant's.
+    pub fn conflict(&self, material: &Material) -> Option<String> {
+        if let Some(tenant) = self.all().find(|tenant| is_related(&tenant.trusted, material)) {
+            return Some(format!("a CA of tenant {:?}, or one that is linked to it", tenant.name));
+        }
+        let mut keys = material.verifier.roots().iter().map(|root| &*root.subject_public_key_info);
+        keys.any(|key| self.is_retired(key)).then(|| "a previous CA of a tenant".to_owned())
+    }
+
+    fn is_retired(&self, key: &[u8]) -> bool {
+        !self.retired.is_empty() && self.retired.contains(&key_hash(key))
+    }
+
+    /// Whether a chain could satisfy the node's own CAs, `roots`, through a retired CA. A root CA
+    /// in the chain itself does not count, because it makes no certificate valid.
+    fn has_retired(&self, links: &[Link<'_>], roots: &[TrustAnchor<'_>]) -> bool {
+        let mut retired = roots.iter().filter(|it| self.is_retired(&it.subject_public_key_info));
+        links.iter().any(|link| link.issuer != link.subject && self.is_retired(link.key))
+            || retired.any(|root| {
+                links.iter().any(|it| it.is_below(&root.subject, &root.subject_public_key_info))
+            })
     }
 
     /// Verifies the chain of a tenant's client, and returns the tenant. Returns `None` if the chain
@@ -79,14 +110,21 @@ impl Directory {
         roots: &[TrustAnchor<'_>],
         now: UnixTime,
     ) -> Result<Option<&Arc<Tenant>>, Error> {
-        if self.is_empty() {
+        if self.is_empty() && self.retired.is_empty() {
             return Ok(None);
         }
         let links = std::iter::once(&**own).chain(others.iter().map(|other| &**other));
         let links: Option<Vec<_>> = links.map(Link::of).collect();
         let selected = self.selected(entrance);
-        let involved = self.involved(&links.ok_or(CertificateError::BadEncoding)?, selected, roots);
-        let Some(&tenant) = involved.first() else { return Ok(None) };
+        let links = links.ok_or(CertificateError::BadEncoding)?;
+        let involved = self.involved(&links, selected, roots);
+        let Some(&tenant) = involved.first() else {
+            if self.has_retired(&links, roots) {
+                let why = "is of a previous CA of a tenant, which cannot be a CA of the cluster";
+                return Err(refusal(why.to_owned()));
+            }
+            return Ok(None);
+        };
         let name = &tenant.name;
         let refused = |why: &str| Err(refusal(format!("belongs to tenant {name:?}, {why}")));
         if let Some(other) = involved.iter().find(|other| other.name != *name) {

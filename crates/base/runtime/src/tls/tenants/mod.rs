@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! * A chain in which a tenant's CA has a part is never a node's or a user's of the cluster, on any
-//!   port, even if the node's own files trust it.
+//!   port, even if the node's own files trust it. That lasts after the tenant has given up the CA.
 //! * A chain in which the CAs of two tenants have a part is refused.
 //! * A connection is closed when a new handshake would be refused, or select another tenant.
 
@@ -14,12 +14,13 @@ mod directory;
 mod issuers;
 mod tenant;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use holdfast_env::lock::Mutex;
 
 pub use connections::{Selector, Tenancy, TenantUsage};
-pub use tenant::TenantSettings;
+pub use tenant::{KeyHash, TenantSettings};
 
 pub(super) use connections::Handshake;
 pub(super) use directory::{Directory, Entrance};
@@ -51,29 +52,36 @@ impl Tenants {
         self.keyrings.lock().push(Arc::downgrade(keyring));
     }
 
-    /// Replaces the tenants, and closes the connections that they no longer accept. Only one caller
-    /// at a time may do so. Cost: parsing the tenants that have changed.
-    pub fn replace(&self, all: &[TenantSettings<'_>]) {
+    /// Replaces the tenants and their `retired` CAs, and closes the connections that they no longer
+    /// accept. Only one caller at a time may do so. Cost: parsing the tenants that have changed.
+    pub fn replace(&self, all: &[TenantSettings<'_>], retired: BTreeSet<KeyHash>) {
         let previous = self.directory();
         let tenants = all.iter().filter_map(|settings| {
             let known = previous.get(settings.name);
-            // Only the node that stored the tenant has compared it with its own files.
-            if known.is_none_or(|known| known.revision != settings.revision)
-                && let Err(problem) = self.check_against_node(settings)
-            {
-                tracing::error!(settings.name, "a tenant conflicts with this node: {problem}");
-            }
             let tenant = Tenant::updated(known, settings);
             let log = |error: &Error| tracing::error!(settings.name, "unusable tenant: {error}");
             tenant.inspect_err(log).ok()
         });
         let tenants: Vec<_> = tenants.collect();
-        if previous.all().map(Arc::as_ptr).eq(tenants.iter().map(Arc::as_ptr)) {
+        let are_same = previous.all().map(Arc::as_ptr).eq(tenants.iter().map(Arc::as_ptr));
+        if are_same && previous.retired == retired {
             return;
         }
-        let directory = Arc::new(Directory::of(tenants));
+        let directory = Arc::new(Directory::of(tenants, retired));
         *self.directory.lock() = directory.clone();
         self.connections.judge(&directory);
+        // Only the node that stored a tenant has compared it with its own files.
+        self.keyrings().iter().for_each(|keyring| keyring.compare_with(&directory));
+    }
+
+    fn keyrings(&self) -> Vec<Arc<Keyring>> {
+        self.keyrings.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Describes the files of this node that have a CA of a tenant, with the remedy. They name no
+    /// tenant.
+    pub fn conflicts(&self) -> Vec<String> {
+        self.keyrings().iter().filter_map(|keyring| keyring.conflict()).collect()
     }
 
     /// Checks that the node has TLS, and that a tenant uses neither its CAs nor its names.
@@ -81,7 +89,7 @@ impl Tenants {
     /// # Errors
     /// The problem and its remedy.
     pub fn check_against_node(&self, settings: &TenantSettings<'_>) -> Result<(), Error> {
-        let keyrings: Vec<_> = self.keyrings.lock().iter().filter_map(Weak::upgrade).collect();
+        let keyrings = self.keyrings();
         if keyrings.is_empty() {
             return Err(Error("tenants require TLS; set tls.dir on all nodes".to_owned()));
         }

@@ -8,10 +8,11 @@ use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, ServerName, Unix
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore};
+use sha2::{Digest, Sha256};
 
 use super::connections::Counts;
 use super::issuers::Link;
-use crate::tls::keyring::provider;
+use crate::tls::keyring::{Material, provider};
 use crate::tls::verifier::Verifier;
 use crate::tls::{Certificate, Error, Keyring, Unsupported, date, pem, problems, revocation};
 
@@ -23,6 +24,9 @@ const CLIENT_CA: &str = "the client CA";
 const CERTIFICATE: &str = "the server certificate";
 const REVOKED: &str = "the file of revoked certificates";
 const KEY: &str = "the server's private key";
+
+/// The SHA-256 hash of a public key.
+pub type KeyHash = [u8; 32];
 
 /// The settings of a tenant, as the message `holdfast.v1.Tenant` describes them.
 #[derive(Clone, Copy, Default)]
@@ -54,6 +58,8 @@ pub(in crate::tls) struct Tenant {
     pub(super) revision: u64,
     pub(super) server_names: Vec<String>,
     pub(super) authorities: Vec<Authority>,
+    /// The certificates of `authorities`.
+    pub(super) trusted: Vec<CertificateDer<'static>>,
     pub verifier: Verifier,
     pub key: Option<Arc<CertifiedKey>>,
     pub(super) connections_max: usize,
@@ -93,7 +99,8 @@ impl Tenant {
             server_names: settings.server_names.to_vec(),
             authorities: links(&trusted).map(authority).collect(),
             expires_at_s: expiries.map(|one| one.not_after_s).min().unwrap_or_default(),
-            verifier: verifier(trusted, settings.revoked)?,
+            verifier: verifier(trusted.clone(), settings.revoked)?,
+            trusted,
             key: certified(chain, settings.private_key)?,
             connections_max: match settings.connections_max {
                 0 => CONNECTIONS_DEFAULT,
@@ -191,17 +198,26 @@ impl TenantSettings<'_> {
             let problem = format!("server name {host:?} is in the certificate of a node");
             return Err(Error(format!("{problem}; choose another one")));
         }
-        let is_related = |own: Link<'_>| {
-            let mut roots = material.verifier.roots().iter();
-            roots.any(|root| own.is_below(&root.subject, &root.subject_public_key_info))
-                || links(of_node).any(|link| {
-                    link.is_below(own.subject, own.key) || own.is_below(link.subject, link.key)
-                })
-        };
-        match links(&certificates(CLIENT_CA, self.client_ca)?).any(is_related) {
+        match is_related(&certificates(CLIENT_CA, self.client_ca)?, &material) {
             true => Err(shared("the cluster")),
             false => Ok(()),
         }
+    }
+
+    /// Returns the hash of the public key of each CA.
+    pub fn ca_hashes(&self) -> Vec<KeyHash> {
+        let trusted = certificates(CLIENT_CA, self.client_ca).unwrap_or_default();
+        links(&trusted).map(|link| key_hash(link.key)).collect()
+    }
+
+    /// Whether one of the CAs has signed another. The upper one may then have signed the CAs of
+    /// strangers too, whose clients it admits.
+    pub fn has_nested_cas(&self) -> bool {
+        let trusted = certificates(CLIENT_CA, self.client_ca).unwrap_or_default();
+        links(&trusted).any(|lower| {
+            let mut others = links(&trusted).filter(|upper| upper.key != lower.key);
+            others.any(|upper| lower.is_below(upper.subject, upper.key))
+        })
     }
 
     /// The server names without their ports.
@@ -215,6 +231,22 @@ impl TenantSettings<'_> {
             text => certificates(CERTIFICATE, text),
         }
     }
+}
+
+/// Whether one of a tenant's CAs is also in the node's own files, or next to a CA there.
+pub(super) fn is_related(trusted: &[CertificateDer<'_>], material: &Material) -> bool {
+    let of_node = material.key.as_ref().map_or(&[][..], |key| &key.cert);
+    links(trusted).any(|own| {
+        let mut roots = material.verifier.roots().iter();
+        roots.any(|root| own.is_below(&root.subject, &root.subject_public_key_info))
+            || links(of_node).any(|link| {
+                link.is_below(own.subject, own.key) || own.is_below(link.subject, link.key)
+            })
+    })
+}
+
+pub(super) fn key_hash(key: &[u8]) -> KeyHash {
+    Sha256::digest(key).into()
 }
 
 /// Returns a server name without its port.

@@ -421,6 +421,7 @@ impl Transport {
             is_present: AtomicBool::new(false),
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
             lacks_inodes: AtomicBool::default(),
+            refuses_imports: AtomicBool::default(),
             room: AtomicI32::default(),
             disk_hangs: AtomicBool::default(),
             flushes_fail: AtomicBool::default(),
@@ -521,6 +522,13 @@ impl Transport {
         let sending = &self.inner.sending;
         let free = |slots: &Semaphore| u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
         Slots { incoming: free(&sending.receiving), outgoing: free(&sending.slots) }
+    }
+
+    /// Whether `node` responds, and has reported too little disk space for an import.
+    pub fn refuses_imports(&self, node: NodeId) -> bool {
+        self.inner.nodes.load().get(&node).is_some_and(|node| {
+            node.is_present.load(Ordering::Relaxed) && node.refuses_imports.load(Ordering::Relaxed)
+        })
     }
 
     /// Whether inodes limit the room on the disk of `node`, as last reported.

@@ -34,7 +34,7 @@ pub(super) fn exchange(
     transaction.put(
         layout::keyspace_key(name),
         replaced.revision,
-        &renamed(&successor.value, name),
+        &renamed(&records.with_owner(&successor.value, name, request.keep_owner), name),
     );
     transaction.put(layout::keyspace_key(with), successor.revision, &dropped);
     Ok(transaction)

@@ -237,6 +237,7 @@ fn beginning(
         name: name.clone(),
         only_if_empty: request.only_if_empty,
         above: request.above,
+        keep_owner: request.keep_owner && records.has_owners(),
         was_suspended: std::mem::replace(&mut keyspace.suspended, true),
         ..KeyspaceReplacement::default()
     });

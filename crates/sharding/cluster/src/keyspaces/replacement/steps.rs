@@ -189,13 +189,15 @@ impl<'a> Running<'a> {
         let name = self.plan.name.as_str();
         let with_key = layout::keyspace_key(self.with);
         let mut transaction = Transaction::new(self.records);
-        let successor = settled(&self.successor.value, name, false);
+        let successor = self.records.with_owner(&self.successor.value, name, self.plan.keep_owner);
+        let successor = settled(&successor, name, false);
         let revision = self.replaced.map_or(0, |replaced| replaced.revision);
         transaction.put(layout::keyspace_key(name), revision, &successor);
         match self.replaced {
             Some(replaced) => {
                 let dropping = self.plan.only_if_empty;
-                let next = KeyspaceRecord { dropping, ..settled(&replaced.value, self.with, true) };
+                let replaced = self.records.with_owner(&replaced.value, name, true);
+                let next = KeyspaceRecord { dropping, ..settled(&replaced, self.with, true) };
                 transaction.put(with_key, self.successor.revision, &next);
             }
             None => transaction.delete(with_key, self.successor.revision),

@@ -12,7 +12,7 @@ use holdfast_wire::peer::v1::{
     SurveyedMembership, VoterSet, replica_survey,
 };
 use holdfast_wire::system::v1::{
-    AuthRecord, Cluster, KeyspaceRecord, KeyspaceReplacement, NodeRecord, RangeRecord,
+    AuthRecord, AuthUser, Cluster, KeyspaceRecord, KeyspaceReplacement, NodeRecord, RangeRecord,
     ReplicaDescriptor,
 };
 use holdfast_wire::v1::{self, RecoveryAction};
@@ -267,6 +267,7 @@ fn forced_system_range_skips_used_ids_and_invalidates_tokens() {
     let mut scene = Scene::new();
     let auth = AuthRecord { revision: 4, is_head: true, token_key: "old".into(), ..<_>::default() };
     scene.set(layout::AUTH, &auth);
+    scene.set(b"sys/auth/users/ann", &AuthUser { name: "ann".into(), ..<_>::default() });
     scene.node.users_revision = 6;
     scene.node.highest =
         Some(HighestIds { node_id: 7, range_id: 30, replica_id: 90, keyspace_id: 5 });

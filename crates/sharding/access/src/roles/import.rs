@@ -1,0 +1,164 @@
+//! Imports exported users, roles and tenants, beside those of the cluster or in their place.
+//!
+//! Invariants:
+//! * A repeated import changes nothing, and has the same response.
+//! * A merge changes nothing that the cluster has. An imported user gets neither a role of the
+//!   cluster nor a permission that names one of its other tenants, since equal names prove nothing.
+
+use std::collections::BTreeSet;
+
+use holdfast_wire::system::v1::{AuthKey, AuthRecord, AuthUser};
+use holdfast_wire::v1::{ImportMode, ImportUsersResponse, Role, Tenant};
+
+use super::change::{Drawn, check_result, insert, renew_token_key};
+use super::export::{ExportedUsers, portable};
+use super::tenants::{self, settings_of};
+use crate::errors::ApiError;
+
+impl ExportedUsers {
+    /// Imports everything into `record`, as far as `mode` allows. Only a replacement disables
+    /// authentication. Tokens stay valid only if users are merged into an enabled cluster.
+    ///
+    /// # Errors
+    /// As [`apply`](super::apply).
+    pub fn import(
+        &self,
+        record: &mut AuthRecord,
+        mode: ImportMode,
+        drawn: &Drawn,
+    ) -> Result<ImportUsersResponse, ApiError> {
+        let before = record.clone();
+        let is_empty = record.users.is_empty() && record.tenants.is_empty();
+        let mut response = ImportUsersResponse { imported: true, ..<_>::default() };
+        match mode {
+            ImportMode::Replace => self.replace(record, drawn.has_owners),
+            ImportMode::Unspecified if !is_empty => {
+                return Ok(ImportUsersResponse { imported: self.is_in(record), ..response });
+            }
+            ImportMode::Unspecified | ImportMode::Merge => {
+                if is_empty {
+                    // Nobody holds these roles.
+                    record.roles.retain(|own| named(&self.roles, &own.name, |r| &r.name).is_none());
+                }
+                self.merge(record, drawn.has_owners, &mut response);
+            }
+        }
+        if *record == before {
+            return Ok(response);
+        }
+        if is_empty || mode == ImportMode::Replace || record.enabled != before.enabled {
+            renew_token_key(record, true, drawn);
+        }
+        record.revision += 1;
+        check_result(record, drawn).map(|()| response)
+    }
+
+    /// Puts everything in the place of the users, roles and tenants of `record`. The caller must
+    /// then raise its revision, and replace its key for tokens.
+    pub fn replace(&self, record: &mut AuthRecord, has_owners: bool) {
+        (record.enabled, record.roles) = (self.enabled, self.roles.clone());
+        if !record.users.iter().map(portable).eq(self.users.iter().cloned()) {
+            record.users.clone_from(&self.users);
+        }
+        let before = std::mem::take(&mut record.tenants);
+        for saved in &self.tenants {
+            let known = named(&before, &saved.name, |one| &one.name);
+            add_tenant(record, saved, known, has_owners);
+        }
+        tenants::retire_cas(record, &before, has_owners);
+    }
+
+    fn merge(&self, record: &mut AuthRecord, has_owners: bool, response: &mut ImportUsersResponse) {
+        let mut conflict = |kind: &str, name: &str| {
+            response.conflicts.push(format!("{kind} {name:?}"));
+            response.conflicting_tenants.extend((kind == "tenant").then(|| name.to_owned()));
+        };
+        let own = record.tenants.clone();
+        let settings: Vec<_> = own.iter().map(settings_of).collect();
+        for saved in &self.tenants {
+            match named(&own, &saved.name, |one| &one.name) {
+                // The cluster's certificates for the same owner are the current ones.
+                Some(known) if known.as_owner() == saved.as_owner() => {}
+                None if settings_of(saved).check_against(&settings).is_ok() => {
+                    add_tenant(record, saved, None, has_owners);
+                }
+                _ => conflict("tenant", &saved.name),
+            }
+        }
+        tenants::retire_cas(record, &[], has_owners);
+        let is_foreign = |keyspace: &str| {
+            let [own, saved] = [&own, &self.tenants].map(|all| named(all, keyspace, |t| &t.name));
+            own.is_some() && own.map(Tenant::as_owner) != saved.map(Tenant::as_owner)
+        };
+        let mut taken = BTreeSet::new();
+        for saved in &self.roles {
+            let mut role = saved.clone();
+            role.permissions.retain(|permission| !is_foreign(&permission.keyspace));
+            if named(&record.roles, &role.name, |one| &one.name).is_some_and(|own| *own != role) {
+                conflict("role", &role.name);
+                taken.insert(&saved.name);
+                continue;
+            }
+            if role != *saved {
+                conflict("some permissions of role", &role.name);
+            }
+            insert(&mut record.roles, role, |role| role.name.clone());
+        }
+        let key_ids: BTreeSet<_> = record.users.iter().flat_map(key_ids_of).collect();
+        for saved in &self.users {
+            let mut user = saved.clone();
+            user.roles.retain(|role| !taken.contains(role));
+            match named(&record.users, &user.name, |one| &one.name) {
+                Some(own) if portable(own) == user => {}
+                None if key_ids_of(&user).all(|id| !key_ids.contains(&id)) => {
+                    // Tokens of an earlier user of the same name are not valid.
+                    user.tokens_from = record.revision + 1;
+                    insert(&mut record.users, user, |user| user.name.clone());
+                }
+                _ => conflict("user", &user.name),
+            }
+        }
+        record.enabled |= self.enabled;
+    }
+
+    fn is_in(&self, record: &AuthRecord) -> bool {
+        let has = |role: &Role| named(&record.roles, &role.name, |one| &one.name) == Some(role);
+        let [known, own] = [&record.tenants, &self.tenants].map(|all| all.iter());
+        let comparable = |one: &Tenant| Tenant { owner: String::new(), ..tenants::portable(one) };
+        (record.enabled || !self.enabled)
+            && known.map(comparable).eq(own.map(comparable))
+            && record.users.iter().map(portable).eq(self.users.iter().cloned())
+            && self.roles.iter().all(has)
+    }
+}
+
+/// Adds a `saved` tenant in the place of the `known` one of its name. The clients of the same owner
+/// stay connected, and its private key is kept if the export lacks that.
+fn add_tenant(record: &mut AuthRecord, saved: &Tenant, known: Option<&Tenant>, has_owners: bool) {
+    let mut tenant = saved.clone();
+    let known = known.filter(|known| known.as_owner() == saved.as_owner());
+    if !has_owners {
+        tenant.owner.clear();
+    }
+    if let Some(known) = known {
+        (tenant.id, tenant.revision) = (known.id, known.revision);
+        if tenant.lacks_private_key && tenant.certificate == known.certificate {
+            tenant.private_key = known.private_key.clone();
+            tenant.lacks_private_key = known.lacks_private_key;
+        }
+    }
+    if known != Some(&tenant) {
+        record.revision += 1;
+        (tenant.id, tenant.revision) = (known.map_or(record.revision, |k| k.id), record.revision);
+    }
+    insert(&mut record.tenants, tenant, |tenant| tenant.name.clone());
+}
+
+/// Finds an item in a list that is sorted by name.
+fn named<'a, T>(all: &'a [T], name: &str, name_of: impl Fn(&T) -> &String) -> Option<&'a T> {
+    all.get(all.binary_search_by(|one| name_of(one).as_str().cmp(name)).ok()?)
+}
+
+fn key_ids_of(user: &AuthUser) -> impl Iterator<Item = String> {
+    user.keys.iter().filter_map(|AuthKey { key, .. }| Some(key.as_ref()?.id.clone()))
+}

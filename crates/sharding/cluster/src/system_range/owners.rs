@@ -1,0 +1,102 @@
+//! The owners of keyspaces.
+//!
+//! A keyspace without a recorded owner belongs to the tenant of its name, as in version 0.3.0. That
+//! is recorded as soon as the cluster version allows, and before the name or the tenant goes away.
+
+use holdfast_wire::system::v1::{AuthRecord, KeyspaceRecord};
+use holdfast_wire::v1::{Keyspace, KeyspaceKind, Tenant};
+
+use super::layout::{Records, Versioned, keyspace_key};
+use super::transaction::Transaction;
+use crate::versions::OWNERS;
+
+/// Follows the name of a keyspace in that of the copy which a restore fills or sets aside.
+const RESTORE_INFIX: &str = ".restore-";
+
+impl Records {
+    /// Returns the owner of a keyspace; empty if it has none.
+    pub(crate) fn owner_of(&self, keyspace: &Keyspace) -> String {
+        self.implied_owner(keyspace).map_or_else(|| keyspace.owner.clone(), Tenant::as_owner)
+    }
+
+    /// Returns the tenant that owns a keyspace which has recorded none.
+    fn implied_owner(&self, keyspace: &Keyspace) -> Option<&Tenant> {
+        if !keyspace.owner.is_empty() || keyspace.kind() != KeyspaceKind::Etcd {
+            return None;
+        }
+        let earlier = [&keyspace.name, &keyspace.original_name];
+        let earlier = earlier.into_iter().filter_map(|name| name.split(RESTORE_INFIX).next());
+        let earlier = earlier.filter(|_| keyspace.suspended);
+        [&*keyspace.name].into_iter().chain(earlier).find_map(|name| self.tenant(name))
+    }
+
+    /// Returns `record` with the owner that it has under the name `name`: that of the tenant which
+    /// is called so, unless it `keeps` its own.
+    pub(crate) fn with_owner(
+        &self,
+        record: &KeyspaceRecord,
+        name: &str,
+        keeps: bool,
+    ) -> KeyspaceRecord {
+        let mut next = record.clone();
+        if let Some(keyspace) = next.keyspace.as_mut().filter(|_| self.has_owners()) {
+            let own = self.owner_of(keyspace);
+            let receiver = self.tenant(name).filter(|_| keyspace.kind() == KeyspaceKind::Etcd);
+            let receiver = receiver.filter(|_| !keeps || own.is_empty());
+            keyspace.owner = receiver.map_or(own, Tenant::as_owner);
+        }
+        next
+    }
+
+    /// Returns the writes that record the implied owners, as far as they fit one transaction.
+    pub(crate) fn writes_of_implied_owners(&self) -> Transaction {
+        let mut all = Transaction::new(self);
+        for (known, keyspace) in self.ownable() {
+            let mut one = Transaction::new(self);
+            if let Some(tenant) = self.implied_owner(keyspace) {
+                put_owner(&mut one, known, tenant);
+            }
+            if !all.append(one) {
+                break;
+            }
+        }
+        all
+    }
+
+    /// Returns the writes that go with a change of the users to `next`. If it `gives_data`, a new
+    /// tenant becomes the owner of the keyspace of its name, whoever was before.
+    pub(crate) fn writes_of_owners(&self, next: &AuthRecord, gives_data: bool) -> Transaction {
+        let find = |name: &str| {
+            next.tenants.get(next.tenants.binary_search_by(|one| one.name.as_str().cmp(name)).ok()?)
+        };
+        let mut transaction = Transaction::new(self);
+        for (known, keyspace) in self.ownable() {
+            let new = find(&keyspace.name).filter(|one| gives_data && !self.has_tenant(&one.name));
+            let leaves = |old: &&Tenant| find(&old.name).is_none_or(|it| it.id != old.id);
+            if let Some(tenant) = new.or_else(|| self.implied_owner(keyspace).filter(leaves)) {
+                put_owner(&mut transaction, known, tenant);
+            }
+        }
+        transaction
+    }
+
+    /// Whether the cluster version records owners.
+    pub(crate) fn has_owners(&self) -> bool {
+        self.cluster_version() >= OWNERS
+    }
+
+    /// Returns the keyspaces whose owners can be recorded.
+    fn ownable(&self) -> impl Iterator<Item = (&Versioned<KeyspaceRecord>, &Keyspace)> {
+        let all =
+            self.keyspaces.values().filter(|known| self.has_owners() && !known.value.dropping);
+        let all = all.filter_map(|known| Some((known, known.value.keyspace.as_ref()?)));
+        all.filter(|(_, keyspace)| keyspace.kind() == KeyspaceKind::Etcd)
+    }
+}
+
+fn put_owner(transaction: &mut Transaction, known: &Versioned<KeyspaceRecord>, tenant: &Tenant) {
+    let mut next = known.value.clone();
+    let keyspace = next.keyspace.get_or_insert_default();
+    keyspace.owner = tenant.as_owner();
+    transaction.put(keyspace_key(&keyspace.name), known.revision, &next);
+}

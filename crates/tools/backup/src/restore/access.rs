@@ -1,0 +1,189 @@
+//! The part of a plan that decides who has access afterwards: users, tenants and owners.
+//!
+//! Invariant: a tenant gets the data of another owner only if the operator names its keyspace as
+//! the new name of another one.
+
+use holdfast_client::Backups;
+use holdfast_client::Error::{PermissionDenied, Unauthenticated};
+use holdfast_env::defect;
+use holdfast_wire::v1::{
+    ImportMode, ImportUsersRequest, ImportUsersResponse, KeyspaceKind, MapResponse, Tenant,
+};
+
+use super::{KeyspacePlan, Plan, Users};
+use crate::format::{Manifest, cluster_name};
+use crate::tenants::{self, Tenants, listed};
+use crate::{Error, Result};
+
+/// The cluster version that has tenants.
+const TENANTS_VERSION: u32 = 6;
+/// The cluster version that records owners, and imports users into a cluster that has some.
+const OWNERS_VERSION: u32 = 7;
+/// The number of conflicts that a sentence lists.
+const CONFLICTS_MAX: usize = 10;
+
+/// The cluster that a backup is restored into.
+pub(super) struct Receiver<'a> {
+    pub backups: &'a Backups,
+    pub map: &'a MapResponse,
+    pub version: u32,
+    /// Whether the backups are its own, and show that it has lost changes.
+    pub is_behind: bool,
+}
+
+/// The import of the users of a backup.
+pub(super) struct Import {
+    pub users: Users,
+    /// The response that the cluster is expected to give.
+    pub expected: ImportUsersResponse,
+    /// The description of what is not imported, if anything is.
+    pub left_out: Option<String>,
+}
+
+impl Receiver<'_> {
+    /// Decides how the users of `manifest` are imported. A cluster keeps its own in the place of
+    /// those from its past, so that a rollback of data revives no credentials.
+    pub async fn import(&self, manifest: &Manifest) -> Result<Import> {
+        let mut import = Import { users: Users::None, expected: <_>::default(), left_out: None };
+        let saved = manifest.contents.users.as_ref().filter(|saved| !saved.content.is_empty());
+        let Some(saved) = saved else { return Ok(import) };
+        let imported =
+            |mode| Users::Imported { count: saved.users, is_enabled: saved.enabled, mode };
+        let present = match self.backups.export_users(<_>::default()).await {
+            Err(PermissionDenied(_)) if self.map.has_users => None,
+            present => Some(present?),
+        };
+        let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
+        import.users = Users::Kept;
+        match present {
+            Some(own) if tenants::are_equal(&own.content, &saved.content) => {}
+            // A cluster can require authentication from its bootstrap on, before it has any user.
+            Some(own)
+                if own.content.is_empty()
+                    || own.enabled && own.users == 0 && own.tenants.is_empty() =>
+            {
+                import.users = imported(ImportMode::Unspecified);
+            }
+            _ if is_own && !self.is_behind || defect!(RESTORE_SKIPS_USERS) => {}
+            Some(_) if self.version >= OWNERS_VERSION => {
+                let mode = if is_own { ImportMode::Replace } else { ImportMode::Merge };
+                let content = saved.content.clone();
+                let request =
+                    ImportUsersRequest { content, mode: mode.into(), validate_only: true };
+                let response = self.backups.import_users(request).await?;
+                import.users = if response.imported { imported(mode) } else { Users::Kept };
+                import.left_out = conflicts(&response.conflicts);
+                import.expected = response;
+            }
+            _ => {
+                import.left_out = Some(format!(
+                    "the users, roles and tenants, since only an administrator of a cluster at \
+                     version {OWNERS_VERSION} can add them to those that it has"
+                ));
+            }
+        }
+        Ok(import)
+    }
+
+    /// Decides on the users of `plan`, and removes the keyspaces that the wrong tenant would get.
+    /// Returns the descriptions of what is left out.
+    pub async fn plan(&self, plan: &mut Plan, manifest: &Manifest) -> Result<Vec<String>> {
+        let import = match plan.options.selection {
+            None => self.import(manifest).await?,
+            Some(_) => Import { users: Users::None, expected: <_>::default(), left_out: None },
+        };
+        let mut left_out = Vec::from_iter(import.left_out);
+        (plan.users, plan.conflicts) = (import.users, import.expected.conflicts);
+        let mut present = self.tenants(plan, manifest).await?;
+        if let Users::Imported { mode, .. } = plan.users {
+            present = present.filter(|_| mode != ImportMode::Replace).or(Some(Vec::new()));
+            let is_new = |name: &String| {
+                !import.expected.conflicting_tenants.contains(name)
+                    && present.iter().flatten().all(|tenant| tenant.name != *name)
+            };
+            plan.tenants = manifest.tenants();
+            plan.tenants.imported.retain(is_new);
+            plan.tenants.without_key.retain(is_new);
+        }
+        if let Some(names) =
+            listed(&plan.tenants.imported).filter(|_| self.version < TENANTS_VERSION)
+        {
+            return Err(Error::Invalid(format!(
+                "restoring {names} requires cluster version {TENANTS_VERSION}, but the cluster is \
+                 at version {}; upgrade all nodes, then run `holdfast cluster upgrade --finalize`",
+                self.version
+            )));
+        }
+        let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
+        for mut keyspace in std::mem::take(&mut plan.keyspaces) {
+            let occupant = self.map.keyspaces.iter().find(|one| one.name == keyspace.name);
+            let receiver = match &present {
+                Some(all) => all.iter().find(|one| one.name == keyspace.name).map(Tenant::as_owner),
+                None => occupant.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),
+            };
+            keyspace.is_granted = keyspace.name != keyspace.source.name
+                || is_own && occupant.is_some_and(|one| one.id == keyspace.source.id);
+            let KeyspacePlan { name, source, is_granted, .. } = &keyspace;
+            if receiver.as_ref().is_some_and(|it| !source.owner.is_empty() && *it != source.owner)
+                && !is_granted
+            {
+                left_out.push(format!(
+                    "keyspace {name:?}, whose data is that of another tenant of this name; restore \
+                     it with --keyspace {name} --as NAME"
+                ));
+                continue;
+            }
+            left_out.extend(self.note_owner(plan, &keyspace, receiver.as_deref()));
+            plan.keyspaces.push(keyspace);
+        }
+        Ok(left_out)
+    }
+
+    /// Notes which tenant gets a keyspace, given the `receiver` that has its name now. Returns the
+    /// description of an owner that the cluster cannot record.
+    fn note_owner(
+        &self,
+        plan: &mut Plan,
+        keyspace: &KeyspacePlan,
+        receiver: Option<&str>,
+    ) -> Option<String> {
+        let KeyspacePlan { name, source, .. } = keyspace;
+        let Tenants { imported, kept, left_out, .. } = &mut plan.tenants;
+        match receiver {
+            Some(owner) if owner == source.owner => kept.push(name.clone()),
+            Some(_) => plan.warnings.push(format!(
+                "tenant {name} will get data that the backup does not record as its own"
+            )),
+            None if source.owner.is_empty() || imported.contains(name) => {}
+            None if !self.map.has_users && !matches!(plan.users, Users::Imported { .. }) => {}
+            None if self.version >= OWNERS_VERSION => left_out.push(name.clone()),
+            None => {
+                return Some(format!(
+                    "the owner of keyspace {name:?}, which requires cluster version \
+                     {OWNERS_VERSION}; without it, its etcd users admit namesakes in this cluster"
+                ));
+            }
+        }
+        None
+    }
+
+    /// Returns the tenants of the cluster if they matter; `None` if the caller may not know them.
+    async fn tenants(&self, plan: &Plan, manifest: &Manifest) -> Result<Option<Vec<Tenant>>> {
+        let has_etcd = plan.keyspaces.iter().any(|one| one.source.kind() == KeyspaceKind::Etcd);
+        if !self.map.has_users || !has_etcd && manifest.tenants().imported.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        match self.backups.tenants().await {
+            Err(PermissionDenied(_) | Unauthenticated(_)) => Ok(None),
+            tenants => Ok(Some(tenants?)),
+        }
+    }
+}
+
+/// Describes the conflicts of a merge, if there are any.
+fn conflicts(all: &[String]) -> Option<String> {
+    let (first, rest) = all.split_at(all.len().min(CONFLICTS_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    let why = "since the cluster has something else under the same name";
+    (!all.is_empty()).then(|| format!("{}{more}, {why}", first.join(", ")))
+}

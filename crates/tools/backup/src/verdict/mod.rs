@@ -1,0 +1,295 @@
+//! The one verdict on what a command is about to produce.
+//!
+//! A command describes its result as a [`State`]. [`judge`] compares that with the [`Evidence`] of
+//! the store and the cluster, and every shortfall is a [`Gap`]. For example, a restore whose cut
+//! has revision 7 of a span has a gap if a salvage has revision 9 of it.
+//!
+//! Invariant: no other code decides whether a result is complete. [`Verdict::require`] refuses a
+//! gap that the operator has not accepted.
+
+mod state;
+
+use std::collections::BTreeSet;
+
+use holdfast_env::defect;
+use holdfast_model::{Span, Splits};
+use holdfast_wire::v1::{BackupSchedule, Keyspace};
+
+pub(crate) use self::state::{Held, Memory, State};
+use crate::catalog::{Catalog, Moment};
+use crate::format::{KeyspaceSummary, Manifest, format_time};
+use crate::merge::overlap;
+use crate::{Error, Result, tenants};
+
+/// The shortfalls of a result.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// The gaps, each once.
+    pub gaps: Vec<Gap>,
+}
+
+/// One shortfall.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// Its kind.
+    pub kind: Kind,
+    /// Its description.
+    pub text: String,
+    /// The ID of the backup that has more, if one does.
+    pub backup: Option<String>,
+    /// The ID of the keyspace and the spans that this backup has newer data of.
+    pub spans: Vec<(u64, Span)>,
+    /// The reason why a backup cannot be read.
+    pub cause: Option<Error>,
+}
+
+/// The kinds of gaps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// No source has the data.
+    Absent,
+    /// A source has data that the result lacks, or a newer state of it.
+    Outdated,
+    /// A backup that cannot be read may have such data.
+    Unreadable,
+    /// It is unknown whether the data was asked for.
+    Uncertain,
+}
+
+/// All that a result is compared with.
+pub(crate) struct Evidence<'a> {
+    pub catalog: &'a Catalog,
+    /// The time up to which the result should be the newest; `None` if one backup was asked for.
+    pub at_ms: Option<u64>,
+    /// The keyspaces that were asked for, by name, and the prefix of their keys.
+    pub is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
+    pub prefix: &'a [u8],
+    /// The schedules in the cluster that the backups are of, as far as they are known.
+    pub schedules: &'a [BackupSchedule],
+}
+
+/// Compares `state` with all evidence. Cost: reads the manifest of the newest backup of each scope,
+/// and of the salvages since the last recovery.
+pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
+    let mut verdict = state.own_gaps(evidence.is_wanted);
+    let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
+    let catalog = evidence.catalog;
+    for backup in state.memory.iter().flat_map(|memory| memory.forgotten(catalog)) {
+        let (id, time) = (&backup.id, format_time(backup.wall_ms()));
+        let text = format!("the cluster has lost changes that backup {id} of {time} has");
+        verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(Kind::Outdated, text) });
+    }
+    let witnesses = witnesses(state, evidence, at_ms);
+    for (moment, keyspaces) in &witnesses {
+        match catalog.manifest(&moment.backup.summary.id).await {
+            Ok(manifest) => {
+                let witness = Witness { moment: *moment, manifest: &manifest, state };
+                let gaps =
+                    keyspaces.iter().filter_map(|one| witness.keyspace(one, evidence.prefix));
+                gaps.chain(witness.users()).for_each(|gap| verdict.add(gap));
+            }
+            Err(error) => verdict.add(Gap::unreadable(error)),
+        }
+    }
+    for held in state.keyspaces.iter().filter(|held| !held.spans.is_empty()) {
+        let has_all = |moment: &Moment<'_>| {
+            held.prefix.starts_with(&moment.backup.summary.scope.prefix)
+                && moment.keyspaces().iter().any(|one| one.id == held.settings.id)
+        };
+        let hidden = catalog.hidden(catalog.newest_readable(at_ms, has_all), at_ms);
+        hidden.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
+    }
+    let unstored = evidence.schedules.iter().filter_map(|one| unstored(catalog, one, at_ms));
+    unstored.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
+    verdict
+}
+
+impl Verdict {
+    /// Adds a gap, unless it is known.
+    pub fn add(&mut self, gap: Gap) {
+        if self.gaps.iter().all(|known| known.text != gap.text) {
+            self.gaps.push(gap);
+        }
+    }
+
+    /// Returns the descriptions of the gaps.
+    pub fn texts(&self) -> Vec<String> {
+        self.gaps.iter().map(|gap| gap.text.clone()).collect()
+    }
+
+    /// Returns the first gap of a kind that the operator has not accepted.
+    pub fn obstacle(&self, accepts: impl Fn(Kind) -> bool) -> Option<&Gap> {
+        self.gaps.iter().find(|gap| !accepts(gap.kind))
+    }
+
+    /// Refuses the `result`, such as "the restore", unless the operator `accepts` all its gaps.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] with the gaps and the `remedy`.
+    pub fn require(
+        &self,
+        accepts: impl Fn(Kind) -> bool,
+        result: &str,
+        remedy: &str,
+    ) -> Result<()> {
+        let gaps = self.texts().join(". Also, ");
+        let refusal = || Error::Invalid(format!("{result} would be incomplete: {gaps}. {remedy}"));
+        self.obstacle(accepts).map_or(Ok(()), |_| Err(refusal()))
+    }
+}
+
+impl Gap {
+    /// Returns a gap that names no backup.
+    pub fn new(kind: Kind, text: String) -> Self {
+        Self { kind, text, backup: None, spans: Vec::new(), cause: None }
+    }
+
+    /// Returns the gap that a backup leaves which cannot be read.
+    pub fn unreadable(error: Error) -> Self {
+        let text = format!("a backup that may have newer data cannot be used: {error}");
+        Self { cause: Some(error), ..Self::new(Kind::Unreadable, text) }
+    }
+}
+
+/// Returns the cuts that can have the newest data of wanted keys, each with those keyspaces.
+fn witnesses<'a>(
+    state: &State,
+    evidence: &Evidence<'a>,
+    at_ms: u64,
+) -> Vec<(Moment<'a>, Vec<&'a KeyspaceSummary>)> {
+    let backups = evidence.catalog.backups().iter();
+    let current = backups.filter(|backup| backup.summary.lineage() >= state.lineage);
+    let moments = current.filter_map(|backup| {
+        let mut cuts = backup.summary.cuts.iter().filter(|cut| cut.wall_ms <= at_ms);
+        let cut = cuts.rfind(|cut| cut.lacking.is_empty() || !defect!(RESTORE_SKIPS_CUTS))?;
+        Some(Moment { backup, cut })
+    });
+    let mut moments: Vec<_> = moments.collect();
+    moments.sort_by_key(|Moment { backup, cut }| {
+        let time_ms = if at_ms < u64::MAX { cut.wall_ms } else { 0 };
+        (backup.summary.lineage(), time_ms, backup.summary.rank())
+    });
+    let mut found = Vec::new();
+    let mut seen = BTreeSet::<(&str, &[u8])>::new();
+    // Once a cut of the whole cluster was seen: the only keyspaces that older ones can add to.
+    let mut open: Option<&[String]> = None;
+    for moment in moments.into_iter().rev() {
+        let summary = &moment.backup.summary;
+        let prefix = &*summary.scope.prefix;
+        let mut keyspaces = moment.keyspaces();
+        keyspaces.retain(|KeyspaceSummary { name, .. }| {
+            let is_superseded = open.is_some_and(|open| !open.contains(name))
+                || (0..=prefix.len()).any(|end| seen.contains(&(name.as_str(), &prefix[..end])));
+            (evidence.is_wanted)(name)
+                && (prefix.starts_with(evidence.prefix) || evidence.prefix.starts_with(prefix))
+                && (summary.is_salvage || !is_superseded)
+        });
+        let is_whole = summary.scope.keyspaces.is_empty();
+        if !summary.is_salvage {
+            seen.extend(keyspaces.iter().map(|one| (one.name.as_str(), prefix)));
+        }
+        if !keyspaces.is_empty() || is_whole && open.is_none() {
+            found.push((moment, keyspaces));
+        }
+        open = open.or((is_whole && !summary.is_salvage).then_some(&moment.cut.lacking));
+    }
+    found
+}
+
+/// A cut in the store, next to the result.
+struct Witness<'a> {
+    moment: Moment<'a>,
+    manifest: &'a Manifest,
+    state: &'a State,
+}
+
+impl Witness<'_> {
+    fn keyspace(&self, summary: &KeyspaceSummary, wanted: &[u8]) -> Option<Gap> {
+        let Self { moment, state, .. } = *self;
+        let (saved, name) = (self.manifest.keyspace(summary.id)?, &summary.name);
+        let is_later = state.precedes(moment);
+        let Some(held) = state.keyspaces.iter().find(|held| held.settings.id == summary.id) else {
+            let is_named = state.keyspaces.iter().any(|held| held.settings.name == *name);
+            let is_left_out = is_later || !is_named && !state.is_whole;
+            let text = format!("keyspace {name:?}, which is left out");
+            return (is_left_out && !summary.is_suspended).then(|| self.gap(&text));
+        };
+        let prefix = &*moment.backup.summary.scope.prefix;
+        if !prefix.starts_with(&held.prefix) && !wanted.starts_with(&held.prefix) {
+            return Some(self.gap(&format!("other keys of keyspace {name:?}")));
+        }
+        let missing: Vec<_> = saved.spans.iter().filter(|span| span.is_missing).collect();
+        let points = saved.points(moment.cut.wall_ms).unwrap_or_default().into_iter();
+        let points =
+            points.filter(|at| missing.iter().all(|it| !it.span().contains(at.span.start)));
+        let spans: Vec<_> = points.flat_map(|at| held.behind(at.span, at.revision)).collect();
+        if !spans.is_empty() {
+            let spans = spans.into_iter().map(|span| (summary.id, span)).collect();
+            return Some(Gap { spans, ..self.gap(&format!("newer data of keyspace {name:?}")) });
+        }
+        let (own, saved) = (&held.settings, &saved.settings);
+        let text = if !is_later || summary.is_suspended {
+            return None;
+        } else if own.name != *name {
+            format!("the new name {name:?} of keyspace {:?}", own.name)
+        } else if !has_settings(own, saved) {
+            format!("newer settings of keyspace {name:?}")
+        } else {
+            return None;
+        };
+        Some(self.gap(&text))
+    }
+
+    fn users(&self) -> Option<Gap> {
+        let (own, saved) = (self.state.users.as_ref()?, self.manifest.contents.users.as_ref()?);
+        let is_newer = self.state.precedes(self.moment) && !tenants::are_equal(own, &saved.content);
+        is_newer.then(|| self.gap("newer users, roles or tenants"))
+    }
+
+    fn gap(&self, what: &str) -> Gap {
+        let summary = &self.moment.backup.summary;
+        let kind = if summary.is_salvage { "salvage" } else { "backup" };
+        let text = format!("{kind} {} has {what}", summary.id);
+        Gap { backup: Some(summary.id.clone()), ..Gap::new(Kind::Outdated, text) }
+    }
+}
+
+impl Held {
+    /// Returns the parts of `span` that have not reached `revision`.
+    fn behind(&self, span: Span, revision: u64) -> impl Iterator<Item = Span> {
+        let first = self.spans.partition_point(|(own, _)| own.start <= span.start);
+        let near = self.spans.iter().skip(first.saturating_sub(1));
+        let near = near.take_while(move |(own, _)| span.end == 0 || own.start < span.end);
+        let behind = near.filter(move |(_, own)| *own < Some(revision));
+        behind.filter_map(move |(own, _)| overlap(*own, span))
+    }
+}
+
+fn has_settings(own: &Keyspace, saved: &Keyspace) -> bool {
+    let of = |one: &Keyspace| {
+        (one.history, one.quota_bytes, one.limits, Splits::from(one.splits()), one.range_bytes)
+    };
+    // A map from before a restart has no requested factor, and that of an old node no owner.
+    let replicas = [own, saved].map(|one| one.replication_factor_requested);
+    of(own) == of(saved)
+        && (replicas[0] == replicas[1] || replicas.contains(&0))
+        && (own.owner == saved.owner || own.owner.is_empty() || saved.owner.is_empty())
+}
+
+/// Describes what a schedule of this store has up to `at_ms`, and the store does not.
+fn unstored(catalog: &Catalog, schedule: &BackupSchedule, at_ms: u64) -> Option<String> {
+    let (name, last) = (&schedule.name, schedule.last.as_ref()?);
+    let own = catalog.backups().iter().filter(|backup| backup.summary.schedule == *name);
+    let end_ms = own.map(|backup| backup.summary.wall_ms()).max().filter(|ms| *ms < at_ms)?;
+    let is_unreadable = catalog.unreadable().iter().any(|one| one.id == last.backup);
+    if end_ms < last.cut_wall_ms && last.cut_wall_ms <= at_ms && !is_unreadable {
+        return Some(format!("the store lacks backup {}, which the cluster recorded", last.backup));
+    }
+    (at_ms < u64::MAX && !schedule.runner.is_empty()).then(|| {
+        format!(
+            "schedule {name} has not stored the times after {} yet; run `holdfast backup create` \
+             with its store and options first",
+            format_time(end_ms)
+        )
+    })
+}

@@ -1,0 +1,177 @@
+//! The result of a command, in the terms in which it is judged.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_model::Span;
+use holdfast_wire::v1::{Keyspace, ListSchedulesResponse};
+
+use super::{Gap, Kind, Verdict};
+use crate::catalog::{Catalog, Moment};
+use crate::format::{Manifest, Summary};
+use crate::newest::Lineage;
+use crate::{Error, Snapshot};
+
+/// A state of a cluster, or of some of its keyspaces.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub lineage: Lineage,
+    /// The revision of range 0 that its names, settings and users reflect; the maximum if range 0
+    /// has lost nothing.
+    pub system_revision: u64,
+    /// The time of its cut, if it has one. Cuts between backups have no revision of range 0.
+    pub cut_ms: Option<u64>,
+    /// Whether it has every wanted keyspace that existed at that revision.
+    pub is_whole: bool,
+    pub keyspaces: Vec<Held>,
+    /// The export of its users; `None` if they were not asked for.
+    pub users: Option<Bytes>,
+    /// The names of the keyspaces that its cut lacks.
+    pub lacking: Vec<String>,
+    /// Descriptions of the other things that a source has, and that the command leaves out.
+    pub left_out: Vec<String>,
+    /// The reasons why newer backups were passed over.
+    pub skipped: Vec<Error>,
+    /// Set if it is the live state of a cluster.
+    pub memory: Option<Memory>,
+}
+
+/// One keyspace of a [`State`].
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub settings: Keyspace,
+    /// The prefix of the keys that it has.
+    pub prefix: Bytes,
+    /// The revision of each span, by position; `None` if it has no data. Spans that are known to
+    /// have lost nothing are not listed.
+    pub spans: Vec<(Span, Option<u64>)>,
+}
+
+/// A cluster's knowledge of its own past.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub recoveries: u64,
+    pub system_revision: u64,
+    pub schedules: ListSchedulesResponse,
+}
+
+impl State {
+    /// Returns the state of a cut, without its keyspaces and users.
+    pub fn of(Moment { backup, cut }: Moment<'_>) -> Self {
+        let summary = &backup.summary;
+        Self {
+            lineage: summary.lineage(),
+            system_revision: summary.system_revision,
+            cut_ms: Some(cut.wall_ms).filter(|time_ms| *time_ms != summary.wall_ms()),
+            is_whole: summary.scope.keyspaces.is_empty(),
+            lacking: cut.lacking.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the state that a new backup has.
+    pub fn of_new(Manifest { summary, contents, .. }: &Manifest) -> Self {
+        let keyspaces = contents.keyspaces.iter().map(|keyspace| {
+            let spans = keyspace.spans.iter();
+            let spans =
+                spans.map(|span| (span.span(), Some(span.upto).filter(|_| !span.is_missing)));
+            Held {
+                settings: keyspace.settings.clone(),
+                prefix: Bytes::new(),
+                spans: spans.collect(),
+            }
+        });
+        let lacks_users = summary.scope.keyspaces.is_empty() && contents.users.is_none();
+        Self {
+            keyspaces: keyspaces.collect(),
+            lacking: summary.cuts.last().map(|cut| cut.lacking.clone()).unwrap_or_default(),
+            left_out: Vec::from_iter(lacks_users.then(|| "the users and tenants".to_owned())),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the gaps that need no comparison.
+    pub fn own_gaps(&self, is_wanted: &dyn Fn(&str) -> bool) -> Verdict {
+        let mut verdict = Verdict::default();
+        self.skipped.iter().for_each(|error| verdict.add(Gap::unreadable(error.clone())));
+        for name in self.lacking.iter().filter(|name| is_wanted(name)) {
+            let is_held = self.keyspaces.iter().any(|held| held.settings.name == *name);
+            let fate = if is_held { "is taken from an earlier backup" } else { "is left out" };
+            let why =
+                "it was unavailable at the cut, or was created, dropped or replaced around it";
+            verdict.add(Gap::new(Kind::Outdated, format!("keyspace {name:?} {fate}: {why}")));
+        }
+        for what in &self.left_out {
+            verdict.add(Gap::new(Kind::Outdated, format!("this is left out: {what}")));
+        }
+        for Held { settings, spans, .. } in &self.keyspaces {
+            let absent = spans.iter().filter(|(_, revision)| revision.is_none());
+            let absent: Vec<_> = absent.map(|(span, _)| span.to_string()).collect();
+            if !absent.is_empty() {
+                let (name, spans) = (&settings.name, absent.join(", "));
+                let text = format!("no source has the keys of keyspace {name:?} in {spans}");
+                verdict.add(Gap::new(Kind::Absent, text));
+            }
+        }
+        verdict
+    }
+
+    /// Whether a source can have anything newer.
+    pub(super) fn is_at_risk(&self) -> bool {
+        self.system_revision < u64::MAX
+            || self.memory.is_some()
+            || self.keyspaces.iter().any(|held| !held.spans.is_empty())
+    }
+
+    /// Whether `moment` has a later state of range 0.
+    pub(super) fn precedes(&self, moment: Moment<'_>) -> bool {
+        let summary = &moment.backup.summary;
+        let (own, other) = match self.cut_ms {
+            Some(time_ms) => (time_ms, moment.cut.wall_ms),
+            None => (self.system_revision, summary.system_revision),
+        };
+        (self.lineage, own) < (summary.lineage(), other)
+    }
+}
+
+impl Held {
+    /// Returns the keys with `prefix` in a snapshot.
+    pub fn of(snapshot: &Snapshot, prefix: Bytes) -> Self {
+        let missing = snapshot.missing_spans();
+        let spans = snapshot.points().iter().map(|point| {
+            let has_data = missing.iter().all(|span| !span.contains(point.span.start));
+            (point.span, has_data.then_some(point.revision))
+        });
+        Self { settings: snapshot.settings().clone(), prefix, spans: spans.collect() }
+    }
+}
+
+impl Memory {
+    /// Returns the newest backup of each schedule if it is not in the cluster's past. That proves a
+    /// loss: the disks were set back, the nodes are copies, or a recovery has kept older data.
+    pub fn forgotten<'a>(&self, catalog: &'a Catalog) -> Vec<&'a Summary> {
+        let mut all: Vec<_> = catalog.backups().iter().map(|backup| &backup.summary).collect();
+        all.sort_by_key(|summary| std::cmp::Reverse(summary.rank()));
+        let (lineage, mut seen) = (all.first().map(|newest| newest.lineage()), BTreeSet::new());
+        all.retain(|one| Some(one.lineage()) == lineage && seen.insert(&one.schedule));
+        all.retain(|one| self.has_forgotten(one) && !defect!(SETBACK_ACCEPTED));
+        all
+    }
+
+    fn has_forgotten(&self, backup: &Summary) -> bool {
+        if backup.recoveries < self.recoveries {
+            let later = (self.recoveries - backup.recoveries - 1) as usize;
+            let known = self.schedules.recovered_revisions.get(later);
+            return known.is_some_and(|revision| *revision < backup.system_revision);
+        }
+        // Revisions catch up, so the cluster also notes each backup before it is written.
+        let all = &self.schedules.schedules;
+        let conditions = || all.iter().map(|one| (one, one.condition.clone().unwrap_or_default()));
+        let own = conditions().find(|(one, _)| one.name == backup.schedule && one.last.is_some());
+        let begun_ms = own.map_or(self.schedules.begun_cut_wall_ms, |(_, it)| it.begun_cut_wall_ms);
+        self.system_revision < backup.system_revision
+            || backup.is_announced && begun_ms < backup.wall_ms()
+            || conditions().any(|(_, known)| known.forgotten_cut_wall_ms == backup.wall_ms())
+    }
+}
