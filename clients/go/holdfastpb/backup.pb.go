@@ -1385,18 +1385,20 @@ func (x *BackupSchedule) GetVerifiedAgeMs() uint64 {
 }
 
 type ScheduleCondition struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Store             string                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
-	Failure           string                 `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
-	Damage            string                 `protobuf:"bytes,3,opt,name=damage,proto3" json:"damage,omitempty"`
-	VerifiedCutWallMs uint64                 `protobuf:"varint,4,opt,name=verified_cut_wall_ms,json=verifiedCutWallMs,proto3" json:"verified_cut_wall_ms,omitempty"`
-	Requested         uint64                 `protobuf:"varint,5,opt,name=requested,proto3" json:"requested,omitempty"`
-	RequestedFull     uint64                 `protobuf:"varint,6,opt,name=requested_full,json=requestedFull,proto3" json:"requested_full,omitempty"`
-	Accepted          uint64                 `protobuf:"varint,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	Served            uint64                 `protobuf:"varint,8,opt,name=served,proto3" json:"served,omitempty"`
-	Failed            uint64                 `protobuf:"varint,9,opt,name=failed,proto3" json:"failed,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Store              string                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
+	Failure            string                 `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
+	Damage             string                 `protobuf:"bytes,3,opt,name=damage,proto3" json:"damage,omitempty"`
+	VerifiedCutWallMs  uint64                 `protobuf:"varint,4,opt,name=verified_cut_wall_ms,json=verifiedCutWallMs,proto3" json:"verified_cut_wall_ms,omitempty"`
+	Requested          uint64                 `protobuf:"varint,5,opt,name=requested,proto3" json:"requested,omitempty"`
+	RequestedFull      uint64                 `protobuf:"varint,6,opt,name=requested_full,json=requestedFull,proto3" json:"requested_full,omitempty"`
+	Accepted           uint64                 `protobuf:"varint,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	Served             uint64                 `protobuf:"varint,8,opt,name=served,proto3" json:"served,omitempty"`
+	Failed             uint64                 `protobuf:"varint,9,opt,name=failed,proto3" json:"failed,omitempty"`
+	BegunCutWallMs     uint64                 `protobuf:"varint,10,opt,name=begun_cut_wall_ms,json=begunCutWallMs,proto3" json:"begun_cut_wall_ms,omitempty"`
+	ForgottenCutWallMs uint64                 `protobuf:"varint,11,opt,name=forgotten_cut_wall_ms,json=forgottenCutWallMs,proto3" json:"forgotten_cut_wall_ms,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ScheduleCondition) Reset() {
@@ -1488,6 +1490,20 @@ func (x *ScheduleCondition) GetServed() uint64 {
 func (x *ScheduleCondition) GetFailed() uint64 {
 	if x != nil {
 		return x.Failed
+	}
+	return 0
+}
+
+func (x *ScheduleCondition) GetBegunCutWallMs() uint64 {
+	if x != nil {
+		return x.BegunCutWallMs
+	}
+	return 0
+}
+
+func (x *ScheduleCondition) GetForgottenCutWallMs() uint64 {
+	if x != nil {
+		return x.ForgottenCutWallMs
 	}
 	return 0
 }
@@ -1629,19 +1645,21 @@ func (x *ClaimScheduleResponse) GetSchedule() *BackupSchedule {
 }
 
 type UpdateScheduleRequest struct {
-	state             protoimpl.MessageState `protogen:"open.v1"`
-	Name              string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Store             *string                `protobuf:"bytes,2,opt,name=store,proto3,oneof" json:"store,omitempty"`
-	Failure           *string                `protobuf:"bytes,3,opt,name=failure,proto3,oneof" json:"failure,omitempty"`
-	Damage            *string                `protobuf:"bytes,4,opt,name=damage,proto3,oneof" json:"damage,omitempty"`
-	VerifiedCutWallMs *uint64                `protobuf:"varint,5,opt,name=verified_cut_wall_ms,json=verifiedCutWallMs,proto3,oneof" json:"verified_cut_wall_ms,omitempty"`
-	Request           bool                   `protobuf:"varint,6,opt,name=request,proto3" json:"request,omitempty"`
-	RequestFull       bool                   `protobuf:"varint,7,opt,name=request_full,json=requestFull,proto3" json:"request_full,omitempty"`
-	Accepted          uint64                 `protobuf:"varint,8,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	Served            uint64                 `protobuf:"varint,9,opt,name=served,proto3" json:"served,omitempty"`
-	Failed            uint64                 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Name               string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Store              *string                `protobuf:"bytes,2,opt,name=store,proto3,oneof" json:"store,omitempty"`
+	Failure            *string                `protobuf:"bytes,3,opt,name=failure,proto3,oneof" json:"failure,omitempty"`
+	Damage             *string                `protobuf:"bytes,4,opt,name=damage,proto3,oneof" json:"damage,omitempty"`
+	VerifiedCutWallMs  *uint64                `protobuf:"varint,5,opt,name=verified_cut_wall_ms,json=verifiedCutWallMs,proto3,oneof" json:"verified_cut_wall_ms,omitempty"`
+	Request            bool                   `protobuf:"varint,6,opt,name=request,proto3" json:"request,omitempty"`
+	RequestFull        bool                   `protobuf:"varint,7,opt,name=request_full,json=requestFull,proto3" json:"request_full,omitempty"`
+	Accepted           uint64                 `protobuf:"varint,8,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	Served             uint64                 `protobuf:"varint,9,opt,name=served,proto3" json:"served,omitempty"`
+	Failed             uint64                 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
+	BegunCutWallMs     uint64                 `protobuf:"varint,11,opt,name=begun_cut_wall_ms,json=begunCutWallMs,proto3" json:"begun_cut_wall_ms,omitempty"`
+	ForgottenCutWallMs *uint64                `protobuf:"varint,12,opt,name=forgotten_cut_wall_ms,json=forgottenCutWallMs,proto3,oneof" json:"forgotten_cut_wall_ms,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *UpdateScheduleRequest) Reset() {
@@ -1744,6 +1762,20 @@ func (x *UpdateScheduleRequest) GetFailed() uint64 {
 	return 0
 }
 
+func (x *UpdateScheduleRequest) GetBegunCutWallMs() uint64 {
+	if x != nil {
+		return x.BegunCutWallMs
+	}
+	return 0
+}
+
+func (x *UpdateScheduleRequest) GetForgottenCutWallMs() uint64 {
+	if x != nil && x.ForgottenCutWallMs != nil {
+		return *x.ForgottenCutWallMs
+	}
+	return 0
+}
+
 type UpdateScheduleResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Schedule      *BackupSchedule        `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
@@ -1825,10 +1857,12 @@ func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
 }
 
 type ListSchedulesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Schedules     []*BackupSchedule      `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Schedules          []*BackupSchedule      `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	RecoveredRevisions []uint64               `protobuf:"varint,2,rep,packed,name=recovered_revisions,json=recoveredRevisions,proto3" json:"recovered_revisions,omitempty"`
+	BegunCutWallMs     uint64                 `protobuf:"varint,3,opt,name=begun_cut_wall_ms,json=begunCutWallMs,proto3" json:"begun_cut_wall_ms,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ListSchedulesResponse) Reset() {
@@ -1866,6 +1900,20 @@ func (x *ListSchedulesResponse) GetSchedules() []*BackupSchedule {
 		return x.Schedules
 	}
 	return nil
+}
+
+func (x *ListSchedulesResponse) GetRecoveredRevisions() []uint64 {
+	if x != nil {
+		return x.RecoveredRevisions
+	}
+	return nil
+}
+
+func (x *ListSchedulesResponse) GetBegunCutWallMs() uint64 {
+	if x != nil {
+		return x.BegunCutWallMs
+	}
+	return 0
 }
 
 type ForgetScheduleRequest struct {
@@ -2076,7 +2124,7 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x06age_ms\x18\a \x01(\x04R\x05ageMs\x12<\n" +
 	"\tcondition\x18\b \x01(\v2\x1e.holdfast.v1.ScheduleConditionR\tcondition\x12+\n" +
 	"\x0fverified_age_ms\x18\t \x01(\x04H\x00R\rverifiedAgeMs\x88\x01\x01B\x12\n" +
-	"\x10_verified_age_ms\"\x9d\x02\n" +
+	"\x10_verified_age_ms\"\xfb\x02\n" +
 	"\x11ScheduleCondition\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x18\n" +
 	"\afailure\x18\x02 \x01(\tR\afailure\x12\x16\n" +
@@ -2086,7 +2134,10 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x0erequested_full\x18\x06 \x01(\x04R\rrequestedFull\x12\x1a\n" +
 	"\baccepted\x18\a \x01(\x04R\baccepted\x12\x16\n" +
 	"\x06served\x18\b \x01(\x04R\x06served\x12\x16\n" +
-	"\x06failed\x18\t \x01(\x04R\x06failed\"\xe4\x01\n" +
+	"\x06failed\x18\t \x01(\x04R\x06failed\x12)\n" +
+	"\x11begun_cut_wall_ms\x18\n" +
+	" \x01(\x04R\x0ebegunCutWallMs\x121\n" +
+	"\x15forgotten_cut_wall_ms\x18\v \x01(\x04R\x12forgottenCutWallMs\"\xe4\x01\n" +
 	"\x14ClaimScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\trunner_id\x18\x02 \x01(\fR\brunnerId\x12\x16\n" +
@@ -2098,7 +2149,7 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\f_interval_ms\"j\n" +
 	"\x15ClaimScheduleResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x127\n" +
-	"\bschedule\x18\x02 \x01(\v2\x1b.holdfast.v1.BackupScheduleR\bschedule\"\xfb\x02\n" +
+	"\bschedule\x18\x02 \x01(\v2\x1b.holdfast.v1.BackupScheduleR\bschedule\"\xf8\x03\n" +
 	"\x15UpdateScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05store\x18\x02 \x01(\tH\x00R\x05store\x88\x01\x01\x12\x1d\n" +
@@ -2110,17 +2161,22 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\baccepted\x18\b \x01(\x04R\baccepted\x12\x16\n" +
 	"\x06served\x18\t \x01(\x04R\x06served\x12\x16\n" +
 	"\x06failed\x18\n" +
-	" \x01(\x04R\x06failedB\b\n" +
+	" \x01(\x04R\x06failed\x12)\n" +
+	"\x11begun_cut_wall_ms\x18\v \x01(\x04R\x0ebegunCutWallMs\x126\n" +
+	"\x15forgotten_cut_wall_ms\x18\f \x01(\x04H\x04R\x12forgottenCutWallMs\x88\x01\x01B\b\n" +
 	"\x06_storeB\n" +
 	"\n" +
 	"\b_failureB\t\n" +
 	"\a_damageB\x17\n" +
-	"\x15_verified_cut_wall_ms\"Q\n" +
+	"\x15_verified_cut_wall_msB\x18\n" +
+	"\x16_forgotten_cut_wall_ms\"Q\n" +
 	"\x16UpdateScheduleResponse\x127\n" +
 	"\bschedule\x18\x01 \x01(\v2\x1b.holdfast.v1.BackupScheduleR\bschedule\"\x16\n" +
-	"\x14ListSchedulesRequest\"R\n" +
+	"\x14ListSchedulesRequest\"\xae\x01\n" +
 	"\x15ListSchedulesResponse\x129\n" +
-	"\tschedules\x18\x01 \x03(\v2\x1b.holdfast.v1.BackupScheduleR\tschedules\"+\n" +
+	"\tschedules\x18\x01 \x03(\v2\x1b.holdfast.v1.BackupScheduleR\tschedules\x12/\n" +
+	"\x13recovered_revisions\x18\x02 \x03(\x04R\x12recoveredRevisions\x12)\n" +
+	"\x11begun_cut_wall_ms\x18\x03 \x01(\x04R\x0ebegunCutWallMs\"+\n" +
 	"\x15ForgetScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"2\n" +
 	"\x16ForgetScheduleResponse\x12\x18\n" +

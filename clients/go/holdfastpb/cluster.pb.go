@@ -853,6 +853,7 @@ type Keyspace struct {
 	Splits                     Splits                 `protobuf:"varint,13,opt,name=splits,proto3,enum=holdfast.v1.Splits" json:"splits,omitempty"`
 	RangeBytes                 uint64                 `protobuf:"varint,14,opt,name=range_bytes,json=rangeBytes,proto3" json:"range_bytes,omitempty"`
 	RangesRequested            uint32                 `protobuf:"varint,15,opt,name=ranges_requested,json=rangesRequested,proto3" json:"ranges_requested,omitempty"`
+	Owner                      string                 `protobuf:"bytes,16,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields              protoimpl.UnknownFields
 	sizeCache                  protoimpl.SizeCache
 }
@@ -990,6 +991,13 @@ func (x *Keyspace) GetRangesRequested() uint32 {
 		return x.RangesRequested
 	}
 	return 0
+}
+
+func (x *Keyspace) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
 }
 
 type KeyspaceLimits struct {
@@ -2534,6 +2542,7 @@ type CreateKeyspaceRequest struct {
 	Splits            Splits                 `protobuf:"varint,10,opt,name=splits,proto3,enum=holdfast.v1.Splits" json:"splits,omitempty"`
 	RangeBytes        uint64                 `protobuf:"varint,11,opt,name=range_bytes,json=rangeBytes,proto3" json:"range_bytes,omitempty"`
 	SplitsOptional    bool                   `protobuf:"varint,12,opt,name=splits_optional,json=splitsOptional,proto3" json:"splits_optional,omitempty"`
+	Owner             string                 `protobuf:"bytes,13,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2652,6 +2661,13 @@ func (x *CreateKeyspaceRequest) GetSplitsOptional() bool {
 	return false
 }
 
+func (x *CreateKeyspaceRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 type CreateKeyspaceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace      *Keyspace              `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
@@ -2706,6 +2722,7 @@ type AlterKeyspaceRequest struct {
 	Splits            *Splits                `protobuf:"varint,6,opt,name=splits,proto3,enum=holdfast.v1.Splits,oneof" json:"splits,omitempty"`
 	RangeBytes        *uint64                `protobuf:"varint,7,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
 	Ranges            *uint32                `protobuf:"varint,8,opt,name=ranges,proto3,oneof" json:"ranges,omitempty"`
+	Disown            bool                   `protobuf:"varint,9,opt,name=disown,proto3" json:"disown,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2794,6 +2811,13 @@ func (x *AlterKeyspaceRequest) GetRanges() uint32 {
 		return *x.Ranges
 	}
 	return 0
+}
+
+func (x *AlterKeyspaceRequest) GetDisown() bool {
+	if x != nil {
+		return x.Disown
+	}
+	return false
 }
 
 type AlterKeyspaceResponse struct {
@@ -4806,6 +4830,7 @@ type CutRequest struct {
 	Holder        string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
 	KeepMs        uint64                 `protobuf:"varint,3,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
 	RetainCutId   uint64                 `protobuf:"fixed64,4,opt,name=retain_cut_id,json=retainCutId,proto3" json:"retain_cut_id,omitempty"`
+	AllAvailable  bool                   `protobuf:"varint,5,opt,name=all_available,json=allAvailable,proto3" json:"all_available,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4868,6 +4893,13 @@ func (x *CutRequest) GetRetainCutId() uint64 {
 	return 0
 }
 
+func (x *CutRequest) GetAllAvailable() bool {
+	if x != nil {
+		return x.AllAvailable
+	}
+	return false
+}
+
 type CutResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId      []byte                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -4878,6 +4910,7 @@ type CutResponse struct {
 	Spans          []*CutSpan             `protobuf:"bytes,6,rep,name=spans,proto3" json:"spans,omitempty"`
 	PausedUs       uint64                 `protobuf:"varint,7,opt,name=paused_us,json=pausedUs,proto3" json:"paused_us,omitempty"`
 	Recoveries     uint64                 `protobuf:"varint,8,opt,name=recoveries,proto3" json:"recoveries,omitempty"`
+	Unavailable    []*Keyspace            `protobuf:"bytes,9,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4966,6 +4999,13 @@ func (x *CutResponse) GetRecoveries() uint64 {
 		return x.Recoveries
 	}
 	return 0
+}
+
+func (x *CutResponse) GetUnavailable() []*Keyspace {
+	if x != nil {
+		return x.Unavailable
+	}
+	return nil
 }
 
 type CutSpan struct {
@@ -5148,6 +5188,7 @@ type ReplaceKeyspaceRequest struct {
 	OnlyIfEmpty   bool                   `protobuf:"varint,4,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"`
 	Above         uint64                 `protobuf:"varint,5,opt,name=above,proto3" json:"above,omitempty"`
 	DiscardId     uint64                 `protobuf:"varint,6,opt,name=discard_id,json=discardId,proto3" json:"discard_id,omitempty"`
+	KeepOwner     bool                   `protobuf:"varint,7,opt,name=keep_owner,json=keepOwner,proto3" json:"keep_owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5222,6 +5263,13 @@ func (x *ReplaceKeyspaceRequest) GetDiscardId() uint64 {
 		return x.DiscardId
 	}
 	return 0
+}
+
+func (x *ReplaceKeyspaceRequest) GetKeepOwner() bool {
+	if x != nil {
+		return x.KeepOwner
+	}
+	return false
 }
 
 type ReplaceKeyspaceResponse struct {
@@ -5320,7 +5368,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"durationMs\x12\x1e\n" +
 	"\trevisions\x18\x03 \x01(\x04H\x00R\trevisions\x12\x18\n" +
 	"\x06manual\x18\x04 \x01(\bH\x00R\x06manualB\x06\n" +
-	"\x04kind\"\xe1\x04\n" +
+	"\x04kind\"\xf7\x04\n" +
 	"\bKeyspace\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -5341,7 +5389,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x06splits\x18\r \x01(\x0e2\x13.holdfast.v1.SplitsR\x06splits\x12\x1f\n" +
 	"\vrange_bytes\x18\x0e \x01(\x04R\n" +
 	"rangeBytes\x12)\n" +
-	"\x10ranges_requested\x18\x0f \x01(\rR\x0frangesRequested\"\x84\x03\n" +
+	"\x10ranges_requested\x18\x0f \x01(\rR\x0frangesRequested\x12\x14\n" +
+	"\x05owner\x18\x10 \x01(\tR\x05owner\"\x84\x03\n" +
 	"\x0eKeyspaceLimits\x12\x17\n" +
 	"\x04keys\x18\x01 \x01(\x04H\x00R\x04keys\x88\x01\x01\x127\n" +
 	"\x15operations_per_second\x18\x02 \x01(\x04H\x01R\x13operationsPerSecond\x88\x01\x01\x12-\n" +
@@ -5496,7 +5545,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x0eallow_node_ids\x18\x04 \x03(\x04R\fallowNodeIdsB\a\n" +
 	"\x05_zone\"Y\n" +
 	"\x15PreferLeadersResponse\x12@\n" +
-	"\vpreferences\x18\x01 \x01(\v2\x1e.holdfast.v1.LeaderPreferencesR\vpreferences\"\xf5\x03\n" +
+	"\vpreferences\x18\x01 \x01(\v2\x1e.holdfast.v1.LeaderPreferencesR\vpreferences\"\x8b\x04\n" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\rR\x06ranges\x12-\n" +
@@ -5514,9 +5563,10 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x0e2\x13.holdfast.v1.SplitsR\x06splits\x12\x1f\n" +
 	"\vrange_bytes\x18\v \x01(\x04R\n" +
 	"rangeBytes\x12'\n" +
-	"\x0fsplits_optional\x18\f \x01(\bR\x0esplitsOptional\"K\n" +
+	"\x0fsplits_optional\x18\f \x01(\bR\x0esplitsOptional\x12\x14\n" +
+	"\x05owner\x18\r \x01(\tR\x05owner\"K\n" +
 	"\x16CreateKeyspaceResponse\x121\n" +
-	"\bkeyspace\x18\x01 \x01(\v2\x15.holdfast.v1.KeyspaceR\bkeyspace\"\xab\x03\n" +
+	"\bkeyspace\x18\x01 \x01(\v2\x15.holdfast.v1.KeyspaceR\bkeyspace\"\xc3\x03\n" +
 	"\x14AlterKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\ahistory\x18\x02 \x01(\v2\x14.holdfast.v1.HistoryR\ahistory\x12$\n" +
@@ -5527,7 +5577,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x06splits\x18\x06 \x01(\x0e2\x13.holdfast.v1.SplitsH\x02R\x06splits\x88\x01\x01\x12$\n" +
 	"\vrange_bytes\x18\a \x01(\x04H\x03R\n" +
 	"rangeBytes\x88\x01\x01\x12\x1b\n" +
-	"\x06ranges\x18\b \x01(\rH\x04R\x06ranges\x88\x01\x01B\x0e\n" +
+	"\x06ranges\x18\b \x01(\rH\x04R\x06ranges\x88\x01\x01\x12\x16\n" +
+	"\x06disown\x18\t \x01(\bR\x06disownB\x0e\n" +
 	"\f_quota_bytesB\x15\n" +
 	"\x13_replication_factorB\t\n" +
 	"\a_splitsB\x0e\n" +
@@ -5690,13 +5741,14 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x12CHANGE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eCHANGE_MISSING\x10\x01\x12\x10\n" +
 	"\fCHANGE_EXTRA\x10\x02\x12\x12\n" +
-	"\x0eCHANGE_CHANGED\x10\x03\"\x7f\n" +
+	"\x0eCHANGE_CHANGED\x10\x03\"\xa4\x01\n" +
 	"\n" +
 	"CutRequest\x12\x1c\n" +
 	"\tkeyspaces\x18\x01 \x03(\tR\tkeyspaces\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x17\n" +
 	"\akeep_ms\x18\x03 \x01(\x04R\x06keepMs\x12\"\n" +
-	"\rretain_cut_id\x18\x04 \x01(\x06R\vretainCutId\"\x9c\x02\n" +
+	"\rretain_cut_id\x18\x04 \x01(\x06R\vretainCutId\x12#\n" +
+	"\rall_available\x18\x05 \x01(\bR\fallAvailable\"\xd5\x02\n" +
 	"\vCutResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\fR\tclusterId\x12\x0e\n" +
@@ -5708,7 +5760,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\tpaused_us\x18\a \x01(\x04R\bpausedUs\x12\x1e\n" +
 	"\n" +
 	"recoveries\x18\b \x01(\x04R\n" +
-	"recoveries\"\x9f\x01\n" +
+	"recoveries\x127\n" +
+	"\vunavailable\x18\t \x03(\v2\x15.holdfast.v1.KeyspaceR\vunavailable\"\x9f\x01\n" +
 	"\aCutSpan\x12\x1f\n" +
 	"\vkeyspace_id\x18\x01 \x01(\x04R\n" +
 	"keyspaceId\x12\x14\n" +
@@ -5721,7 +5774,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\tkeyspaces\x18\x01 \x03(\tR\tkeyspaces\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\"\n" +
 	"\rretain_cut_id\x18\x03 \x01(\x06R\vretainCutId\"\x16\n" +
-	"\x14ReleaseMarksResponse\"\xb2\x01\n" +
+	"\x14ReleaseMarksResponse\"\xd1\x01\n" +
 	"\x16ReplaceKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04with\x18\x02 \x01(\tR\x04with\x12\x17\n" +
@@ -5729,7 +5782,9 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\ronly_if_empty\x18\x04 \x01(\bR\vonlyIfEmpty\x12\x14\n" +
 	"\x05above\x18\x05 \x01(\x04R\x05above\x12\x1d\n" +
 	"\n" +
-	"discard_id\x18\x06 \x01(\x04R\tdiscardId\"h\n" +
+	"discard_id\x18\x06 \x01(\x04R\tdiscardId\x12\x1d\n" +
+	"\n" +
+	"keep_owner\x18\a \x01(\bR\tkeepOwner\"h\n" +
 	"\x17ReplaceKeyspaceResponse\x121\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x15.holdfast.v1.KeyspaceR\bkeyspace\x12\x1a\n" +
 	"\breplaced\x18\x02 \x01(\tR\breplaced*V\n" +
@@ -5937,61 +5992,62 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	5,  // 53: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
 	12, // 54: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
 	73, // 55: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	79, // 56: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	12, // 57: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	6,  // 58: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	14, // 59: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	14, // 60: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	14, // 61: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	16, // 62: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	27, // 63: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	29, // 64: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	31, // 65: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
-	33, // 66: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	35, // 67: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	37, // 68: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	39, // 69: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	41, // 70: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	43, // 71: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	52, // 72: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	46, // 73: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	54, // 74: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	56, // 75: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	58, // 76: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	60, // 77: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	66, // 78: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	71, // 79: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	74, // 80: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	76, // 81: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	7,  // 82: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	15, // 83: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	15, // 84: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	15, // 85: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	19, // 86: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	28, // 87: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	30, // 88: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	32, // 89: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
-	34, // 90: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	36, // 91: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	38, // 92: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	40, // 93: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	42, // 94: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	44, // 95: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	53, // 96: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	47, // 97: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	55, // 98: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	57, // 99: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	59, // 100: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	61, // 101: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	67, // 102: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	72, // 103: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	75, // 104: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	77, // 105: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	82, // [82:106] is the sub-list for method output_type
-	58, // [58:82] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	12, // 56: holdfast.v1.CutResponse.unavailable:type_name -> holdfast.v1.Keyspace
+	79, // 57: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	12, // 58: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	6,  // 59: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	14, // 60: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	14, // 61: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	14, // 62: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	16, // 63: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	27, // 64: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	29, // 65: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	31, // 66: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
+	33, // 67: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	35, // 68: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	37, // 69: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	39, // 70: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	41, // 71: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	43, // 72: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	52, // 73: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	46, // 74: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	54, // 75: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	56, // 76: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	58, // 77: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	60, // 78: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	66, // 79: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	71, // 80: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	74, // 81: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	76, // 82: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	7,  // 83: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	15, // 84: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	15, // 85: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	15, // 86: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	19, // 87: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	28, // 88: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	30, // 89: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	32, // 90: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
+	34, // 91: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	36, // 92: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	38, // 93: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	40, // 94: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	42, // 95: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	44, // 96: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	53, // 97: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	47, // 98: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	55, // 99: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	57, // 100: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	59, // 101: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	61, // 102: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	67, // 103: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	72, // 104: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	75, // 105: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	77, // 106: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	83, // [83:107] is the sub-list for method output_type
+	59, // [59:83] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }

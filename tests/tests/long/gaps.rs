@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cli, Cluster, Options, copy_directory, scenario, until};
+use holdfast_tests::{Cli, Cluster, Options, copy_directory, ensure_eventually, scenario, until};
 use serde_json::json;
 
 const QUICK: &str = "cluster.dead_after_ms=10000";
@@ -35,6 +35,14 @@ async fn copy_disk(cluster: &mut Cluster, is_back: bool) -> Result<()> {
     }
     cluster.start_node(1).await?;
     cluster.healthy().await
+}
+
+/// Corrupts a replica of a stopped node, and runs the node until it has noticed that.
+async fn corrupt(cluster: &mut Cluster, node: usize, range: u64) -> Result<()> {
+    ensure!(cluster.node(node).damage_tables(range)? > 0, "there are tables");
+    cluster.start_node(node).await?;
+    ensure_eventually!(cluster.replica(node, range).await?.failure.contains("corrupt"));
+    cluster.node_mut(node).stop().await.map(drop)
 }
 
 #[test]
@@ -162,23 +170,17 @@ fn backup_that_one_recovery_has_ignored_is_not_forgotten_by_the_next() {
         cluster.kill([2, 3])?;
         cluster.start_node(1).await?;
         until(async || cli.ok("cluster recover --lost 2,3 --yes")).await?;
-        let line = "keyspace create cache --ranges 16 --replication-factor 1";
-        let added = cluster.add_node().await?;
+        cli.ok("put k other")?;
+        cli.ok("backup create store --salvage")?;
+        let (_, range) = cluster.leader_of(&cluster.client_at(1).connect().await?, "k").await?;
+        cluster.node_mut(1).stop().await?;
+        corrupt(cluster, 1, range).await?;
+        cluster.start_node(1).await?;
         until(async || {
-            cluster
-                .status(added)
-                .await
-                .map(|status| status.state == "serving")?
-                .then_some(())
-                .context("joining")
+            cli.ok("cluster recover --from store --allow-partial --yes")?;
+            has_value(&cli, "default", "other")
         })
         .await?;
-        cli.ok(line)?;
-        cluster.kill([added])?;
-        until(async || cli.ok("cluster recover --allow-partial --yes")).await?;
-        ensure!(
-            cluster.client_at(1).connect().await?.backups().current_map().await?.recoveries == 2
-        );
         cli.reports("backup create store", 2, "the cluster has lost changes that backup")
     });
 }
@@ -224,14 +226,7 @@ fn recovery_repairs_a_corrupt_range_on_running_nodes() {
             }
             // Each node notices the damage alone, so that no repair begins.
             for node in [leader, leader % 3 + 1].into_iter().take(damaged) {
-                ensure!(cluster.node(node).damage_tables(range)? > 0, "there are tables");
-                cluster.start_node(node).await?;
-                until(async || {
-                    ensure!(cluster.replica(node, range).await?.failure.contains("corrupt"));
-                    Ok(())
-                })
-                .await?;
-                cluster.node_mut(node).stop().await?;
+                corrupt(cluster, node, range).await?;
             }
             cluster.start_all().await?;
             until(async || {

@@ -21,6 +21,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ImportMode int32
+
+const (
+	ImportMode_IMPORT_MODE_UNSPECIFIED ImportMode = 0
+	ImportMode_IMPORT_MODE_MERGE       ImportMode = 1
+	ImportMode_IMPORT_MODE_REPLACE     ImportMode = 2
+)
+
+// Enum value maps for ImportMode.
+var (
+	ImportMode_name = map[int32]string{
+		0: "IMPORT_MODE_UNSPECIFIED",
+		1: "IMPORT_MODE_MERGE",
+		2: "IMPORT_MODE_REPLACE",
+	}
+	ImportMode_value = map[string]int32{
+		"IMPORT_MODE_UNSPECIFIED": 0,
+		"IMPORT_MODE_MERGE":       1,
+		"IMPORT_MODE_REPLACE":     2,
+	}
+)
+
+func (x ImportMode) Enum() *ImportMode {
+	p := new(ImportMode)
+	*p = x
+	return p
+}
+
+func (x ImportMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ImportMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_auth_proto_enumTypes[0].Descriptor()
+}
+
+func (ImportMode) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_auth_proto_enumTypes[0]
+}
+
+func (x ImportMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ImportMode.Descriptor instead.
+func (ImportMode) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_auth_proto_rawDescGZIP(), []int{0}
+}
+
 type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -554,6 +603,7 @@ type Tenant struct {
 	Id              uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"`
 	LacksPrivateKey bool                   `protobuf:"varint,10,opt,name=lacks_private_key,json=lacksPrivateKey,proto3" json:"lacks_private_key,omitempty"`
 	ExpiresAtS      uint64                 `protobuf:"varint,11,opt,name=expires_at_s,json=expiresAtS,proto3" json:"expires_at_s,omitempty"`
+	Owner           string                 `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -665,6 +715,13 @@ func (x *Tenant) GetExpiresAtS() uint64 {
 	return 0
 }
 
+func (x *Tenant) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 type PutTenant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tenant        *Tenant                `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
@@ -754,13 +811,14 @@ func (*ListUsersRequest) Descriptor() ([]byte, []int) {
 }
 
 type ListUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Enabled       bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
-	Users         []*User                `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
-	Roles         []*Role                `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
-	Tenants       []*Tenant              `protobuf:"bytes,4,rep,name=tenants,proto3" json:"tenants,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Enabled        bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
+	Users          []*User                `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
+	Roles          []*Role                `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
+	Tenants        []*Tenant              `protobuf:"bytes,4,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	RemovedTenants []string               `protobuf:"bytes,5,rep,name=removed_tenants,json=removedTenants,proto3" json:"removed_tenants,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListUsersResponse) Reset() {
@@ -817,6 +875,13 @@ func (x *ListUsersResponse) GetRoles() []*Role {
 func (x *ListUsersResponse) GetTenants() []*Tenant {
 	if x != nil {
 		return x.Tenants
+	}
+	return nil
+}
+
+func (x *ListUsersResponse) GetRemovedTenants() []string {
+	if x != nil {
+		return x.RemovedTenants
 	}
 	return nil
 }
@@ -1598,6 +1663,8 @@ func (x *ExportUsersResponse) GetTenantsWithoutKey() []string {
 type ImportUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Content       []byte                 `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
+	Mode          ImportMode             `protobuf:"varint,2,opt,name=mode,proto3,enum=holdfast.v1.ImportMode" json:"mode,omitempty"`
+	ValidateOnly  bool                   `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1639,11 +1706,27 @@ func (x *ImportUsersRequest) GetContent() []byte {
 	return nil
 }
 
+func (x *ImportUsersRequest) GetMode() ImportMode {
+	if x != nil {
+		return x.Mode
+	}
+	return ImportMode_IMPORT_MODE_UNSPECIFIED
+}
+
+func (x *ImportUsersRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
 type ImportUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Imported      bool                   `protobuf:"varint,1,opt,name=imported,proto3" json:"imported,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	Imported           bool                   `protobuf:"varint,1,opt,name=imported,proto3" json:"imported,omitempty"`
+	Conflicts          []string               `protobuf:"bytes,2,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	ConflictingTenants []string               `protobuf:"bytes,3,rep,name=conflicting_tenants,json=conflictingTenants,proto3" json:"conflicting_tenants,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ImportUsersResponse) Reset() {
@@ -1681,6 +1764,20 @@ func (x *ImportUsersResponse) GetImported() bool {
 		return x.Imported
 	}
 	return false
+}
+
+func (x *ImportUsersResponse) GetConflicts() []string {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
+}
+
+func (x *ImportUsersResponse) GetConflictingTenants() []string {
+	if x != nil {
+		return x.ConflictingTenants
+	}
+	return nil
 }
 
 var File_holdfast_v1_auth_proto protoreflect.FileDescriptor
@@ -1727,7 +1824,7 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x06ApiKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x12\"\n" +
-	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\xdc\x02\n" +
+	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\xf2\x02\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fserver_names\x18\x02 \x03(\tR\vserverNames\x12\x1b\n" +
@@ -1742,16 +1839,18 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x11lacks_private_key\x18\n" +
 	" \x01(\bR\x0flacksPrivateKey\x12 \n" +
 	"\fexpires_at_s\x18\v \x01(\x04R\n" +
-	"expiresAtS\"]\n" +
+	"expiresAtS\x12\x14\n" +
+	"\x05owner\x18\f \x01(\tR\x05owner\"]\n" +
 	"\tPutTenant\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.holdfast.v1.TenantR\x06tenant\x12#\n" +
 	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x12\n" +
-	"\x10ListUsersRequest\"\xae\x01\n" +
+	"\x10ListUsersRequest\"\xd7\x01\n" +
 	"\x11ListUsersResponse\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12'\n" +
 	"\x05users\x18\x02 \x03(\v2\x11.holdfast.v1.UserR\x05users\x12'\n" +
 	"\x05roles\x18\x03 \x03(\v2\x11.holdfast.v1.RoleR\x05roles\x12-\n" +
-	"\atenants\x18\x04 \x03(\v2\x13.holdfast.v1.TenantR\atenants\"\xe4\x05\n" +
+	"\atenants\x18\x04 \x03(\v2\x13.holdfast.v1.TenantR\atenants\x12'\n" +
+	"\x0fremoved_tenants\x18\x05 \x03(\tR\x0eremovedTenants\"\xe4\x05\n" +
 	"\x12ChangeUsersRequest\x12\x1a\n" +
 	"\aenabled\x18\x01 \x01(\bH\x00R\aenabled\x121\n" +
 	"\badd_user\x18\x02 \x01(\v2\x14.holdfast.v1.AddUserH\x00R\aaddUser\x12!\n" +
@@ -1807,11 +1906,20 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x05users\x18\x02 \x01(\rR\x05users\x12\x18\n" +
 	"\aenabled\x18\x03 \x01(\bR\aenabled\x12\x18\n" +
 	"\atenants\x18\x04 \x03(\tR\atenants\x12.\n" +
-	"\x13tenants_without_key\x18\x05 \x03(\tR\x11tenantsWithoutKey\".\n" +
+	"\x13tenants_without_key\x18\x05 \x03(\tR\x11tenantsWithoutKey\"\x80\x01\n" +
 	"\x12ImportUsersRequest\x12\x18\n" +
-	"\acontent\x18\x01 \x01(\fR\acontent\"1\n" +
+	"\acontent\x18\x01 \x01(\fR\acontent\x12+\n" +
+	"\x04mode\x18\x02 \x01(\x0e2\x17.holdfast.v1.ImportModeR\x04mode\x12#\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x80\x01\n" +
 	"\x13ImportUsersResponse\x12\x1a\n" +
-	"\bimported\x18\x01 \x01(\bR\bimported2\xb7\x03\n" +
+	"\bimported\x18\x01 \x01(\bR\bimported\x12\x1c\n" +
+	"\tconflicts\x18\x02 \x03(\tR\tconflicts\x12/\n" +
+	"\x13conflicting_tenants\x18\x03 \x03(\tR\x12conflictingTenants*Y\n" +
+	"\n" +
+	"ImportMode\x12\x1b\n" +
+	"\x17IMPORT_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11IMPORT_MODE_MERGE\x10\x01\x12\x17\n" +
+	"\x13IMPORT_MODE_REPLACE\x10\x022\xb7\x03\n" +
 	"\x04Auth\x12>\n" +
 	"\x05Login\x12\x19.holdfast.v1.LoginRequest\x1a\x1a.holdfast.v1.LoginResponse\x12A\n" +
 	"\x06Whoami\x12\x1a.holdfast.v1.WhoamiRequest\x1a\x1b.holdfast.v1.WhoamiResponse\x12E\n" +
@@ -1832,68 +1940,71 @@ func file_holdfast_v1_auth_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_auth_proto_rawDescData
 }
 
+var file_holdfast_v1_auth_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_holdfast_v1_auth_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_holdfast_v1_auth_proto_goTypes = []any{
-	(*LoginRequest)(nil),        // 0: holdfast.v1.LoginRequest
-	(*LoginResponse)(nil),       // 1: holdfast.v1.LoginResponse
-	(*WhoamiRequest)(nil),       // 2: holdfast.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),      // 3: holdfast.v1.WhoamiResponse
-	(*Permission)(nil),          // 4: holdfast.v1.Permission
-	(*Role)(nil),                // 5: holdfast.v1.Role
-	(*User)(nil),                // 6: holdfast.v1.User
-	(*ApiKey)(nil),              // 7: holdfast.v1.ApiKey
-	(*Tenant)(nil),              // 8: holdfast.v1.Tenant
-	(*PutTenant)(nil),           // 9: holdfast.v1.PutTenant
-	(*ListUsersRequest)(nil),    // 10: holdfast.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),   // 11: holdfast.v1.ListUsersResponse
-	(*ChangeUsersRequest)(nil),  // 12: holdfast.v1.ChangeUsersRequest
-	(*AddUser)(nil),             // 13: holdfast.v1.AddUser
-	(*SetPassword)(nil),         // 14: holdfast.v1.SetPassword
-	(*UserRole)(nil),            // 15: holdfast.v1.UserRole
-	(*RolePermission)(nil),      // 16: holdfast.v1.RolePermission
-	(*RenewTokenKey)(nil),       // 17: holdfast.v1.RenewTokenKey
-	(*AddKey)(nil),              // 18: holdfast.v1.AddKey
-	(*ChangeUsersResponse)(nil), // 19: holdfast.v1.ChangeUsersResponse
-	(*ExportUsersRequest)(nil),  // 20: holdfast.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil), // 21: holdfast.v1.ExportUsersResponse
-	(*ImportUsersRequest)(nil),  // 22: holdfast.v1.ImportUsersRequest
-	(*ImportUsersResponse)(nil), // 23: holdfast.v1.ImportUsersResponse
+	(ImportMode)(0),             // 0: holdfast.v1.ImportMode
+	(*LoginRequest)(nil),        // 1: holdfast.v1.LoginRequest
+	(*LoginResponse)(nil),       // 2: holdfast.v1.LoginResponse
+	(*WhoamiRequest)(nil),       // 3: holdfast.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),      // 4: holdfast.v1.WhoamiResponse
+	(*Permission)(nil),          // 5: holdfast.v1.Permission
+	(*Role)(nil),                // 6: holdfast.v1.Role
+	(*User)(nil),                // 7: holdfast.v1.User
+	(*ApiKey)(nil),              // 8: holdfast.v1.ApiKey
+	(*Tenant)(nil),              // 9: holdfast.v1.Tenant
+	(*PutTenant)(nil),           // 10: holdfast.v1.PutTenant
+	(*ListUsersRequest)(nil),    // 11: holdfast.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),   // 12: holdfast.v1.ListUsersResponse
+	(*ChangeUsersRequest)(nil),  // 13: holdfast.v1.ChangeUsersRequest
+	(*AddUser)(nil),             // 14: holdfast.v1.AddUser
+	(*SetPassword)(nil),         // 15: holdfast.v1.SetPassword
+	(*UserRole)(nil),            // 16: holdfast.v1.UserRole
+	(*RolePermission)(nil),      // 17: holdfast.v1.RolePermission
+	(*RenewTokenKey)(nil),       // 18: holdfast.v1.RenewTokenKey
+	(*AddKey)(nil),              // 19: holdfast.v1.AddKey
+	(*ChangeUsersResponse)(nil), // 20: holdfast.v1.ChangeUsersResponse
+	(*ExportUsersRequest)(nil),  // 21: holdfast.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil), // 22: holdfast.v1.ExportUsersResponse
+	(*ImportUsersRequest)(nil),  // 23: holdfast.v1.ImportUsersRequest
+	(*ImportUsersResponse)(nil), // 24: holdfast.v1.ImportUsersResponse
 }
 var file_holdfast_v1_auth_proto_depIdxs = []int32{
-	4,  // 0: holdfast.v1.WhoamiResponse.permission:type_name -> holdfast.v1.Permission
-	4,  // 1: holdfast.v1.Role.permissions:type_name -> holdfast.v1.Permission
-	7,  // 2: holdfast.v1.User.keys:type_name -> holdfast.v1.ApiKey
-	8,  // 3: holdfast.v1.PutTenant.tenant:type_name -> holdfast.v1.Tenant
-	6,  // 4: holdfast.v1.ListUsersResponse.users:type_name -> holdfast.v1.User
-	5,  // 5: holdfast.v1.ListUsersResponse.roles:type_name -> holdfast.v1.Role
-	8,  // 6: holdfast.v1.ListUsersResponse.tenants:type_name -> holdfast.v1.Tenant
-	13, // 7: holdfast.v1.ChangeUsersRequest.add_user:type_name -> holdfast.v1.AddUser
-	14, // 8: holdfast.v1.ChangeUsersRequest.set_password:type_name -> holdfast.v1.SetPassword
-	15, // 9: holdfast.v1.ChangeUsersRequest.grant_role:type_name -> holdfast.v1.UserRole
-	15, // 10: holdfast.v1.ChangeUsersRequest.revoke_role:type_name -> holdfast.v1.UserRole
-	16, // 11: holdfast.v1.ChangeUsersRequest.grant:type_name -> holdfast.v1.RolePermission
-	16, // 12: holdfast.v1.ChangeUsersRequest.revoke:type_name -> holdfast.v1.RolePermission
-	18, // 13: holdfast.v1.ChangeUsersRequest.add_key:type_name -> holdfast.v1.AddKey
-	17, // 14: holdfast.v1.ChangeUsersRequest.renew_token_key:type_name -> holdfast.v1.RenewTokenKey
-	9,  // 15: holdfast.v1.ChangeUsersRequest.put_tenant:type_name -> holdfast.v1.PutTenant
-	4,  // 16: holdfast.v1.RolePermission.permission:type_name -> holdfast.v1.Permission
-	0,  // 17: holdfast.v1.Auth.Login:input_type -> holdfast.v1.LoginRequest
-	2,  // 18: holdfast.v1.Auth.Whoami:input_type -> holdfast.v1.WhoamiRequest
-	10, // 19: holdfast.v1.Auth.List:input_type -> holdfast.v1.ListUsersRequest
-	12, // 20: holdfast.v1.Auth.Change:input_type -> holdfast.v1.ChangeUsersRequest
-	20, // 21: holdfast.v1.Auth.Export:input_type -> holdfast.v1.ExportUsersRequest
-	22, // 22: holdfast.v1.Auth.Import:input_type -> holdfast.v1.ImportUsersRequest
-	1,  // 23: holdfast.v1.Auth.Login:output_type -> holdfast.v1.LoginResponse
-	3,  // 24: holdfast.v1.Auth.Whoami:output_type -> holdfast.v1.WhoamiResponse
-	11, // 25: holdfast.v1.Auth.List:output_type -> holdfast.v1.ListUsersResponse
-	19, // 26: holdfast.v1.Auth.Change:output_type -> holdfast.v1.ChangeUsersResponse
-	21, // 27: holdfast.v1.Auth.Export:output_type -> holdfast.v1.ExportUsersResponse
-	23, // 28: holdfast.v1.Auth.Import:output_type -> holdfast.v1.ImportUsersResponse
-	23, // [23:29] is the sub-list for method output_type
-	17, // [17:23] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	5,  // 0: holdfast.v1.WhoamiResponse.permission:type_name -> holdfast.v1.Permission
+	5,  // 1: holdfast.v1.Role.permissions:type_name -> holdfast.v1.Permission
+	8,  // 2: holdfast.v1.User.keys:type_name -> holdfast.v1.ApiKey
+	9,  // 3: holdfast.v1.PutTenant.tenant:type_name -> holdfast.v1.Tenant
+	7,  // 4: holdfast.v1.ListUsersResponse.users:type_name -> holdfast.v1.User
+	6,  // 5: holdfast.v1.ListUsersResponse.roles:type_name -> holdfast.v1.Role
+	9,  // 6: holdfast.v1.ListUsersResponse.tenants:type_name -> holdfast.v1.Tenant
+	14, // 7: holdfast.v1.ChangeUsersRequest.add_user:type_name -> holdfast.v1.AddUser
+	15, // 8: holdfast.v1.ChangeUsersRequest.set_password:type_name -> holdfast.v1.SetPassword
+	16, // 9: holdfast.v1.ChangeUsersRequest.grant_role:type_name -> holdfast.v1.UserRole
+	16, // 10: holdfast.v1.ChangeUsersRequest.revoke_role:type_name -> holdfast.v1.UserRole
+	17, // 11: holdfast.v1.ChangeUsersRequest.grant:type_name -> holdfast.v1.RolePermission
+	17, // 12: holdfast.v1.ChangeUsersRequest.revoke:type_name -> holdfast.v1.RolePermission
+	19, // 13: holdfast.v1.ChangeUsersRequest.add_key:type_name -> holdfast.v1.AddKey
+	18, // 14: holdfast.v1.ChangeUsersRequest.renew_token_key:type_name -> holdfast.v1.RenewTokenKey
+	10, // 15: holdfast.v1.ChangeUsersRequest.put_tenant:type_name -> holdfast.v1.PutTenant
+	5,  // 16: holdfast.v1.RolePermission.permission:type_name -> holdfast.v1.Permission
+	0,  // 17: holdfast.v1.ImportUsersRequest.mode:type_name -> holdfast.v1.ImportMode
+	1,  // 18: holdfast.v1.Auth.Login:input_type -> holdfast.v1.LoginRequest
+	3,  // 19: holdfast.v1.Auth.Whoami:input_type -> holdfast.v1.WhoamiRequest
+	11, // 20: holdfast.v1.Auth.List:input_type -> holdfast.v1.ListUsersRequest
+	13, // 21: holdfast.v1.Auth.Change:input_type -> holdfast.v1.ChangeUsersRequest
+	21, // 22: holdfast.v1.Auth.Export:input_type -> holdfast.v1.ExportUsersRequest
+	23, // 23: holdfast.v1.Auth.Import:input_type -> holdfast.v1.ImportUsersRequest
+	2,  // 24: holdfast.v1.Auth.Login:output_type -> holdfast.v1.LoginResponse
+	4,  // 25: holdfast.v1.Auth.Whoami:output_type -> holdfast.v1.WhoamiResponse
+	12, // 26: holdfast.v1.Auth.List:output_type -> holdfast.v1.ListUsersResponse
+	20, // 27: holdfast.v1.Auth.Change:output_type -> holdfast.v1.ChangeUsersResponse
+	22, // 28: holdfast.v1.Auth.Export:output_type -> holdfast.v1.ExportUsersResponse
+	24, // 29: holdfast.v1.Auth.Import:output_type -> holdfast.v1.ImportUsersResponse
+	24, // [24:30] is the sub-list for method output_type
+	18, // [18:24] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_auth_proto_init() }
@@ -1923,13 +2034,14 @@ func file_holdfast_v1_auth_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_auth_proto_rawDesc), len(file_holdfast_v1_auth_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_holdfast_v1_auth_proto_goTypes,
 		DependencyIndexes: file_holdfast_v1_auth_proto_depIdxs,
+		EnumInfos:         file_holdfast_v1_auth_proto_enumTypes,
 		MessageInfos:      file_holdfast_v1_auth_proto_msgTypes,
 	}.Build()
 	File_holdfast_v1_auth_proto = out.File

@@ -186,6 +186,7 @@ type PlanRecoveryRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	LostNodeIds   []uint64               `protobuf:"varint,1,rep,packed,name=lost_node_ids,json=lostNodeIds,proto3" json:"lost_node_ids,omitempty"`
 	Backups       *RecoveryBackups       `protobuf:"bytes,2,opt,name=backups,proto3" json:"backups,omitempty"`
+	FindLost      bool                   `protobuf:"varint,3,opt,name=find_lost,json=findLost,proto3" json:"find_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,13 +235,23 @@ func (x *PlanRecoveryRequest) GetBackups() *RecoveryBackups {
 	return nil
 }
 
+func (x *PlanRecoveryRequest) GetFindLost() bool {
+	if x != nil {
+		return x.FindLost
+	}
+	return false
+}
+
 type RecoveryBackups struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Spans         []*BackedUpSpan        `protobuf:"bytes,1,rep,name=spans,proto3" json:"spans,omitempty"`
-	Keyspaces     []*BackedUpKeyspace    `protobuf:"bytes,2,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
-	Recoveries    uint64                 `protobuf:"varint,3,opt,name=recoveries,proto3" json:"recoveries,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState      `protogen:"open.v1"`
+	Spans          []*BackedUpSpan             `protobuf:"bytes,1,rep,name=spans,proto3" json:"spans,omitempty"`
+	Keyspaces      []*BackedUpKeyspace         `protobuf:"bytes,2,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	Recoveries     uint64                      `protobuf:"varint,3,opt,name=recoveries,proto3" json:"recoveries,omitempty"`
+	SystemRevision uint64                      `protobuf:"varint,4,opt,name=system_revision,json=systemRevision,proto3" json:"system_revision,omitempty"`
+	Users          *authpb.ExportUsersResponse `protobuf:"bytes,5,opt,name=users,proto3" json:"users,omitempty"`
+	UsersRevision  uint64                      `protobuf:"varint,6,opt,name=users_revision,json=usersRevision,proto3" json:"users_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RecoveryBackups) Reset() {
@@ -290,6 +301,27 @@ func (x *RecoveryBackups) GetKeyspaces() []*BackedUpKeyspace {
 func (x *RecoveryBackups) GetRecoveries() uint64 {
 	if x != nil {
 		return x.Recoveries
+	}
+	return 0
+}
+
+func (x *RecoveryBackups) GetSystemRevision() uint64 {
+	if x != nil {
+		return x.SystemRevision
+	}
+	return 0
+}
+
+func (x *RecoveryBackups) GetUsers() *authpb.ExportUsersResponse {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *RecoveryBackups) GetUsersRevision() uint64 {
+	if x != nil {
+		return x.UsersRevision
 	}
 	return 0
 }
@@ -846,16 +878,20 @@ var File_holdfast_v1_recovery_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x1aholdfast/v1/recovery.proto\x12\vholdfast.v1\x1a\x16holdfast/v1/auth.proto\x1a\x19holdfast/v1/cluster.proto\"q\n" +
+	"\x1aholdfast/v1/recovery.proto\x12\vholdfast.v1\x1a\x16holdfast/v1/auth.proto\x1a\x19holdfast/v1/cluster.proto\"\x8e\x01\n" +
 	"\x13PlanRecoveryRequest\x12\"\n" +
 	"\rlost_node_ids\x18\x01 \x03(\x04R\vlostNodeIds\x126\n" +
-	"\abackups\x18\x02 \x01(\v2\x1c.holdfast.v1.RecoveryBackupsR\abackups\"\x9f\x01\n" +
+	"\abackups\x18\x02 \x01(\v2\x1c.holdfast.v1.RecoveryBackupsR\abackups\x12\x1b\n" +
+	"\tfind_lost\x18\x03 \x01(\bR\bfindLost\"\xa7\x02\n" +
 	"\x0fRecoveryBackups\x12/\n" +
 	"\x05spans\x18\x01 \x03(\v2\x19.holdfast.v1.BackedUpSpanR\x05spans\x12;\n" +
 	"\tkeyspaces\x18\x02 \x03(\v2\x1d.holdfast.v1.BackedUpKeyspaceR\tkeyspaces\x12\x1e\n" +
 	"\n" +
 	"recoveries\x18\x03 \x01(\x04R\n" +
-	"recoveries\"\x8a\x01\n" +
+	"recoveries\x12'\n" +
+	"\x0fsystem_revision\x18\x04 \x01(\x04R\x0esystemRevision\x126\n" +
+	"\x05users\x18\x05 \x01(\v2 .holdfast.v1.ExportUsersResponseR\x05users\x12%\n" +
+	"\x0eusers_revision\x18\x06 \x01(\x04R\rusersRevision\"\x8a\x01\n" +
 	"\fBackedUpSpan\x12\x1f\n" +
 	"\vkeyspace_id\x18\x01 \x01(\x04R\n" +
 	"keyspaceId\x12\x14\n" +
@@ -945,44 +981,46 @@ func file_holdfast_v1_recovery_proto_rawDescGZIP() []byte {
 var file_holdfast_v1_recovery_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_holdfast_v1_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_holdfast_v1_recovery_proto_goTypes = []any{
-	(BackupComparison)(0),        // 0: holdfast.v1.BackupComparison
-	(RecoveryAction)(0),          // 1: holdfast.v1.RecoveryAction
-	(WithoutSurvivor)(0),         // 2: holdfast.v1.WithoutSurvivor
-	(*PlanRecoveryRequest)(nil),  // 3: holdfast.v1.PlanRecoveryRequest
-	(*RecoveryBackups)(nil),      // 4: holdfast.v1.RecoveryBackups
-	(*BackedUpSpan)(nil),         // 5: holdfast.v1.BackedUpSpan
-	(*BackedUpKeyspace)(nil),     // 6: holdfast.v1.BackedUpKeyspace
-	(*RecoveryPlan)(nil),         // 7: holdfast.v1.RecoveryPlan
-	(*RangeRecovery)(nil),        // 8: holdfast.v1.RangeRecovery
-	(*Survivor)(nil),             // 9: holdfast.v1.Survivor
-	(*RecoverRequest)(nil),       // 10: holdfast.v1.RecoverRequest
-	(*RecoverResponse)(nil),      // 11: holdfast.v1.RecoverResponse
-	(*holdfastpb.Keyspace)(nil),  // 12: holdfast.v1.Keyspace
-	(*authpb.LoginResponse)(nil), // 13: holdfast.v1.LoginResponse
+	(BackupComparison)(0),              // 0: holdfast.v1.BackupComparison
+	(RecoveryAction)(0),                // 1: holdfast.v1.RecoveryAction
+	(WithoutSurvivor)(0),               // 2: holdfast.v1.WithoutSurvivor
+	(*PlanRecoveryRequest)(nil),        // 3: holdfast.v1.PlanRecoveryRequest
+	(*RecoveryBackups)(nil),            // 4: holdfast.v1.RecoveryBackups
+	(*BackedUpSpan)(nil),               // 5: holdfast.v1.BackedUpSpan
+	(*BackedUpKeyspace)(nil),           // 6: holdfast.v1.BackedUpKeyspace
+	(*RecoveryPlan)(nil),               // 7: holdfast.v1.RecoveryPlan
+	(*RangeRecovery)(nil),              // 8: holdfast.v1.RangeRecovery
+	(*Survivor)(nil),                   // 9: holdfast.v1.Survivor
+	(*RecoverRequest)(nil),             // 10: holdfast.v1.RecoverRequest
+	(*RecoverResponse)(nil),            // 11: holdfast.v1.RecoverResponse
+	(*authpb.ExportUsersResponse)(nil), // 12: holdfast.v1.ExportUsersResponse
+	(*holdfastpb.Keyspace)(nil),        // 13: holdfast.v1.Keyspace
+	(*authpb.LoginResponse)(nil),       // 14: holdfast.v1.LoginResponse
 }
 var file_holdfast_v1_recovery_proto_depIdxs = []int32{
 	4,  // 0: holdfast.v1.PlanRecoveryRequest.backups:type_name -> holdfast.v1.RecoveryBackups
 	5,  // 1: holdfast.v1.RecoveryBackups.spans:type_name -> holdfast.v1.BackedUpSpan
 	6,  // 2: holdfast.v1.RecoveryBackups.keyspaces:type_name -> holdfast.v1.BackedUpKeyspace
-	12, // 3: holdfast.v1.BackedUpKeyspace.keyspace:type_name -> holdfast.v1.Keyspace
-	8,  // 4: holdfast.v1.RecoveryPlan.ranges:type_name -> holdfast.v1.RangeRecovery
-	4,  // 5: holdfast.v1.RecoveryPlan.backups:type_name -> holdfast.v1.RecoveryBackups
-	1,  // 6: holdfast.v1.RangeRecovery.action:type_name -> holdfast.v1.RecoveryAction
-	9,  // 7: holdfast.v1.RangeRecovery.survivor:type_name -> holdfast.v1.Survivor
-	0,  // 8: holdfast.v1.RangeRecovery.backup:type_name -> holdfast.v1.BackupComparison
-	7,  // 9: holdfast.v1.RecoverRequest.plan:type_name -> holdfast.v1.RecoveryPlan
-	2,  // 10: holdfast.v1.RecoverRequest.without_survivor:type_name -> holdfast.v1.WithoutSurvivor
-	7,  // 11: holdfast.v1.RecoverResponse.plan:type_name -> holdfast.v1.RecoveryPlan
-	13, // 12: holdfast.v1.RecoverResponse.login:type_name -> holdfast.v1.LoginResponse
-	3,  // 13: holdfast.v1.Recovery.GetPlan:input_type -> holdfast.v1.PlanRecoveryRequest
-	10, // 14: holdfast.v1.Recovery.Recover:input_type -> holdfast.v1.RecoverRequest
-	7,  // 15: holdfast.v1.Recovery.GetPlan:output_type -> holdfast.v1.RecoveryPlan
-	11, // 16: holdfast.v1.Recovery.Recover:output_type -> holdfast.v1.RecoverResponse
-	15, // [15:17] is the sub-list for method output_type
-	13, // [13:15] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	12, // 3: holdfast.v1.RecoveryBackups.users:type_name -> holdfast.v1.ExportUsersResponse
+	13, // 4: holdfast.v1.BackedUpKeyspace.keyspace:type_name -> holdfast.v1.Keyspace
+	8,  // 5: holdfast.v1.RecoveryPlan.ranges:type_name -> holdfast.v1.RangeRecovery
+	4,  // 6: holdfast.v1.RecoveryPlan.backups:type_name -> holdfast.v1.RecoveryBackups
+	1,  // 7: holdfast.v1.RangeRecovery.action:type_name -> holdfast.v1.RecoveryAction
+	9,  // 8: holdfast.v1.RangeRecovery.survivor:type_name -> holdfast.v1.Survivor
+	0,  // 9: holdfast.v1.RangeRecovery.backup:type_name -> holdfast.v1.BackupComparison
+	7,  // 10: holdfast.v1.RecoverRequest.plan:type_name -> holdfast.v1.RecoveryPlan
+	2,  // 11: holdfast.v1.RecoverRequest.without_survivor:type_name -> holdfast.v1.WithoutSurvivor
+	7,  // 12: holdfast.v1.RecoverResponse.plan:type_name -> holdfast.v1.RecoveryPlan
+	14, // 13: holdfast.v1.RecoverResponse.login:type_name -> holdfast.v1.LoginResponse
+	3,  // 14: holdfast.v1.Recovery.GetPlan:input_type -> holdfast.v1.PlanRecoveryRequest
+	10, // 15: holdfast.v1.Recovery.Recover:input_type -> holdfast.v1.RecoverRequest
+	7,  // 16: holdfast.v1.Recovery.GetPlan:output_type -> holdfast.v1.RecoveryPlan
+	11, // 17: holdfast.v1.Recovery.Recover:output_type -> holdfast.v1.RecoverResponse
+	16, // [16:18] is the sub-list for method output_type
+	14, // [14:16] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_recovery_proto_init() }

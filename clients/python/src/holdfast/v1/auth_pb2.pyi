@@ -1,9 +1,19 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class ImportMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    IMPORT_MODE_UNSPECIFIED: _ClassVar[ImportMode]
+    IMPORT_MODE_MERGE: _ClassVar[ImportMode]
+    IMPORT_MODE_REPLACE: _ClassVar[ImportMode]
+IMPORT_MODE_UNSPECIFIED: ImportMode
+IMPORT_MODE_MERGE: ImportMode
+IMPORT_MODE_REPLACE: ImportMode
 
 class LoginRequest(_message.Message):
     __slots__ = ("name", "password")
@@ -96,7 +106,7 @@ class ApiKey(_message.Message):
     def __init__(self, id: _Optional[str] = ..., note: _Optional[str] = ..., created_at_ms: _Optional[int] = ...) -> None: ...
 
 class Tenant(_message.Message):
-    __slots__ = ("name", "server_names", "client_ca", "revoked", "certificate", "private_key", "connections_max", "revision", "id", "lacks_private_key", "expires_at_s")
+    __slots__ = ("name", "server_names", "client_ca", "revoked", "certificate", "private_key", "connections_max", "revision", "id", "lacks_private_key", "expires_at_s", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SERVER_NAMES_FIELD_NUMBER: _ClassVar[int]
     CLIENT_CA_FIELD_NUMBER: _ClassVar[int]
@@ -108,6 +118,7 @@ class Tenant(_message.Message):
     ID_FIELD_NUMBER: _ClassVar[int]
     LACKS_PRIVATE_KEY_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_S_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     server_names: _containers.RepeatedScalarFieldContainer[str]
     client_ca: bytes
@@ -119,7 +130,8 @@ class Tenant(_message.Message):
     id: int
     lacks_private_key: bool
     expires_at_s: int
-    def __init__(self, name: _Optional[str] = ..., server_names: _Optional[_Iterable[str]] = ..., client_ca: _Optional[bytes] = ..., revoked: _Optional[bytes] = ..., certificate: _Optional[bytes] = ..., private_key: _Optional[bytes] = ..., connections_max: _Optional[int] = ..., revision: _Optional[int] = ..., id: _Optional[int] = ..., lacks_private_key: bool = ..., expires_at_s: _Optional[int] = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., server_names: _Optional[_Iterable[str]] = ..., client_ca: _Optional[bytes] = ..., revoked: _Optional[bytes] = ..., certificate: _Optional[bytes] = ..., private_key: _Optional[bytes] = ..., connections_max: _Optional[int] = ..., revision: _Optional[int] = ..., id: _Optional[int] = ..., lacks_private_key: bool = ..., expires_at_s: _Optional[int] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class PutTenant(_message.Message):
     __slots__ = ("tenant", "validate_only")
@@ -134,16 +146,18 @@ class ListUsersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListUsersResponse(_message.Message):
-    __slots__ = ("enabled", "users", "roles", "tenants")
+    __slots__ = ("enabled", "users", "roles", "tenants", "removed_tenants")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     TENANTS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_TENANTS_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     users: _containers.RepeatedCompositeFieldContainer[User]
     roles: _containers.RepeatedCompositeFieldContainer[Role]
     tenants: _containers.RepeatedCompositeFieldContainer[Tenant]
-    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ...) -> None: ...
+    removed_tenants: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, enabled: bool = ..., users: _Optional[_Iterable[_Union[User, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[Role, _Mapping]]] = ..., tenants: _Optional[_Iterable[_Union[Tenant, _Mapping]]] = ..., removed_tenants: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ChangeUsersRequest(_message.Message):
     __slots__ = ("enabled", "add_user", "delete_user", "set_password", "grant_role", "revoke_role", "add_role", "delete_role", "grant", "revoke", "add_key", "delete_key", "renew_token_key", "put_tenant", "delete_tenant")
@@ -256,13 +270,21 @@ class ExportUsersResponse(_message.Message):
     def __init__(self, content: _Optional[bytes] = ..., users: _Optional[int] = ..., enabled: bool = ..., tenants: _Optional[_Iterable[str]] = ..., tenants_without_key: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ImportUsersRequest(_message.Message):
-    __slots__ = ("content",)
+    __slots__ = ("content", "mode", "validate_only")
     CONTENT_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    VALIDATE_ONLY_FIELD_NUMBER: _ClassVar[int]
     content: bytes
-    def __init__(self, content: _Optional[bytes] = ...) -> None: ...
+    mode: ImportMode
+    validate_only: bool
+    def __init__(self, content: _Optional[bytes] = ..., mode: _Optional[_Union[ImportMode, str]] = ..., validate_only: bool = ...) -> None: ...
 
 class ImportUsersResponse(_message.Message):
-    __slots__ = ("imported",)
+    __slots__ = ("imported", "conflicts", "conflicting_tenants")
     IMPORTED_FIELD_NUMBER: _ClassVar[int]
+    CONFLICTS_FIELD_NUMBER: _ClassVar[int]
+    CONFLICTING_TENANTS_FIELD_NUMBER: _ClassVar[int]
     imported: bool
-    def __init__(self, imported: bool = ...) -> None: ...
+    conflicts: _containers.RepeatedScalarFieldContainer[str]
+    conflicting_tenants: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, imported: bool = ..., conflicts: _Optional[_Iterable[str]] = ..., conflicting_tenants: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -263,7 +263,7 @@ class BackupSchedule(_message.Message):
     def __init__(self, name: _Optional[str] = ..., interval_ms: _Optional[int] = ..., last: _Optional[_Union[BackupSuccess, _Mapping]] = ..., due_wall_ms: _Optional[int] = ..., late: bool = ..., runner: _Optional[str] = ..., age_ms: _Optional[int] = ..., condition: _Optional[_Union[ScheduleCondition, _Mapping]] = ..., verified_age_ms: _Optional[int] = ...) -> None: ...
 
 class ScheduleCondition(_message.Message):
-    __slots__ = ("store", "failure", "damage", "verified_cut_wall_ms", "requested", "requested_full", "accepted", "served", "failed")
+    __slots__ = ("store", "failure", "damage", "verified_cut_wall_ms", "requested", "requested_full", "accepted", "served", "failed", "begun_cut_wall_ms", "forgotten_cut_wall_ms")
     STORE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     DAMAGE_FIELD_NUMBER: _ClassVar[int]
@@ -273,6 +273,8 @@ class ScheduleCondition(_message.Message):
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SERVED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
+    BEGUN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
     store: str
     failure: str
     damage: str
@@ -282,7 +284,9 @@ class ScheduleCondition(_message.Message):
     accepted: int
     served: int
     failed: int
-    def __init__(self, store: _Optional[str] = ..., failure: _Optional[str] = ..., damage: _Optional[str] = ..., verified_cut_wall_ms: _Optional[int] = ..., requested: _Optional[int] = ..., requested_full: _Optional[int] = ..., accepted: _Optional[int] = ..., served: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
+    begun_cut_wall_ms: int
+    forgotten_cut_wall_ms: int
+    def __init__(self, store: _Optional[str] = ..., failure: _Optional[str] = ..., damage: _Optional[str] = ..., verified_cut_wall_ms: _Optional[int] = ..., requested: _Optional[int] = ..., requested_full: _Optional[int] = ..., accepted: _Optional[int] = ..., served: _Optional[int] = ..., failed: _Optional[int] = ..., begun_cut_wall_ms: _Optional[int] = ..., forgotten_cut_wall_ms: _Optional[int] = ...) -> None: ...
 
 class ClaimScheduleRequest(_message.Message):
     __slots__ = ("name", "runner_id", "runner", "hold_ms", "interval_ms", "success")
@@ -309,7 +313,7 @@ class ClaimScheduleResponse(_message.Message):
     def __init__(self, granted: bool = ..., schedule: _Optional[_Union[BackupSchedule, _Mapping]] = ...) -> None: ...
 
 class UpdateScheduleRequest(_message.Message):
-    __slots__ = ("name", "store", "failure", "damage", "verified_cut_wall_ms", "request", "request_full", "accepted", "served", "failed")
+    __slots__ = ("name", "store", "failure", "damage", "verified_cut_wall_ms", "request", "request_full", "accepted", "served", "failed", "begun_cut_wall_ms", "forgotten_cut_wall_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     STORE_FIELD_NUMBER: _ClassVar[int]
     FAILURE_FIELD_NUMBER: _ClassVar[int]
@@ -320,6 +324,8 @@ class UpdateScheduleRequest(_message.Message):
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SERVED_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
+    BEGUN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     store: str
     failure: str
@@ -330,7 +336,9 @@ class UpdateScheduleRequest(_message.Message):
     accepted: int
     served: int
     failed: int
-    def __init__(self, name: _Optional[str] = ..., store: _Optional[str] = ..., failure: _Optional[str] = ..., damage: _Optional[str] = ..., verified_cut_wall_ms: _Optional[int] = ..., request: bool = ..., request_full: bool = ..., accepted: _Optional[int] = ..., served: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
+    begun_cut_wall_ms: int
+    forgotten_cut_wall_ms: int
+    def __init__(self, name: _Optional[str] = ..., store: _Optional[str] = ..., failure: _Optional[str] = ..., damage: _Optional[str] = ..., verified_cut_wall_ms: _Optional[int] = ..., request: bool = ..., request_full: bool = ..., accepted: _Optional[int] = ..., served: _Optional[int] = ..., failed: _Optional[int] = ..., begun_cut_wall_ms: _Optional[int] = ..., forgotten_cut_wall_ms: _Optional[int] = ...) -> None: ...
 
 class UpdateScheduleResponse(_message.Message):
     __slots__ = ("schedule",)
@@ -343,10 +351,14 @@ class ListSchedulesRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListSchedulesResponse(_message.Message):
-    __slots__ = ("schedules",)
+    __slots__ = ("schedules", "recovered_revisions", "begun_cut_wall_ms")
     SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    BEGUN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
     schedules: _containers.RepeatedCompositeFieldContainer[BackupSchedule]
-    def __init__(self, schedules: _Optional[_Iterable[_Union[BackupSchedule, _Mapping]]] = ...) -> None: ...
+    recovered_revisions: _containers.RepeatedScalarFieldContainer[int]
+    begun_cut_wall_ms: int
+    def __init__(self, schedules: _Optional[_Iterable[_Union[BackupSchedule, _Mapping]]] = ..., recovered_revisions: _Optional[_Iterable[int]] = ..., begun_cut_wall_ms: _Optional[int] = ...) -> None: ...
 
 class ForgetScheduleRequest(_message.Message):
     __slots__ = ("name",)

@@ -137,7 +137,7 @@ class History(_message.Message):
     def __init__(self, latest: bool = ..., duration_ms: _Optional[int] = ..., revisions: _Optional[int] = ..., manual: bool = ...) -> None: ...
 
 class Keyspace(_message.Message):
-    __slots__ = ("id", "name", "ranges", "replication_factor", "history", "compaction", "kind", "quota_bytes", "limits", "replication_factor_requested", "suspended", "original_name", "splits", "range_bytes", "ranges_requested")
+    __slots__ = ("id", "name", "ranges", "replication_factor", "history", "compaction", "kind", "quota_bytes", "limits", "replication_factor_requested", "suspended", "original_name", "splits", "range_bytes", "ranges_requested", "owner")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
@@ -153,6 +153,7 @@ class Keyspace(_message.Message):
     SPLITS_FIELD_NUMBER: _ClassVar[int]
     RANGE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RANGES_REQUESTED_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     ranges: int
@@ -168,7 +169,8 @@ class Keyspace(_message.Message):
     splits: Splits
     range_bytes: int
     ranges_requested: int
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., replication_factor_requested: _Optional[int] = ..., suspended: bool = ..., original_name: _Optional[str] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges_requested: _Optional[int] = ...) -> None: ...
+    owner: str
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., replication_factor_requested: _Optional[int] = ..., suspended: bool = ..., original_name: _Optional[str] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges_requested: _Optional[int] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class KeyspaceLimits(_message.Message):
     __slots__ = ("keys", "operations_per_second", "bytes_per_second", "transaction_operations", "deleted_keys", "watches")
@@ -453,7 +455,7 @@ class PreferLeadersResponse(_message.Message):
     def __init__(self, preferences: _Optional[_Union[LeaderPreferences, _Mapping]] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "ranges", "replication_factor", "history", "compaction", "kind", "quota_bytes", "limits", "suspended", "splits", "range_bytes", "splits_optional")
+    __slots__ = ("name", "ranges", "replication_factor", "history", "compaction", "kind", "quota_bytes", "limits", "suspended", "splits", "range_bytes", "splits_optional", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     REPLICATION_FACTOR_FIELD_NUMBER: _ClassVar[int]
@@ -466,6 +468,7 @@ class CreateKeyspaceRequest(_message.Message):
     SPLITS_FIELD_NUMBER: _ClassVar[int]
     RANGE_BYTES_FIELD_NUMBER: _ClassVar[int]
     SPLITS_OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     ranges: int
     replication_factor: int
@@ -478,7 +481,8 @@ class CreateKeyspaceRequest(_message.Message):
     splits: Splits
     range_bytes: int
     splits_optional: bool
-    def __init__(self, name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., suspended: bool = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., splits_optional: bool = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., suspended: bool = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., splits_optional: bool = ..., owner: _Optional[str] = ...) -> None: ...
 
 class CreateKeyspaceResponse(_message.Message):
     __slots__ = ("keyspace",)
@@ -487,7 +491,7 @@ class CreateKeyspaceResponse(_message.Message):
     def __init__(self, keyspace: _Optional[_Union[Keyspace, _Mapping]] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "history", "quota_bytes", "replication_factor", "limits", "splits", "range_bytes", "ranges")
+    __slots__ = ("name", "history", "quota_bytes", "replication_factor", "limits", "splits", "range_bytes", "ranges", "disown")
     NAME_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -496,6 +500,7 @@ class AlterKeyspaceRequest(_message.Message):
     SPLITS_FIELD_NUMBER: _ClassVar[int]
     RANGE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
+    DISOWN_FIELD_NUMBER: _ClassVar[int]
     name: str
     history: History
     quota_bytes: int
@@ -504,7 +509,8 @@ class AlterKeyspaceRequest(_message.Message):
     splits: Splits
     range_bytes: int
     ranges: int
-    def __init__(self, name: _Optional[str] = ..., history: _Optional[_Union[History, _Mapping]] = ..., quota_bytes: _Optional[int] = ..., replication_factor: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges: _Optional[int] = ...) -> None: ...
+    disown: bool
+    def __init__(self, name: _Optional[str] = ..., history: _Optional[_Union[History, _Mapping]] = ..., quota_bytes: _Optional[int] = ..., replication_factor: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges: _Optional[int] = ..., disown: bool = ...) -> None: ...
 
 class AlterKeyspaceResponse(_message.Message):
     __slots__ = ("keyspace",)
@@ -857,19 +863,21 @@ class RecordDifference(_message.Message):
     def __init__(self, kind: _Optional[_Union[RecordDifference.Kind, str]] = ..., name: _Optional[bytes] = ..., change: _Optional[_Union[RecordDifference.Change, str]] = ..., index_entry: _Optional[str] = ...) -> None: ...
 
 class CutRequest(_message.Message):
-    __slots__ = ("keyspaces", "holder", "keep_ms", "retain_cut_id")
+    __slots__ = ("keyspaces", "holder", "keep_ms", "retain_cut_id", "all_available")
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
     KEEP_MS_FIELD_NUMBER: _ClassVar[int]
     RETAIN_CUT_ID_FIELD_NUMBER: _ClassVar[int]
+    ALL_AVAILABLE_FIELD_NUMBER: _ClassVar[int]
     keyspaces: _containers.RepeatedScalarFieldContainer[str]
     holder: str
     keep_ms: int
     retain_cut_id: int
-    def __init__(self, keyspaces: _Optional[_Iterable[str]] = ..., holder: _Optional[str] = ..., keep_ms: _Optional[int] = ..., retain_cut_id: _Optional[int] = ...) -> None: ...
+    all_available: bool
+    def __init__(self, keyspaces: _Optional[_Iterable[str]] = ..., holder: _Optional[str] = ..., keep_ms: _Optional[int] = ..., retain_cut_id: _Optional[int] = ..., all_available: bool = ...) -> None: ...
 
 class CutResponse(_message.Message):
-    __slots__ = ("cluster_id", "id", "wall_ms", "system_revision", "keyspaces", "spans", "paused_us", "recoveries")
+    __slots__ = ("cluster_id", "id", "wall_ms", "system_revision", "keyspaces", "spans", "paused_us", "recoveries", "unavailable")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     WALL_MS_FIELD_NUMBER: _ClassVar[int]
@@ -878,6 +886,7 @@ class CutResponse(_message.Message):
     SPANS_FIELD_NUMBER: _ClassVar[int]
     PAUSED_US_FIELD_NUMBER: _ClassVar[int]
     RECOVERIES_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     id: int
     wall_ms: int
@@ -886,7 +895,8 @@ class CutResponse(_message.Message):
     spans: _containers.RepeatedCompositeFieldContainer[CutSpan]
     paused_us: int
     recoveries: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., id: _Optional[int] = ..., wall_ms: _Optional[int] = ..., system_revision: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., spans: _Optional[_Iterable[_Union[CutSpan, _Mapping]]] = ..., paused_us: _Optional[int] = ..., recoveries: _Optional[int] = ...) -> None: ...
+    unavailable: _containers.RepeatedCompositeFieldContainer[Keyspace]
+    def __init__(self, cluster_id: _Optional[bytes] = ..., id: _Optional[int] = ..., wall_ms: _Optional[int] = ..., system_revision: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., spans: _Optional[_Iterable[_Union[CutSpan, _Mapping]]] = ..., paused_us: _Optional[int] = ..., recoveries: _Optional[int] = ..., unavailable: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ...) -> None: ...
 
 class CutSpan(_message.Message):
     __slots__ = ("keyspace_id", "start", "end", "point", "data_bytes")
@@ -917,19 +927,21 @@ class ReleaseMarksResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ReplaceKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "with_id", "only_if_empty", "above", "discard_id")
+    __slots__ = ("name", "with_id", "only_if_empty", "above", "discard_id", "keep_owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     WITH_FIELD_NUMBER: _ClassVar[int]
     WITH_ID_FIELD_NUMBER: _ClassVar[int]
     ONLY_IF_EMPTY_FIELD_NUMBER: _ClassVar[int]
     ABOVE_FIELD_NUMBER: _ClassVar[int]
     DISCARD_ID_FIELD_NUMBER: _ClassVar[int]
+    KEEP_OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     with_id: int
     only_if_empty: bool
     above: int
     discard_id: int
-    def __init__(self, name: _Optional[str] = ..., with_id: _Optional[int] = ..., only_if_empty: bool = ..., above: _Optional[int] = ..., discard_id: _Optional[int] = ..., **kwargs) -> None: ...
+    keep_owner: bool
+    def __init__(self, name: _Optional[str] = ..., with_id: _Optional[int] = ..., only_if_empty: bool = ..., above: _Optional[int] = ..., discard_id: _Optional[int] = ..., keep_owner: bool = ..., **kwargs) -> None: ...
 
 class ReplaceKeyspaceResponse(_message.Message):
     __slots__ = ("keyspace", "replaced")

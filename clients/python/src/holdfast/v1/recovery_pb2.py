@@ -16,7 +16,7 @@ from holdfast.v1 import auth_pb2 as holdfast_dot_v1_dot_auth__pb2
 from holdfast.v1 import cluster_pb2 as holdfast_dot_v1_dot_cluster__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/recovery.proto\x12\x0bholdfast.v1\x1a\x16holdfast/v1/auth.proto\x1a\x19holdfast/v1/cluster.proto\"[\n\x13PlanRecoveryRequest\x12\x15\n\rlost_node_ids\x18\x01 \x03(\x04\x12-\n\x07\x62\x61\x63kups\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.RecoveryBackups\"\x81\x01\n\x0fRecoveryBackups\x12(\n\x05spans\x18\x01 \x03(\x0b\x32\x19.holdfast.v1.BackedUpSpan\x12\x30\n\tkeyspaces\x18\x02 \x03(\x0b\x32\x1d.holdfast.v1.BackedUpKeyspace\x12\x12\n\nrecoveries\x18\x03 \x01(\x04\"a\n\x0c\x42\x61\x63kedUpSpan\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12\x0e\n\x06\x63ut_id\x18\x05 \x01(\x06\"T\n\x10\x42\x61\x63kedUpKeyspace\x12\'\n\x08keyspace\x18\x01 \x01(\x0b\x32\x15.holdfast.v1.Keyspace\x12\x17\n\x0fsystem_revision\x18\x02 \x01(\x04\"\xd0\x01\n\x0cRecoveryPlan\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x15\n\rlost_node_ids\x18\x02 \x03(\x04\x12\x11\n\tsilent_ms\x18\x03 \x01(\x04\x12\x13\n\x0brange_count\x18\x04 \x01(\r\x12*\n\x06ranges\x18\x05 \x03(\x0b\x32\x1a.holdfast.v1.RangeRecovery\x12\x12\n\nunfinished\x18\x06 \x01(\x08\x12-\n\x07\x62\x61\x63kups\x18\x07 \x01(\x0b\x32\x1c.holdfast.v1.RecoveryBackups\"\x93\x02\n\rRangeRecovery\x12\x10\n\x08range_id\x18\x01 \x01(\x04\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x04\x12\r\n\x05start\x18\x04 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x04\x12+\n\x06\x61\x63tion\x18\x06 \x01(\x0e\x32\x1b.holdfast.v1.RecoveryAction\x12\'\n\x08survivor\x18\x07 \x01(\x0b\x32\x15.holdfast.v1.Survivor\x12\x10\n\x08lossless\x18\x08 \x01(\x08\x12\x16\n\x0elost_revisions\x18\t \x01(\x04\x12-\n\x06\x62\x61\x63kup\x18\n \x01(\x0e\x32\x1d.holdfast.v1.BackupComparison\"\x94\x01\n\x08Survivor\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x12\n\nreplica_id\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x13\n\x0blast_leader\x18\x04 \x01(\x04\x12\x12\n\nlast_index\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x15\n\rkept_until_ms\x18\x07 \x01(\x04\"q\n\x0eRecoverRequest\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\x12\x36\n\x10without_survivor\x18\x02 \x01(\x0e\x32\x1c.holdfast.v1.WithoutSurvivor\"\x86\x01\n\x0fRecoverResponse\x12\r\n\x05worse\x18\x01 \x01(\x08\x12\'\n\x04plan\x18\x02 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\x12\x10\n\x08warnings\x18\x03 \x03(\t\x12)\n\x05login\x18\x04 \x01(\x0b\x32\x1a.holdfast.v1.LoginResponse*\xb4\x01\n\x10\x42\x61\x63kupComparison\x12!\n\x1d\x42\x41\x43KUP_COMPARISON_UNSPECIFIED\x10\x00\x12\x1f\n\x1b\x42\x41\x43KUP_COMPARISON_NOT_NEWER\x10\x01\x12\x1b\n\x17\x42\x41\x43KUP_COMPARISON_NEWER\x10\x02\x12\x1e\n\x1a\x42\x41\x43KUP_COMPARISON_UNUSABLE\x10\x03\x12\x1f\n\x1b\x42\x41\x43KUP_COMPARISON_ONLY_COPY\x10\x04*\xa0\x01\n\x0eRecoveryAction\x12\x1f\n\x1bRECOVERY_ACTION_UNSPECIFIED\x10\x00\x12\x19\n\x15RECOVERY_ACTION_FORCE\x10\x01\x12\x1c\n\x18RECOVERY_ACTION_RECREATE\x10\x02\x12\x1a\n\x16RECOVERY_ACTION_FINISH\x10\x03\x12\x18\n\x14RECOVERY_ACTION_FILL\x10\x04*o\n\x0fWithoutSurvivor\x12 \n\x1cWITHOUT_SURVIVOR_UNSPECIFIED\x10\x00\x12\x1a\n\x16WITHOUT_SURVIVOR_EMPTY\x10\x01\x12\x1e\n\x1aWITHOUT_SURVIVOR_SUSPENDED\x10\x02\x32\x98\x01\n\x08Recovery\x12\x46\n\x07GetPlan\x12 .holdfast.v1.PlanRecoveryRequest\x1a\x19.holdfast.v1.RecoveryPlan\x12\x44\n\x07Recover\x12\x1b.holdfast.v1.RecoverRequest\x1a\x1c.holdfast.v1.RecoverResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aholdfast/v1/recovery.proto\x12\x0bholdfast.v1\x1a\x16holdfast/v1/auth.proto\x1a\x19holdfast/v1/cluster.proto\"n\n\x13PlanRecoveryRequest\x12\x15\n\rlost_node_ids\x18\x01 \x03(\x04\x12-\n\x07\x62\x61\x63kups\x18\x02 \x01(\x0b\x32\x1c.holdfast.v1.RecoveryBackups\x12\x11\n\tfind_lost\x18\x03 \x01(\x08\"\xe3\x01\n\x0fRecoveryBackups\x12(\n\x05spans\x18\x01 \x03(\x0b\x32\x19.holdfast.v1.BackedUpSpan\x12\x30\n\tkeyspaces\x18\x02 \x03(\x0b\x32\x1d.holdfast.v1.BackedUpKeyspace\x12\x12\n\nrecoveries\x18\x03 \x01(\x04\x12\x17\n\x0fsystem_revision\x18\x04 \x01(\x04\x12/\n\x05users\x18\x05 \x01(\x0b\x32 .holdfast.v1.ExportUsersResponse\x12\x16\n\x0eusers_revision\x18\x06 \x01(\x04\"a\n\x0c\x42\x61\x63kedUpSpan\x12\x13\n\x0bkeyspace_id\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x04\x12\x10\n\x08revision\x18\x04 \x01(\x04\x12\x0e\n\x06\x63ut_id\x18\x05 \x01(\x06\"T\n\x10\x42\x61\x63kedUpKeyspace\x12\'\n\x08keyspace\x18\x01 \x01(\x0b\x32\x15.holdfast.v1.Keyspace\x12\x17\n\x0fsystem_revision\x18\x02 \x01(\x04\"\xd0\x01\n\x0cRecoveryPlan\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x15\n\rlost_node_ids\x18\x02 \x03(\x04\x12\x11\n\tsilent_ms\x18\x03 \x01(\x04\x12\x13\n\x0brange_count\x18\x04 \x01(\r\x12*\n\x06ranges\x18\x05 \x03(\x0b\x32\x1a.holdfast.v1.RangeRecovery\x12\x12\n\nunfinished\x18\x06 \x01(\x08\x12-\n\x07\x62\x61\x63kups\x18\x07 \x01(\x0b\x32\x1c.holdfast.v1.RecoveryBackups\"\x93\x02\n\rRangeRecovery\x12\x10\n\x08range_id\x18\x01 \x01(\x04\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x04\x12\r\n\x05start\x18\x04 \x01(\x04\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x04\x12+\n\x06\x61\x63tion\x18\x06 \x01(\x0e\x32\x1b.holdfast.v1.RecoveryAction\x12\'\n\x08survivor\x18\x07 \x01(\x0b\x32\x15.holdfast.v1.Survivor\x12\x10\n\x08lossless\x18\x08 \x01(\x08\x12\x16\n\x0elost_revisions\x18\t \x01(\x04\x12-\n\x06\x62\x61\x63kup\x18\n \x01(\x0e\x32\x1d.holdfast.v1.BackupComparison\"\x94\x01\n\x08Survivor\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12\x12\n\nreplica_id\x18\x02 \x01(\x04\x12\x11\n\tlast_term\x18\x03 \x01(\x04\x12\x13\n\x0blast_leader\x18\x04 \x01(\x04\x12\x12\n\nlast_index\x18\x05 \x01(\x04\x12\x10\n\x08revision\x18\x06 \x01(\x04\x12\x15\n\rkept_until_ms\x18\x07 \x01(\x04\"q\n\x0eRecoverRequest\x12\'\n\x04plan\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\x12\x36\n\x10without_survivor\x18\x02 \x01(\x0e\x32\x1c.holdfast.v1.WithoutSurvivor\"\x86\x01\n\x0fRecoverResponse\x12\r\n\x05worse\x18\x01 \x01(\x08\x12\'\n\x04plan\x18\x02 \x01(\x0b\x32\x19.holdfast.v1.RecoveryPlan\x12\x10\n\x08warnings\x18\x03 \x03(\t\x12)\n\x05login\x18\x04 \x01(\x0b\x32\x1a.holdfast.v1.LoginResponse*\xb4\x01\n\x10\x42\x61\x63kupComparison\x12!\n\x1d\x42\x41\x43KUP_COMPARISON_UNSPECIFIED\x10\x00\x12\x1f\n\x1b\x42\x41\x43KUP_COMPARISON_NOT_NEWER\x10\x01\x12\x1b\n\x17\x42\x41\x43KUP_COMPARISON_NEWER\x10\x02\x12\x1e\n\x1a\x42\x41\x43KUP_COMPARISON_UNUSABLE\x10\x03\x12\x1f\n\x1b\x42\x41\x43KUP_COMPARISON_ONLY_COPY\x10\x04*\xa0\x01\n\x0eRecoveryAction\x12\x1f\n\x1bRECOVERY_ACTION_UNSPECIFIED\x10\x00\x12\x19\n\x15RECOVERY_ACTION_FORCE\x10\x01\x12\x1c\n\x18RECOVERY_ACTION_RECREATE\x10\x02\x12\x1a\n\x16RECOVERY_ACTION_FINISH\x10\x03\x12\x18\n\x14RECOVERY_ACTION_FILL\x10\x04*o\n\x0fWithoutSurvivor\x12 \n\x1cWITHOUT_SURVIVOR_UNSPECIFIED\x10\x00\x12\x1a\n\x16WITHOUT_SURVIVOR_EMPTY\x10\x01\x12\x1e\n\x1aWITHOUT_SURVIVOR_SUSPENDED\x10\x02\x32\x98\x01\n\x08Recovery\x12\x46\n\x07GetPlan\x12 .holdfast.v1.PlanRecoveryRequest\x1a\x19.holdfast.v1.RecoveryPlan\x12\x44\n\x07Recover\x12\x1b.holdfast.v1.RecoverRequest\x1a\x1c.holdfast.v1.RecoverResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,30 +24,30 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.recovery_pb2', 
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z$holdfast.example/holdfast/holdfastpb'
-  _globals['_BACKUPCOMPARISON']._serialized_start=1397
-  _globals['_BACKUPCOMPARISON']._serialized_end=1577
-  _globals['_RECOVERYACTION']._serialized_start=1580
-  _globals['_RECOVERYACTION']._serialized_end=1740
-  _globals['_WITHOUTSURVIVOR']._serialized_start=1742
-  _globals['_WITHOUTSURVIVOR']._serialized_end=1853
+  _globals['_BACKUPCOMPARISON']._serialized_start=1514
+  _globals['_BACKUPCOMPARISON']._serialized_end=1694
+  _globals['_RECOVERYACTION']._serialized_start=1697
+  _globals['_RECOVERYACTION']._serialized_end=1857
+  _globals['_WITHOUTSURVIVOR']._serialized_start=1859
+  _globals['_WITHOUTSURVIVOR']._serialized_end=1970
   _globals['_PLANRECOVERYREQUEST']._serialized_start=94
-  _globals['_PLANRECOVERYREQUEST']._serialized_end=185
-  _globals['_RECOVERYBACKUPS']._serialized_start=188
-  _globals['_RECOVERYBACKUPS']._serialized_end=317
-  _globals['_BACKEDUPSPAN']._serialized_start=319
-  _globals['_BACKEDUPSPAN']._serialized_end=416
-  _globals['_BACKEDUPKEYSPACE']._serialized_start=418
-  _globals['_BACKEDUPKEYSPACE']._serialized_end=502
-  _globals['_RECOVERYPLAN']._serialized_start=505
-  _globals['_RECOVERYPLAN']._serialized_end=713
-  _globals['_RANGERECOVERY']._serialized_start=716
-  _globals['_RANGERECOVERY']._serialized_end=991
-  _globals['_SURVIVOR']._serialized_start=994
-  _globals['_SURVIVOR']._serialized_end=1142
-  _globals['_RECOVERREQUEST']._serialized_start=1144
-  _globals['_RECOVERREQUEST']._serialized_end=1257
-  _globals['_RECOVERRESPONSE']._serialized_start=1260
-  _globals['_RECOVERRESPONSE']._serialized_end=1394
-  _globals['_RECOVERY']._serialized_start=1856
-  _globals['_RECOVERY']._serialized_end=2008
+  _globals['_PLANRECOVERYREQUEST']._serialized_end=204
+  _globals['_RECOVERYBACKUPS']._serialized_start=207
+  _globals['_RECOVERYBACKUPS']._serialized_end=434
+  _globals['_BACKEDUPSPAN']._serialized_start=436
+  _globals['_BACKEDUPSPAN']._serialized_end=533
+  _globals['_BACKEDUPKEYSPACE']._serialized_start=535
+  _globals['_BACKEDUPKEYSPACE']._serialized_end=619
+  _globals['_RECOVERYPLAN']._serialized_start=622
+  _globals['_RECOVERYPLAN']._serialized_end=830
+  _globals['_RANGERECOVERY']._serialized_start=833
+  _globals['_RANGERECOVERY']._serialized_end=1108
+  _globals['_SURVIVOR']._serialized_start=1111
+  _globals['_SURVIVOR']._serialized_end=1259
+  _globals['_RECOVERREQUEST']._serialized_start=1261
+  _globals['_RECOVERREQUEST']._serialized_end=1374
+  _globals['_RECOVERRESPONSE']._serialized_start=1377
+  _globals['_RECOVERRESPONSE']._serialized_end=1511
+  _globals['_RECOVERY']._serialized_start=1973
+  _globals['_RECOVERY']._serialized_end=2125
 # @@protoc_insertion_point(module_scope)

@@ -44,22 +44,30 @@ WITHOUT_SURVIVOR_EMPTY: WithoutSurvivor
 WITHOUT_SURVIVOR_SUSPENDED: WithoutSurvivor
 
 class PlanRecoveryRequest(_message.Message):
-    __slots__ = ("lost_node_ids", "backups")
+    __slots__ = ("lost_node_ids", "backups", "find_lost")
     LOST_NODE_IDS_FIELD_NUMBER: _ClassVar[int]
     BACKUPS_FIELD_NUMBER: _ClassVar[int]
+    FIND_LOST_FIELD_NUMBER: _ClassVar[int]
     lost_node_ids: _containers.RepeatedScalarFieldContainer[int]
     backups: RecoveryBackups
-    def __init__(self, lost_node_ids: _Optional[_Iterable[int]] = ..., backups: _Optional[_Union[RecoveryBackups, _Mapping]] = ...) -> None: ...
+    find_lost: bool
+    def __init__(self, lost_node_ids: _Optional[_Iterable[int]] = ..., backups: _Optional[_Union[RecoveryBackups, _Mapping]] = ..., find_lost: bool = ...) -> None: ...
 
 class RecoveryBackups(_message.Message):
-    __slots__ = ("spans", "keyspaces", "recoveries")
+    __slots__ = ("spans", "keyspaces", "recoveries", "system_revision", "users", "users_revision")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     RECOVERIES_FIELD_NUMBER: _ClassVar[int]
+    SYSTEM_REVISION_FIELD_NUMBER: _ClassVar[int]
+    USERS_FIELD_NUMBER: _ClassVar[int]
+    USERS_REVISION_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[BackedUpSpan]
     keyspaces: _containers.RepeatedCompositeFieldContainer[BackedUpKeyspace]
     recoveries: int
-    def __init__(self, spans: _Optional[_Iterable[_Union[BackedUpSpan, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[BackedUpKeyspace, _Mapping]]] = ..., recoveries: _Optional[int] = ...) -> None: ...
+    system_revision: int
+    users: _auth_pb2.ExportUsersResponse
+    users_revision: int
+    def __init__(self, spans: _Optional[_Iterable[_Union[BackedUpSpan, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[BackedUpKeyspace, _Mapping]]] = ..., recoveries: _Optional[int] = ..., system_revision: _Optional[int] = ..., users: _Optional[_Union[_auth_pb2.ExportUsersResponse, _Mapping]] = ..., users_revision: _Optional[int] = ...) -> None: ...
 
 class BackedUpSpan(_message.Message):
     __slots__ = ("keyspace_id", "start", "end", "revision", "cut_id")

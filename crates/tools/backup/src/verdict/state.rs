@@ -153,8 +153,12 @@ impl Memory {
     pub fn forgotten<'a>(&self, catalog: &'a Catalog) -> Vec<&'a Summary> {
         let mut all: Vec<_> = catalog.backups().iter().map(|backup| &backup.summary).collect();
         all.sort_by_key(|summary| std::cmp::Reverse(summary.rank()));
-        let (lineage, mut seen) = (all.first().map(|newest| newest.lineage()), BTreeSet::new());
-        all.retain(|one| Some(one.lineage()) == lineage && seen.insert(&one.schedule));
+        // Only a backup shows that the losses before it were accepted, and a salvage does not.
+        let lineage = all.iter().find(|one| !one.is_salvage).map(|newest| newest.lineage());
+        let mut seen = BTreeSet::new();
+        all.retain(|it| {
+            Some(it.lineage()) >= lineage && seen.insert((&it.schedule, it.is_salvage))
+        });
         all.retain(|one| self.has_forgotten(one) && !defect!(SETBACK_ACCEPTED));
         all
     }
