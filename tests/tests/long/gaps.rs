@@ -80,6 +80,91 @@ fn cluster_that_was_set_back_supersedes_no_backup_even_after_it_has_caught_up() 
 }
 
 #[test]
+fn other_schedules_neither_hide_a_setback_nor_accept_it() {
+    scenario(Options::single(), async |cluster| {
+        let (cli, create) = (cluster.cli(), "backup create store --name main");
+        copy_disk(cluster, false).await?;
+        cli.ok(create)?;
+        copy_disk(cluster, true).await?;
+        for _ in 0..5 {
+            cli.ok("backup create elsewhere --name other")?;
+        }
+        cli.reports(create, 2, "the cluster has lost changes that backup")?;
+        let partial = "--keyspace default backup create store --name part --allow-partial";
+        cli.reports(partial, 2, "once for the whole cluster")?;
+        cli.reports(&format!("{create} --allow-partial"), 0, "accepted that the cluster has lost")
+    });
+}
+
+#[test]
+fn cluster_that_was_set_back_takes_only_newer_users_and_asks_before_it_deletes_one() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("auth user add dismissed")?;
+        let old = cli.json("backup create store")?["id"].as_str().context("no ID")?.to_owned();
+        cli.ok("auth user delete dismissed")?;
+        copy_disk(cluster, false).await?;
+        cli.ok("auth user add saved")?;
+        cli.ok("backup create store")?;
+        copy_disk(cluster, true).await?;
+        cli.ok("auth user add recent")?;
+        ensure!(cli.json(&format!("restore store --at {old} --replace --yes"))?["users"] == "kept");
+        cli.reports("restore store --replace --yes", 2, "user \"recent\"")?;
+        cli.ok("restore store --replace --yes --allow-partial")?;
+        let users = cli.json("auth list")?["users"].to_string();
+        ensure!(users.contains("saved") && !users.contains("dismissed"), "{users}");
+        Ok(())
+    });
+}
+
+#[test]
+fn schedule_of_another_keyspace_does_not_delay_a_restore() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("keyspace create other --ranges 1")?;
+        let schedule = cli.start("--keyspace other backup run store --every 1h".split(' '))?;
+        until(async || cli.ok("backup verify store")).await?;
+        cli.ok("put k saved")?;
+        cli.ok("--keyspace default backup create store")?;
+        cli.ok("restore store --keyspace default --as copy --at 1ms --yes")?;
+        schedule.terminate()?;
+        schedule.finish()?;
+        has_value(&cli, "copy", "saved")
+    });
+}
+
+#[test]
+fn recovery_gives_up_no_node_that_still_responds() {
+    scenario(Options::nodes(3).linked().set(QUICK), async |cluster| {
+        let cli = cluster.cli_at(1);
+        cluster.cut_off(1, true);
+        until(async || cli.ok("--direct cluster recover --lost 2,3 --dry-run")).await?;
+        cli.reports("--direct cluster recover --allow-partial --yes", 2, "is running")?;
+        cluster.cut_off(1, false);
+        cluster.healthy().await
+    });
+}
+
+#[test]
+fn recovery_heeds_the_backups_in_other_stores_and_writes_no_plain_text_into_an_encrypted_one() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let cli = cluster.cli();
+        std::fs::write(cluster.folder().join("key"), "0".repeat(64))?;
+        cli.ok("keyspace create cache --ranges 8 --replication-factor 1")?;
+        cli.ok("backup create old --name old")?;
+        cli.ok("backup create new --name new --backup-key key")?;
+        cluster.kill([3])?;
+        until(async || cli.ok("cluster recover --lost 3 --dry-run")).await?;
+        cli.reports("cluster recover --lost 3 --empty --yes", 2, "a backup may be newer")?;
+        cli.reports("cluster recover --from old --yes", 2, "which schedule new has recorded")?;
+        cluster.kill([2])?;
+        until(async || cli.ok("cluster recover --lost 2,3 --dry-run")).await?;
+        let recover = "cluster recover --from new --allow-partial --yes";
+        cli.reports(recover, 0, "there is no --backup-key")
+    });
+}
+
+#[test]
 fn new_keyspace_costs_the_others_no_recorded_point() {
     scenario(Options::single(), async |cluster| {
         let cli = cluster.cli();
@@ -121,6 +206,7 @@ fn unavailable_keyspace_raises_an_alert_and_is_restored_from_the_backup_before()
         cluster.kill([3])?;
         let printed = cli.exits(&format!("{create} --full"), 1)?.text();
         ensure!(printed.contains("keyspace \"cache\" is left out"), "{printed}");
+        cli.exits(&format!("{create} --allow-partial"), 1)?;
         alerts(cluster, 1.0).await?;
         cli.ok("backup prune store --keep 1ms --yes")?;
         cluster.start_node(3).await?;

@@ -132,7 +132,7 @@ fn unreadable_backup_matters_only_if_it_may_be_the_newest() {
         says("restore STORE --dry-run --allow-partial", 0, &second.0)?;
         says(&format!("restore STORE --dry-run --at {}", second.0), 0, "")?;
         fs::remove_file(third.1.join("MANIFEST"))?;
-        says("restore STORE --dry-run", 2, "which the cluster recorded")?;
+        says("restore STORE --dry-run", 2, "has recorded")?;
         says("restore STORE --dry-run --allow-partial", 0, "has no manifest")?;
         Ok(())
     });

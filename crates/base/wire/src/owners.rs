@@ -5,7 +5,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::v1::{Keyspace, Tenant};
+use crate::v1::{Keyspace, Permission, Tenant};
 
 /// The number of bytes of the hash that an owner has.
 const HASH_BYTES: usize = 16;
@@ -18,12 +18,34 @@ impl Tenant {
 
     /// Returns the owner that a new tenant with this name and CA is.
     pub fn owner_by_ca(&self) -> String {
-        let text = String::from_utf8_lossy(&self.client_ca);
-        let first = text.split("-----BEGIN CERTIFICATE-----").nth(1).unwrap_or_default();
-        let base64: String = first.split('-').take(1).flat_map(str::split_whitespace).collect();
-        let hash = Sha256::digest(base64);
+        let hash = Sha256::digest(self.cas().first().map_or("", String::as_str));
         let digits = hash.iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}"));
         [self.name.clone(), ":".into()].into_iter().chain(digits).collect()
+    }
+
+    /// Whether both are records of one tenant. That includes one that was added to another cluster
+    /// after the rotation of its first CA, and so is another owner there.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let cas = other.cas();
+        self.as_owner() == other.as_owner()
+            || self.name == other.name && self.cas().iter().any(|ca| cas.contains(ca))
+    }
+
+    /// Returns its CAs in Base64.
+    fn cas(&self) -> Vec<String> {
+        let text = String::from_utf8_lossy(&self.client_ca);
+        let blocks = text.split("-----BEGIN CERTIFICATE-----").skip(1);
+        blocks.map(|it| it.split('-').take(1).flat_map(str::split_whitespace).collect()).collect()
+    }
+}
+
+impl Permission {
+    /// Whether it applies to the keyspace `name`, by that name or by a pattern.
+    pub fn covers_keyspace(&self, name: &str) -> bool {
+        match self.keyspace.strip_suffix('*') {
+            Some(beginning) => name.starts_with(beginning),
+            None => name == self.keyspace,
+        }
     }
 }
 

@@ -106,8 +106,8 @@ pub struct CreateArgs {
     /// is not consistent across ranges, and may lack recent writes.
     #[arg(long, conflicts_with_all = ["name", "expect_every"])]
     pub salvage: bool,
-    /// Accept a backup that lacks unavailable data, or changes that STORE has and the cluster has
-    /// lost. In the second case, it supersedes the backups that have them.
+    /// Accept that the cluster has lost changes which STORE has, and supersede the backups that
+    /// have them. Do not use it in a scheduled job.
     #[arg(long)]
     pub allow_partial: bool,
 }

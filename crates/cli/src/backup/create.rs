@@ -79,7 +79,8 @@ pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     } else {
         output::line(&events::created_text(&created))?;
     }
-    Ok(created.verdict.obstacle(|_| arguments.allow_partial).map_or(Exit::Done, |_| Exit::No))
+    // A flag that hid this in a cron job would also accept the next loss without being noticed.
+    Ok(if created.verdict.gaps.is_empty() { Exit::Done } else { Exit::No })
 }
 
 /// Runs a schedule until a signal arrives, or another cluster has replaced its own.

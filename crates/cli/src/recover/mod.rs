@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use clap::{Args, ValueHint};
+use futures_util::future::join_all;
 use holdfast_admin::network;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::create::Job;
@@ -125,6 +126,9 @@ impl Recovery<'_> {
         {
             return Ok(exit);
         }
+        if lost.is_empty() && !plan.is_unfinished {
+            self.refuse_running(&plan.lost).await?;
+        }
         if let Some(store) = &self.arguments.from {
             let catalog = self.load(store).await?;
             self.catalog = Some(if self.arguments.allow_partial {
@@ -166,6 +170,24 @@ impl Recovery<'_> {
         ))
     }
 
+    /// Refuses to give up nodes that respond to this command. They may be the majority, and the
+    /// node that has made the plan may be cut off from them.
+    async fn refuse_running(&self, lost: &[NodeId]) -> Result<()> {
+        let cluster = self.client.cluster();
+        let map = cluster.map().await?;
+        let nodes = lost.iter().filter_map(|id| map.nodes.get(id));
+        let statuses = join_all(nodes.map(|node| cluster.status_at(&node.client_address))).await;
+        let mut running = statuses.into_iter().flatten();
+        match running.find(|it| it.cluster == map.cluster && lost.contains(&it.node)) {
+            None => Ok(()),
+            Some(status) => Err(refused(format!(
+                "node {} is running, but cannot be reached by the node that was asked; repair the \
+                 network between them, or stop the lost nodes first",
+                status.node.0
+            ))),
+        }
+    }
+
     /// Salvages the keyspaces that the recovery changes, unless that was done after the loss.
     /// Returns the ID of the salvage, or the warning that there is none: the credentials may be
     /// read-only, and the recovery deletes no acknowledged write that the store lacks.
@@ -180,6 +202,13 @@ impl Recovery<'_> {
         let is_saved = backups.any(|one| one.is_salvage && one.wall_ms() > lost_at_ms);
         if plan.is_unfinished || is_saved || keyspaces.is_empty() {
             return Ok(None);
+        }
+        let mut errors = catalog.unreadable().iter().map(|backup| &backup.error);
+        let is_encrypted = errors.any(|it| matches!(it, holdfast_backup::Error::WrongKey { .. }));
+        if is_encrypted && catalog.archive().key().is_none() {
+            let text = "the survivors were not saved, since the store is encrypted and there is no \
+                        --backup-key";
+            return Err(text.into());
         }
         if keyspaces.iter().any(|name| name == SYSTEM_KEYSPACE) {
             keyspaces.clear();

@@ -72,10 +72,7 @@ impl Survey {
 
     /// Returns the roles with a permission for the keyspace `name`, besides the built-in one.
     fn roles_reaching(&self, name: &str) -> Vec<&str> {
-        let reaches = |permission: &v1::Permission| match permission.keyspace.strip_suffix('*') {
-            Some(beginning) => name.starts_with(beginning),
-            None => name == permission.keyspace,
-        };
+        let reaches = |permission: &v1::Permission| permission.covers_keyspace(name);
         let roles = self.roles.iter().filter(|role| role.permissions.iter().any(reaches));
         roles.map(|role| role.name.as_str()).filter(|name| *name != "root").collect()
     }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use holdfast_client::Error;
 use holdfast_model::ETCD_KEYSPACE;
 use holdfast_wire::v1::change_users_request::Change;
-use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace};
+use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace, RolePermission};
 use serde_json::json;
 
 use super::{Survey, incomplete};
@@ -45,13 +45,28 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         };
         return Err(refused(format!("tenant {name:?} does not exist; {remedy}")));
     }
+    let mut revoked = Vec::new();
+    for role in survey.roles.iter().filter(|_| tenant.is_some() || doomed.is_some()) {
+        for permission in role.permissions.iter().filter(|one| one.keyspace == name) {
+            // These were granted for the data that an earlier removal has kept.
+            if tenant.is_none() {
+                let (role, permission) = (role.name.clone(), Some(permission.clone()));
+                auth::change(cli, Change::Revoke(RolePermission { role, permission })).await?;
+            }
+            revoked.push(role.name.as_str());
+        }
+    }
+    revoked.dedup();
     if let Some(id) = doomed {
         let state = "the tenant was removed, but its keyspace may still exist";
         drop_keyspace(cli, name, id).await.map_err(|error| incomplete(state, &error))?;
     }
     let data = match (doomed, current) {
         (Some(_), _) => ", and its keyspace dropped",
-        (None, Some(_)) => "; its keyspace was kept, and only the cluster's roles have access",
+        (None, Some(_)) if is_closed(survey, name).await => {
+            "; its keyspace was kept, and only the cluster's roles have access"
+        }
+        (None, Some(_)) => "; its keyspace was kept, and its etcd users may still have access",
         (None, None) => "",
     };
     let copies = copies(survey, name);
@@ -62,9 +77,20 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
             word(copy)
         ));
     }
-    let document =
-        json!({"tenant": name, "removed": true, "dropped": doomed.is_some(), "copies": copies});
-    say(cli, &format!("tenant {name} removed{data}"), &document)
+    let mut text = format!("tenant {name} removed{data}");
+    if !revoked.is_empty() {
+        text +=
+            &format!("\nthese roles have lost their permissions for it: {}", revoked.join(", "));
+    }
+    let document = json!({"tenant": name, "removed": true, "dropped": doomed.is_some(),
+        "copies": copies, "revoked_roles": revoked});
+    say(cli, &text, &document)
+}
+
+/// Whether a keyspace has kept its owner, which requires cluster version 7.
+async fn is_closed(survey: &Survey, name: &str) -> bool {
+    let map = survey.requests.current_map().await.unwrap_or_default();
+    map.keyspaces.iter().any(|one| one.name == name && !one.owner.is_empty())
 }
 
 /// Returns the other keyspaces with data of this or an earlier tenant called `name`.

@@ -182,6 +182,11 @@ impl Catalog {
         &self.backups
     }
 
+    /// Returns whether the schedule `name` has a backup here.
+    pub fn has_schedule(&self, name: &str) -> bool {
+        self.backups.iter().any(|backup| backup.summary.schedule == name)
+    }
+
     /// Returns the backups whose manifests cannot be read, oldest first. Report them.
     pub fn unreadable(&self) -> &[Unreadable] {
         &self.unreadable

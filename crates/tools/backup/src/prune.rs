@@ -193,16 +193,13 @@ impl<'a> Checks<'a> {
             let mut successors = newer.clone();
             successors.retain(|one| (chain.last_ms..=horizon_ms).contains(&one.summary.wall_ms()));
             let is_due = !successors.is_empty();
-            let had: BTreeSet<_> = backups
-                .iter()
-                .flat_map(|one| &one.summary.keyspaces)
-                .map(|one| one.name.as_str())
-                .collect();
+            let had = backups.iter().flat_map(|one| &one.summary.keyspaces);
+            let (ids, names): (BTreeSet<_>, BTreeSet<_>) = had.map(|it| (it.id, &*it.name)).unzip();
             let has_all = |one: &&Backup| {
-                verdict::State::of(one.moment())
-                    .own_gaps(&|name| had.contains(name))
-                    .gaps
-                    .is_empty()
+                // A keyspace can have got another name since.
+                let lacks_id = one.moment().cut.lacking_ids.iter().any(|id| ids.contains(id));
+                let is_wanted = |name: &str| lacks_id || names.contains(name);
+                verdict::State::of(one.moment()).own_gaps(&is_wanted).gaps.is_empty()
             };
             successors.retain(has_all);
             chain.kept_because = if backups[0].summary.is_salvage {

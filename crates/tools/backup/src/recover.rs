@@ -83,9 +83,7 @@ pub async fn plan_without_store(
     let mut plan = Plan::from(cluster);
     plan.backup_ms = successes.map(|last| last.cut_wall_ms).max();
     plan.verdict = plan.state(&map, &RecoveryBackups::default()).own_gaps(&|_| true);
-    let mut ranges = plan.cluster.ranges.iter();
-    let may_lose = ranges.any(|range| range.action == RecoveryAction::Force && !range.is_lossless);
-    if may_lose && (assumed || plan.backup_ms.is_some()) {
+    if plan.cluster.ranges.iter().any(may_lose) && (assumed || plan.backup_ms.is_some()) {
         let known =
             plan.backup_ms.map(|time_ms| format!(", such as that of {}", format_time(time_ms)));
         let text = format!("a backup may be newer than the survivors{}", known.unwrap_or_default());
@@ -138,9 +136,17 @@ pub async fn plan(
         let own = client.backups().export_users(own).await.map(|users| users.content);
         state.users = Some(own.unwrap_or_else(|_| "unknown".into()));
     }
-    let schedules = &schedules(client, &map, lost).await;
-    let evidence =
-        Evidence { catalog, at_ms: Some(u64::MAX), is_wanted: &|_| true, prefix: b"", schedules };
+    let mut schedules = schedules(client, &map, lost).await;
+    let kept_ms = cluster.ranges.iter().filter(|range| may_lose(range)).map(|range| {
+        range.survivor.filter(|_| !lacks_data(range)).and_then(|survivor| survivor.kept_until_ms)
+    });
+    let kept_ms = kept_ms.min().unwrap_or(Some(u64::MAX));
+    // Another store matters only if it is newer than a survivor.
+    schedules.retain(|one| {
+        catalog.has_schedule(&one.name) || one.last.as_ref().map(|it| it.cut_wall_ms) > kept_ms
+    });
+    let (at_ms, schedules) = (Some(u64::MAX), &schedules);
+    let evidence = Evidence { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules };
     plan.verdict = judge(&state, &evidence).await;
     plan.compare_survivors(planner.offer.system_revision > state.system_revision);
     Ok(plan)
@@ -225,6 +231,11 @@ async fn schedules(client: &Client, map: &MapResponse, lost: &[NodeId]) -> Vec<B
     let statuses = futures_util::future::join_all(remaining.map(|node| backups.status(node))).await;
     let known = statuses.into_iter().flatten().filter(|status| !status.backups.is_empty());
     known.max_by_key(|status| status.map_revision).unwrap_or_default().backups
+}
+
+/// Returns whether a backup can have more of a range than the cluster keeps.
+fn may_lose(range: &RangeRecovery) -> bool {
+    lacks_data(range) || range.action == RecoveryAction::Force && !range.is_lossless
 }
 
 /// Returns whether a range is created without data, or still waits for it.

@@ -32,10 +32,15 @@ impl Manifest {
         Tenants { imported, without_key, ..Tenants::default() }
     }
 
+    /// Returns its tenants, without their private keys.
+    pub(crate) fn saved_tenants(&self) -> Vec<Tenant> {
+        let content = self.contents.users.as_ref().map_or(&[][..], |users| &users.content);
+        split(content).unwrap_or_default().1
+    }
+
     /// Makes each tenant the owner of the keyspace of its name, unless that has recorded one.
     pub(crate) fn with_owners(mut self) -> Self {
-        let content = self.contents.users.as_ref().map_or(&[][..], |users| &users.content);
-        let (_, tenants) = split(content).unwrap_or_default();
+        let tenants = self.saved_tenants();
         for own in self.contents.keyspaces.iter_mut().map(|keyspace| &mut keyspace.settings) {
             if own.owner.is_empty() && own.kind() == KeyspaceKind::Etcd {
                 own.owner

@@ -135,7 +135,7 @@ fn a_ca_that_others_also_trust_grants_nothing_outside_its_keyspace() {
 }
 
 /// Returns the names of the CAs whose certificates a node asks for.
-fn requested_cas(address: &str, server_name: &str) -> Result<String> {
+pub fn requested_cas(address: &str, server_name: &str) -> Result<String> {
     let arguments = ["s_client", "-connect", address, "-servername", server_name];
     let output = Command::new("openssl").args(arguments).stdin(Stdio::null()).output()?;
     let text = String::from_utf8_lossy(&output.stdout);

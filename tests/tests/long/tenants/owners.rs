@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Cli, Cluster, Dialer, Fleet, Options, scenario, until};
 use serde_json::json;
 
+use super::certificates::requested_cas;
 use crate::released_backups::start_soon_after;
 
 /// Written by version 0.3.0; see `tests/data/README.md`.
@@ -67,6 +68,9 @@ fn removal_of_a_tenant_removes_the_permissions_for_its_keyspace() {
         let job = cli.with_token(cli.ok("auth key add job")?.text().trim());
         reads(&job, "blue", true).await?;
         ensure!(cli.json("tenant show blue")?["roles"] == json!(["job", "watcher"]));
+        let removed = cli.json("tenant remove blue --keep-data --yes")?;
+        ensure!(removed["revoked_roles"] == json!(["job"]), "{removed}");
+        cli.ok("auth role grant job read blue")?;
         cli.ok("tenant remove blue --yes")?;
         cli.reports("tenant add blue --dir second", 0, "watcher")?;
         cli.ok("--keyspace blue put secret second")?;
@@ -93,7 +97,7 @@ fn data_without_its_owner_admits_only_the_roles_of_the_cluster() {
         for line in [
             "auth user add monitor",
             "auth role add auditor",
-            "auth role grant auditor read gr*",
+            "auth role grant auditor read,admin gr*",
             "auth user add auditor --role auditor",
             "backup create store",
             "restore store --keyspace green --as green-old --yes",
@@ -113,8 +117,50 @@ fn data_without_its_owner_admits_only_the_roles_of_the_cluster() {
         let metrics = metrics.https(&cluster.node(1).http, "GET /metrics", "", "").await?.body;
         ensure!(metrics.contains("default") && !metrics.contains("green"), "{metrics}");
 
+        auditor.exits("keyspace alter green-old --disown", 2)?;
         cli.ok("keyspace alter green-old --disown")?;
         namesake_reads(cluster, "green-old", true).await
+    });
+}
+
+#[test]
+fn restore_knows_a_tenant_after_a_rotation_and_opens_no_other_one() {
+    let store = holdfast_tests::directory();
+    let shared = store.display();
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        let cli = Fleet::bootstrap(cluster, |_| Vec::new()).await?.cli;
+        for line in [
+            &format!("tenant add next --dir {shared}/next"),
+            "tenant remove next --yes",
+            "tenant add blue",
+            "--keyspace blue put secret blue",
+            &format!("tenant alter blue --client-ca {shared}/next/ca.crt --yes"),
+            "tenant add lost --replication-factor 1",
+            "auth role add wide",
+            "auth role grant wide read r*",
+            "auth user add admin --role root",
+        ] {
+            cli.ok(line)?;
+        }
+        let (node, _) = cluster.leader_of(&cluster.client().await?.keyspace("lost"), "k").await?;
+        cluster.kill([node])?;
+        until(async || cli.exits(&format!("backup create {shared}/store"), 1)).await.map(drop)
+    });
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let cli = Fleet::bootstrap(cluster, |_| Vec::new()).await?.cli;
+        cli.ok(&format!("tenant add blue --client-ca {shared}/next/ca.crt"))?;
+        cli.ok("tenant add red")?;
+        cli.ok("keyspace create lost --kind etcd")?;
+        let restore = format!("restore {shared}/store --yes");
+        cli.reports(&restore, 2, "would get this cluster's keyspace \"lost\"")?;
+        cli.ok("keyspace drop lost --yes")?;
+        cli.reports(&restore, 2, "some permissions of role \"wide\", user \"admin\"")?;
+        cli.ok(&format!("{restore} --allow-partial"))?;
+        ensure!(cli.json("tenant show red")?["roles"] == json!([]));
+        ensure!(!cli.json("auth list")?["users"].to_string().contains("admin\""));
+        reads(&cli, "blue", true).await?;
+        ensure!(cli.json("tenant show blue")?["state"] == "active");
+        Ok(())
     });
 }
 
@@ -153,6 +199,14 @@ fn tenants_of_426d5f07_get_their_keyspaces_at_the_upgrade_and_their_schedule_con
             ensure!(created["kind"] == "incremental" && created["versions"] == 1, "{created}");
         }
         fleet.cli.ok("backup verify store")?;
+        // Its clients could dial a node although it had a name, which needs an empty list of CAs.
+        fleet.cli.ok("cert ca --dir next")?;
+        let read = |name| std::fs::read_to_string(fleet.directory.join(name).join("ca.crt"));
+        std::fs::write(fleet.directory.join("both"), read("tenants/blue")? + &read("next")?)?;
+        let flags = "--server-name blue.test --client-ca both --ca-key next/ca.key";
+        fleet.cli.ok(&format!("tenant alter blue {flags}"))?;
+        let listed = requested_cas(&cluster.node(1).client, "localhost").unwrap_or_default();
+        ensure!(listed.is_empty(), "{listed}");
         has_owner(cluster, &fleet).await
     });
 }

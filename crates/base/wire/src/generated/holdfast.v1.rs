@@ -843,9 +843,9 @@ pub struct ListSchedulesResponse {
     /// with the survivors.
     #[prost(uint64, repeated, tag = "2")]
     pub recovered_revisions: ::prost::alloc::vec::Vec<u64>,
-    /// A time not before the cut of the last backup that began, also of a deleted schedule, or 0.
+    /// A time not before the cut of any backup of a deleted schedule, or 0.
     #[prost(uint64, tag = "3")]
-    pub begun_cut_wall_ms: u64,
+    pub deleted_cut_wall_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetScheduleRequest {
@@ -1962,6 +1962,11 @@ pub struct Tenant {
     /// colon, and a hash of the first CA that it had. Set by the server from cluster version 7 on.
     #[prost(string, tag = "12")]
     pub owner: ::prost::alloc::string::String,
+    /// Whether its clients must dial its server name or its port, if it has one. Nodes can then list
+    /// their own CAs in other handshakes. Set by the server for tenants that are created from cluster
+    /// version 7 on.
+    #[prost(bool, tag = "13")]
+    pub requires_address: bool,
 }
 /// A tenant to create or change. Its keyspace must exist, and be an etcd keyspace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2167,7 +2172,7 @@ pub struct ImportUsersResponse {
     #[prost(bool, tag = "1")]
     pub imported: bool,
     /// The parts of the export that a merge has left out, such as `user "anna"`, because the cluster
-    /// has something else under their names.
+    /// has something else under their names. For a replacement, the users and tenants that it deletes.
     #[prost(string, repeated, tag = "2")]
     pub conflicts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The names of the tenants among them.
@@ -3338,7 +3343,8 @@ pub struct AlterKeyspaceRequest {
     /// background until it is reached. The ranges of the keyspace must be allowed to split.
     #[prost(uint32, optional, tag = "8")]
     pub ranges: ::core::option::Option<u32>,
-    /// Clears `Keyspace.owner`, unless a tenant has the keyspace. Requires cluster version 7.
+    /// Clears `Keyspace.owner`, unless a tenant has the keyspace. Requires cluster version 7, and an
+    /// administrator of the cluster.
     #[prost(bool, tag = "9")]
     pub disown: bool,
 }

@@ -3,13 +3,15 @@
 //! Invariants:
 //! * A repeated import changes nothing, and has the same response.
 //! * A merge changes nothing that the cluster has. An imported user gets neither a role of the
-//!   cluster nor a permission that names one of its other tenants, since equal names prove nothing.
+//!   cluster nor a permission that covers one of its other tenants, since equal names prove
+//!   nothing.
 
 use std::collections::BTreeSet;
 
 use holdfast_wire::system::v1::{AuthKey, AuthRecord, AuthUser};
 use holdfast_wire::v1::{ImportMode, ImportUsersResponse, Role, Tenant};
 
+use super::ROOT;
 use super::change::{Drawn, check_result, insert, renew_token_key};
 use super::export::{ExportedUsers, portable};
 use super::tenants::{self, settings_of};
@@ -31,7 +33,10 @@ impl ExportedUsers {
         let is_empty = record.users.is_empty() && record.tenants.is_empty();
         let mut response = ImportUsersResponse { imported: true, ..<_>::default() };
         match mode {
-            ImportMode::Replace => self.replace(record, drawn.has_owners),
+            ImportMode::Replace => {
+                response.conflicts = self.lacking(record);
+                self.replace(record, drawn.has_owners);
+            }
             ImportMode::Unspecified if !is_empty => {
                 return Ok(ImportUsersResponse { imported: self.is_in(record), ..response });
             }
@@ -68,6 +73,19 @@ impl ExportedUsers {
         tenants::retire_cas(record, &before, has_owners);
     }
 
+    /// Describes the users and tenants that only `record` has.
+    fn lacking(&self, record: &AuthRecord) -> Vec<String> {
+        let users = record.users.iter().map(|user| &user.name);
+        let users = users.filter(|name| named(&self.users, name, |one| &one.name).is_none());
+        let tenants = record.tenants.iter().filter(|own| !self.has_tenant(own));
+        let tenants = tenants.map(|tenant| format!("tenant {:?}", tenant.name));
+        users.map(|name| format!("user {name:?}")).chain(tenants).collect()
+    }
+
+    fn has_tenant(&self, tenant: &Tenant) -> bool {
+        named(&self.tenants, &tenant.name, |one| &one.name).is_some_and(|one| one.is_same(tenant))
+    }
+
     fn merge(&self, record: &mut AuthRecord, has_owners: bool, response: &mut ImportUsersResponse) {
         let mut conflict = |kind: &str, name: &str| {
             response.conflicts.push(format!("{kind} {name:?}"));
@@ -78,7 +96,7 @@ impl ExportedUsers {
         for saved in &self.tenants {
             match named(&own, &saved.name, |one| &one.name) {
                 // The cluster's certificates for the same owner are the current ones.
-                Some(known) if known.as_owner() == saved.as_owner() => {}
+                Some(known) if known.is_same(saved) => {}
                 None if settings_of(saved).check_against(&settings).is_ok() => {
                     add_tenant(record, saved, None, has_owners);
                 }
@@ -86,14 +104,11 @@ impl ExportedUsers {
             }
         }
         tenants::retire_cas(record, &[], has_owners);
-        let is_foreign = |keyspace: &str| {
-            let [own, saved] = [&own, &self.tenants].map(|all| named(all, keyspace, |t| &t.name));
-            own.is_some() && own.map(Tenant::as_owner) != saved.map(Tenant::as_owner)
-        };
+        let foreign: Vec<_> = own.iter().filter(|tenant| !self.has_tenant(tenant)).collect();
         let mut taken = BTreeSet::new();
         for saved in &self.roles {
             let mut role = saved.clone();
-            role.permissions.retain(|permission| !is_foreign(&permission.keyspace));
+            role.permissions.retain(|it| !foreign.iter().any(|one| it.covers_keyspace(&one.name)));
             if named(&record.roles, &role.name, |one| &one.name).is_some_and(|own| *own != role) {
                 conflict("role", &role.name);
                 taken.insert(&saved.name);
@@ -108,8 +123,14 @@ impl ExportedUsers {
         for saved in &self.users {
             let mut user = saved.clone();
             user.roles.retain(|role| !taken.contains(role));
-            match named(&record.users, &user.name, |one| &one.name) {
-                Some(own) if portable(own) == user => {}
+            let own = named(&record.users, &user.name, |one| &one.name).map(portable);
+            let is_root = |user: &AuthUser| user.roles.iter().any(|role| role == ROOT);
+            if !foreign.is_empty() && is_root(&user) && own.as_ref() != Some(&user) {
+                conflict("user", &user.name);
+                continue;
+            }
+            match own {
+                Some(own) if own == user => {}
                 None if key_ids_of(&user).all(|id| !key_ids.contains(&id)) => {
                     // Tokens of an earlier user of the same name are not valid.
                     user.tokens_from = record.revision + 1;
@@ -124,7 +145,11 @@ impl ExportedUsers {
     fn is_in(&self, record: &AuthRecord) -> bool {
         let has = |role: &Role| named(&record.roles, &role.name, |one| &one.name) == Some(role);
         let [known, own] = [&record.tenants, &self.tenants].map(|all| all.iter());
-        let comparable = |one: &Tenant| Tenant { owner: String::new(), ..tenants::portable(one) };
+        let comparable = |one: &Tenant| Tenant {
+            owner: String::new(),
+            requires_address: false,
+            ..tenants::portable(one)
+        };
         (record.enabled || !self.enabled)
             && known.map(comparable).eq(own.map(comparable))
             && record.users.iter().map(portable).eq(self.users.iter().cloned())
@@ -138,7 +163,7 @@ fn add_tenant(record: &mut AuthRecord, saved: &Tenant, known: Option<&Tenant>, h
     let mut tenant = saved.clone();
     let known = known.filter(|known| known.as_owner() == saved.as_owner());
     if !has_owners {
-        tenant.owner.clear();
+        (tenant.owner, tenant.requires_address) = (String::new(), false);
     }
     if let Some(known) = known {
         (tenant.id, tenant.revision) = (known.id, known.revision);

@@ -268,10 +268,7 @@ impl Allowed {
     }
 
     fn is_for(&self, keyspace: &str) -> bool {
-        match self.permission.keyspace.strip_suffix('*') {
-            Some(beginning) => keyspace.starts_with(beginning),
-            None => keyspace == self.permission.keyspace,
-        }
+        self.permission.covers_keyspace(keyspace)
     }
 
     /// Whether it is for the name of the semaphore or election that these keys belong to.

@@ -38,6 +38,7 @@ pub fn settings_of(tenant: &Tenant) -> TenantSettings<'_> {
         certificate: &tenant.certificate,
         private_key: &tenant.private_key,
         connections_max: tenant.connections_max,
+        requires_address: tenant.requires_address,
     }
 }
 
@@ -70,7 +71,8 @@ pub(super) fn put(
     let revision = record.revision + 1;
     let id = stored.map_or(revision, |stored| stored.id);
     let owner = stored.filter(|_| has_owners).map(Tenant::as_owner).unwrap_or_default();
-    let mut tenant = Tenant { id, revision, owner, ..given.clone() };
+    let requires_address = stored.map_or(has_owners, |stored| stored.requires_address);
+    let mut tenant = Tenant { id, revision, owner, requires_address, ..given.clone() };
     if tenant.private_key.is_empty() && !tenant.certificate.is_empty() {
         tenant.private_key = stored.map(|stored| stored.private_key.clone()).unwrap_or_default();
     }

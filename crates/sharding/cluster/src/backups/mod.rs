@@ -29,7 +29,9 @@ use prost::Message;
 use self::schedule::{describe, owned, reported, updated};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
-use crate::system_range::layout::{LAST_BACKUP, Records, Versioned, backup_key, backup_runner_key};
+use crate::system_range::layout::{
+    DELETED_BACKUP, Records, Versioned, backup_key, backup_runner_key,
+};
 use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
@@ -85,11 +87,9 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
-        let store = self.system_range.store()?;
         let lineage = records.lineage.clone();
-        let last = read_record::<u64>(&store, LAST_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
-            begun_cut_wall_ms: last.map_or(0, |last| last.value),
+            deleted_cut_wall_ms: self.deleted_cut_wall_ms(deadline).await?,
             schedules: describe_all(&records, self.clock.wall()),
             recovered_revisions: lineage.map(|it| it.value.recovered_revisions).unwrap_or_default(),
         })
@@ -132,12 +132,7 @@ impl BackupSchedules {
             let stored = self.read(name, deadline).await?;
             let Some(old) = &stored.schedule else { return Ok(None) };
             let new = reported(&owned(name, Some(&old.value), user)?, request.clone());
-            let mut steps = vec![put_step(backup_key(name), new.encode_to_vec())];
-            if request.begun_cut_wall_ms > 0 {
-                // The backups of two schedules can be noted in the opposite order of their cuts.
-                let time_ms = request.begun_cut_wall_ms.max(millis(self.clock.wall()));
-                steps.push(put_step(LAST_BACKUP.into(), time_ms.encode_to_vec()));
-            }
+            let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
             if new == old.value || self.write(name, &stored, steps, deadline).await? {
                 let runner = stored.runner.as_ref().map(|runner| &runner.value);
                 return Ok(Some(describe(name, &new, runner, self.clock.wall())));
@@ -162,14 +157,23 @@ impl BackupSchedules {
             // First, so that marks never outlast the record by which operators can find them.
             let release = v1::ReleaseMarksRequest { holder: name.into(), ..<_>::default() };
             self.release_marks(&release, deadline).await?;
-            if stored.schedule.is_none() {
-                return Ok(false);
+            let Some(schedule) = &stored.schedule else { return Ok(false) };
+            let mut steps = vec![delete_step(backup_key(name))];
+            let begun_ms = schedule.value.condition.as_ref().map_or(0, |it| it.begun_cut_wall_ms);
+            if begun_ms > self.deleted_cut_wall_ms(deadline).await? {
+                steps.push(put_step(DELETED_BACKUP.into(), begun_ms.encode_to_vec()));
             }
-            if self.write(name, &stored, vec![delete_step(backup_key(name))], deadline).await? {
+            if self.write(name, &stored, steps, deadline).await? {
                 return Ok(true);
             }
         }
         Err(ApiError::NotReady(BUSY.into()))
+    }
+
+    async fn deleted_cut_wall_ms(&self, deadline: Deadline) -> Result<u64, ApiError> {
+        let store = self.system_range.store()?;
+        let record = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
+        Ok(record.map_or(0, |record| record.value))
     }
 
     /// Returns `None` if the records have changed meanwhile.

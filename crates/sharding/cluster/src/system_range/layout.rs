@@ -21,7 +21,7 @@
 //!  sys/unfilled/<id>      empty; a recovery has created the range again, to be filled
 //!  sys/backups/<name>     BackupScheduleRecord: interval and last success of a backup schedule
 //!  sys/backup-runners/<name>  BackupRunnerRecord: the process that runs it, under a lease
-//!  sys/last-backup        UInt64Value: a time not before the cut of the last backup that began
+//!  sys/deleted-backup     UInt64Value: the time of the last cut of any deleted backup schedule
 //!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
 //!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
 //! ```
@@ -71,7 +71,7 @@ pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
 /// The record whose revision is that of the last deletion of a divergence record by a check.
 pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
 /// The record by which a cluster tells a backup of a deleted schedule from one that it has lost.
-pub(crate) const LAST_BACKUP: &[u8] = b"sys/last-backup";
+pub(crate) const DELETED_BACKUP: &[u8] = b"sys/deleted-backup";
 const BACKUPS: &str = "sys/backups/";
 const BACKUP_RUNNERS: &str = "sys/backup-runners/";
 const NODES: &str = "sys/nodes/";

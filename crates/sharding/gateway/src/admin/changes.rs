@@ -27,6 +27,8 @@ pub(crate) enum Scope<'a> {
         is_suspended: bool,
     },
     Keyspace(&'a str),
+    /// A keyspace that loses its owner, which opens it to its etcd users.
+    Owner(&'a str),
     /// A keyspace, which need not exist, and the one that takes its name.
     Replacement {
         name: &'a str,
@@ -50,6 +52,10 @@ impl AdminService {
         match scope {
             Scope::NewCluster | Scope::Cluster | Scope::Preferences(_) => {
                 self.authorizer.administer(call)?
+            }
+            Scope::Owner(keyspace) => {
+                self.authorizer.administer(call)?;
+                own_keyspace(keyspace)?;
             }
             Scope::Node(id) => {
                 self.authorizer.administer(call)?;
@@ -98,6 +104,7 @@ impl AdminService {
             Scope::NewCluster
             | Scope::Cluster
             | Scope::Preferences(_)
+            | Scope::Owner(_)
             | Scope::Node(_)
             | Scope::LostNodes(_) => Ok(()),
         }

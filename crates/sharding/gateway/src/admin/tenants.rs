@@ -11,8 +11,6 @@ use crate::roles::{check_tenant_size, settings_of};
 
 /// The first cluster version with tenants.
 const TENANTS_VERSION: u32 = 6;
-/// The first cluster version that records the owners of keyspaces.
-pub(super) const OWNERS_VERSION: u32 = 7;
 
 impl AdminService {
     /// Checks a tenant that is created or changed.

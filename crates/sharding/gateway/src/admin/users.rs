@@ -10,11 +10,11 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, LoginResponse};
 
 use super::AdminService;
-use super::tenants::OWNERS_VERSION;
 use crate::api::{ApiError, Call, Password, Reply};
 use crate::audit::{Class, Steps};
 use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
 use crate::limits::at_most;
+use crate::permissions::OWNERS_VERSION;
 use crate::roles::{
     Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, export, id_in, listed,
 };

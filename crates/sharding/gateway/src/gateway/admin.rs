@@ -43,7 +43,8 @@ changes! {
         |request| Scope::Replacement { name: &request.name, with: &request.with },
         validation::replace_keyspace;
     alter_keyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse:
-        |request| Scope::Keyspace(&request.name), validation::alter_keyspace;
+        |it| if it.disown { Scope::Owner(&it.name) } else { Scope::Keyspace(&it.name) },
+        validation::alter_keyspace;
     drop_keyspace(DropKeyspaceRequest) -> DropKeyspaceResponse:
         |request| Scope::Keyspace(&request.name), validation::drop_keyspace;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:
@@ -105,7 +106,7 @@ impl Gateway {
             Scope::Range(id) | Scope::Leader(id) => {
                 auditor.note_cluster(call, method, format_args!("range {id}"))
             }
-            Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => {
+            Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) | Scope::Owner(name) => {
                 auditor.note_keyspace(call, method, name)
             }
             Scope::Replacement { name, with } => auditor.note_replacement(call, method, name, with),

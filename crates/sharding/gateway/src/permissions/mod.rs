@@ -30,6 +30,9 @@ pub(crate) use backup::PageAccess;
 pub(crate) use operations::{access_of, key_of, keys};
 pub(crate) use replica::{AllowedBy, is_outdated};
 
+/// The first cluster version that records the owners of keyspaces.
+pub(crate) const OWNERS_VERSION: u32 = 7;
+
 /// Identifies callers and decides what they may do.
 pub(crate) struct Authorizer {
     /// The node's copy of the cluster's users.
@@ -186,7 +189,12 @@ impl Authorizer {
     /// Whether a keyspace has an owner that is not the tenant of its name. Only the roles of the
     /// cluster then give access: neither its own users nor the certificates of any tenant do.
     pub(crate) fn is_orphan(&self, map: &ClusterMap, keyspace: &KeyspaceDescriptor) -> bool {
-        let is_present = |owner| {
+        let is_present = |owner: &str| {
+            // Owners then follow from the current CAs, and the map can lag behind a rotation.
+            if self.topology.local.version() < OWNERS_VERSION {
+                let name = owner.split(':').next().unwrap_or_default();
+                return name == keyspace.name && self.roles.tenants().has(name);
+            }
             self.roles.rules().as_deref().is_some_and(|all| all.is_owner(&keyspace.name, owner))
         };
         map.has_users

@@ -122,8 +122,12 @@ impl Job {
         let mut verdict = judge(&state, &evidence).await;
         // A backup that cannot be read is a reason for another one.
         verdict.gaps.retain(|gap| gap.backup.is_some());
-        let ahead = verdict.gaps.first().and_then(|gap| catalog.backup(gap.backup.as_ref()?).ok());
-        let is_refused = ahead.is_some() && !options.allow_partial;
+        let ahead = verdict.gaps.iter().filter_map(|gap| catalog.backup(gap.backup.as_ref()?).ok());
+        // An accepted loss supersedes all backups in the store, whatever their scope.
+        let may_accept = self.scope.keyspaces.is_empty()
+            || ahead.clone().all(|backup| backup.summary.scope == self.scope);
+        let (ahead, accepts) = (ahead.clone().next(), options.allow_partial && may_accept);
+        let is_refused = ahead.is_some() && !accepts;
         let request = UpdateScheduleRequest {
             name: self.schedule.clone(),
             begun_cut_wall_ms: if is_refused { 0 } else { cut.wall_ms },
@@ -135,10 +139,15 @@ impl Job {
             noted.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
         cut.setbacks =
             state.lineage.setbacks + u64::from(ahead.is_some() || is_set_back(catalog, cut));
-        let remedy = "The cluster's disks were set back, it is a copy, or a recovery has kept \
-                      older data. Get that data back with `holdfast restore --replace`, or give it \
-                      up; then run `holdfast backup create --allow-partial` once";
-        verdict.require(|_| options.allow_partial, "a new backup", remedy)
+        let whole = if may_accept { "" } else { " for the whole cluster" };
+        let remedy = format!(
+            "The cluster's disks were set back, it is a copy, or a recovery has kept older data. \
+             Get that data back with `holdfast restore --replace`, or give it up. Then run \
+             `holdfast backup create --allow-partial` once{whole}, and restart the schedule"
+        );
+        verdict.require(|_| accepts, "a new backup", &remedy)?;
+        verdict.texts().into_iter().for_each(|text| self.warn(format!("accepted that {text}")));
+        Ok(())
     }
 
     /// Writes a full backup of the cut of the increment that was just recorded.

@@ -7,12 +7,14 @@ use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
 use holdfast_env::defect;
 use holdfast_wire::v1::{
-    ImportMode, ImportUsersRequest, ImportUsersResponse, KeyspaceKind, MapResponse, Tenant,
+    ImportMode, ImportUsersRequest, ImportUsersResponse, Keyspace, KeyspaceKind, MapResponse,
+    Tenant,
 };
 
 use super::{KeyspacePlan, Plan, Users};
 use crate::format::{Manifest, cluster_name};
 use crate::tenants::{self, Tenants, listed};
+use crate::verdict::Memory;
 use crate::{Error, Result};
 
 /// The cluster version that has tenants.
@@ -27,8 +29,8 @@ pub(super) struct Receiver<'a> {
     pub backups: &'a Backups,
     pub map: &'a MapResponse,
     pub version: u32,
-    /// Whether the backups are its own, and show that it has lost changes.
-    pub is_behind: bool,
+    /// Its past, if the backups are its own and show that it has lost changes.
+    pub loss: Option<&'a Memory>,
 }
 
 /// The import of the users of a backup.
@@ -54,6 +56,7 @@ impl Receiver<'_> {
             present => Some(present?),
         };
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
+        let is_newer = self.loss.is_some_and(|past| past.has_forgotten(&manifest.summary));
         import.users = Users::Kept;
         match present {
             Some(own) if tenants::are_equal(&own.content, &saved.content) => {}
@@ -64,7 +67,7 @@ impl Receiver<'_> {
             {
                 import.users = imported(ImportMode::Unspecified);
             }
-            _ if is_own && !self.is_behind || defect!(RESTORE_SKIPS_USERS) => {}
+            _ if is_own && !is_newer || defect!(RESTORE_SKIPS_USERS) => {}
             Some(_) if self.version >= OWNERS_VERSION => {
                 let mode = if is_own { ImportMode::Replace } else { ImportMode::Merge };
                 let content = saved.content.clone();
@@ -72,7 +75,7 @@ impl Receiver<'_> {
                     ImportUsersRequest { content, mode: mode.into(), validate_only: true };
                 let response = self.backups.import_users(request).await?;
                 import.users = if response.imported { imported(mode) } else { Users::Kept };
-                import.left_out = conflicts(&response.conflicts);
+                import.left_out = conflicts(&response.conflicts, mode);
                 import.expected = response;
             }
             _ => {
@@ -114,13 +117,20 @@ impl Receiver<'_> {
                 self.version
             )));
         }
+        self.check_bystanders(plan)?;
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
+        let saved = manifest.saved_tenants();
         for mut keyspace in std::mem::take(&mut plan.keyspaces) {
             let occupant = self.map.keyspaces.iter().find(|one| one.name == keyspace.name);
+            let tenant = present.iter().flatten().find(|one| one.name == keyspace.name);
             let receiver = match &present {
-                Some(all) => all.iter().find(|one| one.name == keyspace.name).map(Tenant::as_owner),
+                Some(_) => tenant.map(Tenant::as_owner),
                 None => occupant.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),
             };
+            let owner = saved.iter().find(|one| one.as_owner() == keyspace.source.owner);
+            if let Some((tenant, _)) = tenant.zip(owner).filter(|(one, owner)| one.is_same(owner)) {
+                keyspace.source.owner = tenant.as_owner();
+            }
             keyspace.is_granted = keyspace.name != keyspace.source.name
                 || is_own && occupant.is_some_and(|one| one.id == keyspace.source.id);
             let KeyspacePlan { name, source, is_granted, .. } = &keyspace;
@@ -129,7 +139,8 @@ impl Receiver<'_> {
             {
                 left_out.push(format!(
                     "keyspace {name:?}, whose data is that of another tenant of this name; restore \
-                     it with --keyspace {name} --as NAME"
+                     it with --keyspace {name} --as NAME, and give it to the present one with \
+                     `holdfast keyspace replace {name} --with NAME`"
                 ));
                 continue;
             }
@@ -137,6 +148,27 @@ impl Receiver<'_> {
             plan.keyspaces.push(keyspace);
         }
         Ok(left_out)
+    }
+
+    /// Checks the effect of the imported users on the keyspaces that are not restored.
+    fn check_bystanders(&self, plan: &mut Plan) -> Result<()> {
+        let mut others = self.map.keyspaces.iter().filter(|one| {
+            one.owner.is_empty() && plan.keyspaces.iter().all(|it| it.name != one.name)
+        });
+        if let Some(Keyspace { name, .. }) = others.find(|one| {
+            one.kind() == KeyspaceKind::Etcd && plan.tenants.imported.contains(&one.name)
+        }) {
+            return Err(Error::Invalid(format!(
+                "tenant {name} of the backup would get this cluster's keyspace {name:?}; drop that \
+                 first, or restore single keyspaces with --keyspace"
+            )));
+        }
+        if matches!(plan.users, Users::Imported { mode: ImportMode::Merge, .. }) {
+            let text = "the backup's users are added even if this cluster has deleted them before, \
+                        and their roles also apply to its other keyspaces";
+            plan.warnings.push(text.into());
+        }
+        Ok(())
     }
 
     /// Notes which tenant gets a keyspace, given the `receiver` that has its name now. Returns the
@@ -180,10 +212,13 @@ impl Receiver<'_> {
     }
 }
 
-/// Describes the conflicts of a merge, if there are any.
-fn conflicts(all: &[String]) -> Option<String> {
+/// Describes the conflicts of an import, if there are any.
+fn conflicts(all: &[String], mode: ImportMode) -> Option<String> {
     let (first, rest) = all.split_at(all.len().min(CONFLICTS_MAX));
     let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-    let why = "since the cluster has something else under the same name";
+    let why = match mode {
+        ImportMode::Replace => "which the cluster has, but the newer users of the backup do not",
+        _ => "since the cluster has something else under the same name, or other tenants",
+    };
     (!all.is_empty()).then(|| format!("{}{more}, {why}", first.join(", ")))
 }

@@ -25,6 +25,8 @@ use crate::{Error, Result, Snapshot};
 const CLUSTER_VERSION: u32 = 5;
 /// The cluster version that ends the leases whose keys a restore changes.
 const STALE_LEASES_VERSION: u32 = 6;
+/// The cluster version from which all nodes are known to reject imports while disk space is low.
+const GUARDED_DISKS_VERSION: u32 = 7;
 
 /// The changes that a restore will make.
 #[derive(Clone, Debug)]
@@ -49,7 +51,7 @@ pub struct Plan {
     pub tenants: Tenants,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
-    /// The users, roles and tenants that the import leaves out.
+    /// The users, roles and tenants that the import leaves out or deletes.
     pub(super) conflicts: Vec<String>,
     pub(super) restore: RestoreId,
     pub(super) options: Options,
@@ -147,8 +149,8 @@ pub async fn plan(
     if is_own {
         memory.schedules = backups.list_schedules().await?;
     }
-    let is_behind = is_own && !memory.forgotten(catalog).is_empty();
-    let receiver = Receiver { backups: &backups, map, version, is_behind };
+    let loss = (is_own && !memory.forgotten(catalog).is_empty()).then_some(&memory);
+    let receiver = Receiver { backups: &backups, map, version, loss };
     let at_ms = select::latest_ms(catalog, &options.point, clock.wall())?;
     let unfinished = unfinished(&receiver, catalog, options, &survey).await?;
     let (sources, skipped) = match unfinished {
@@ -165,6 +167,11 @@ pub async fn plan(
                     restart them, or run `holdfast cluster upgrade --finalize` first";
         plan.warnings.push(text.into());
     }
+    if version < GUARDED_DISKS_VERSION {
+        let text = "nodes before version 0.4.0 accept an import until their disks are full; check \
+                    the free disk space first";
+        plan.warnings.push(text.into());
+    }
     let mut state = State { skipped, ..state(catalog, &sources, options, at_ms) };
     plan.add_keyspaces(catalog, &sources, map.nodes.len(), &mut state).await?;
     let manifest = catalog.manifest(&plan.backup).await?;
@@ -172,6 +179,8 @@ pub async fn plan(
     let users = manifest.contents.users.clone().unwrap_or_default().content;
     state.users = options.selection.is_none().then_some(users);
     let selection = options.selection.as_ref();
+    // The operator has chosen this store.
+    memory.schedules.schedules.retain(|schedule| catalog.has_schedule(&schedule.name));
     let evidence = Evidence {
         catalog,
         at_ms: at_ms.filter(|_| !plan.is_continued || !defect!(RESTORE_CONTINUES_OUTDATED)),

@@ -157,7 +157,8 @@ impl Run<'_> {
             };
             let response = self.backups.import_users(request).await?;
             // The next plan has the difference among its gaps.
-            if !response.imported || response.conflicts != plan.conflicts {
+            let is_planned = response.conflicts.iter().all(|one| plan.conflicts.contains(one));
+            if !response.imported || !is_planned {
                 return Err(conflict("the cluster's users have changed since the plan".into()));
             }
         }

@@ -17,7 +17,7 @@ use holdfast_wire::v1::{BackupSchedule, Keyspace};
 
 pub(crate) use self::state::{Held, Memory, State};
 use crate::catalog::{Catalog, Moment};
-use crate::format::{KeyspaceSummary, Manifest, format_time};
+use crate::format::{KeyspaceSummary, Manifest, Summary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, tenants};
 
@@ -64,7 +64,7 @@ pub(crate) struct Evidence<'a> {
     /// The keyspaces that were asked for, by name, and the prefix of their keys.
     pub is_wanted: &'a (dyn Fn(&str) -> bool + Sync),
     pub prefix: &'a [u8],
-    /// The schedules in the cluster that the backups are of, as far as they are known.
+    /// The cluster's schedules whose backups matter, as far as they are known.
     pub schedules: &'a [BackupSchedule],
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
         let hidden = catalog.hidden(catalog.newest_readable(at_ms, has_all), at_ms);
         hidden.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
     }
-    let unstored = evidence.schedules.iter().filter_map(|one| unstored(catalog, one, at_ms));
+    let unstored = evidence.schedules.iter().filter_map(|one| unstored(evidence, one, at_ms));
     unstored.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
     verdict
 }
@@ -276,16 +276,23 @@ fn has_settings(own: &Keyspace, saved: &Keyspace) -> bool {
         && (own.owner == saved.owner || own.owner.is_empty() || saved.owner.is_empty())
 }
 
-/// Describes what a schedule of this store has up to `at_ms`, and the store does not.
-fn unstored(catalog: &Catalog, schedule: &BackupSchedule, at_ms: u64) -> Option<String> {
-    let (name, last) = (&schedule.name, schedule.last.as_ref()?);
-    let own = catalog.backups().iter().filter(|backup| backup.summary.schedule == *name);
-    let end_ms = own.map(|backup| backup.summary.wall_ms()).max().filter(|ms| *ms < at_ms)?;
+/// Describes what a schedule has up to `at_ms`, and the store does not.
+fn unstored(evidence: &Evidence<'_>, schedule: &BackupSchedule, at_ms: u64) -> Option<String> {
+    let (catalog, name, last) = (evidence.catalog, &schedule.name, schedule.last.as_ref()?);
+    let all = || catalog.backups().iter().map(|backup| &backup.summary);
+    let own = all().rfind(|backup| backup.schedule == *name).map(|backup| &backup.scope.keyspaces);
+    if own.is_some_and(|own| !own.is_empty() && !own.iter().any(|it| (evidence.is_wanted)(it))) {
+        return None;
+    }
+    // A backup of the whole cluster has all that an earlier one of another schedule has.
+    let stored = all().filter(|it| it.schedule == *name || it.scope.keyspaces.is_empty());
+    let end_ms = stored.map(Summary::wall_ms).max().unwrap_or(0);
     let is_unreadable = catalog.unreadable().iter().any(|one| one.id == last.backup);
     if end_ms < last.cut_wall_ms && last.cut_wall_ms <= at_ms && !is_unreadable {
-        return Some(format!("the store lacks backup {}, which the cluster recorded", last.backup));
+        let id = &last.backup;
+        return Some(format!("the store lacks backup {id}, which schedule {name} has recorded"));
     }
-    (at_ms < u64::MAX && !schedule.runner.is_empty()).then(|| {
+    (end_ms < at_ms && at_ms < u64::MAX && !schedule.runner.is_empty()).then(|| {
         format!(
             "schedule {name} has not stored the times after {} yet; run `holdfast backup create` \
              with its store and options first",

@@ -157,25 +157,34 @@ impl Memory {
         let lineage = all.iter().find(|one| !one.is_salvage).map(|newest| newest.lineage());
         let mut seen = BTreeSet::new();
         all.retain(|it| {
-            Some(it.lineage()) >= lineage && seen.insert((&it.schedule, it.is_salvage))
+            // A runner of version 0.3.0 continues its schedule after a loss.
+            Some(it.lineage()) >= lineage
+                && (seen.insert((&it.schedule, it.is_salvage)) || self.has_noted_loss(it))
         });
         all.retain(|one| self.has_forgotten(one) && !defect!(SETBACK_ACCEPTED));
         all
     }
 
-    fn has_forgotten(&self, backup: &Summary) -> bool {
+    /// Whether `backup` is not in the cluster's past, even if the operator has accepted that.
+    pub fn has_forgotten(&self, backup: &Summary) -> bool {
         if backup.recoveries < self.recoveries {
             let later = (self.recoveries - backup.recoveries - 1) as usize;
             let known = self.schedules.recovered_revisions.get(later);
             return known.is_some_and(|revision| *revision < backup.system_revision);
         }
         // Revisions catch up, so the cluster also notes each backup before it is written.
-        let all = &self.schedules.schedules;
-        let conditions = || all.iter().map(|one| (one, one.condition.clone().unwrap_or_default()));
-        let own = conditions().find(|(one, _)| one.name == backup.schedule && one.last.is_some());
-        let begun_ms = own.map_or(self.schedules.begun_cut_wall_ms, |(_, it)| it.begun_cut_wall_ms);
+        let own = self.schedules.schedules.iter().find(|one| one.name == backup.schedule);
+        let mut begun_ms = own.and_then(|own| Some(own.condition.as_ref()?.begun_cut_wall_ms));
+        if own.is_none_or(|own| own.last.is_none()) {
+            begun_ms = begun_ms.max(Some(self.schedules.deleted_cut_wall_ms));
+        }
         self.system_revision < backup.system_revision
-            || backup.is_announced && begun_ms < backup.wall_ms()
-            || conditions().any(|(_, known)| known.forgotten_cut_wall_ms == backup.wall_ms())
+            || backup.is_announced && begun_ms < Some(backup.wall_ms())
+            || self.has_noted_loss(backup)
+    }
+
+    fn has_noted_loss(&self, backup: &Summary) -> bool {
+        let mut conditions = self.schedules.schedules.iter().flat_map(|one| &one.condition);
+        conditions.any(|known| known.forgotten_cut_wall_ms == backup.wall_ms())
     }
 }

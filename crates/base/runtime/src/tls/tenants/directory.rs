@@ -67,9 +67,11 @@ impl Directory {
         self.by_server_name.get(host)
     }
 
-    /// Whether a tenant has neither a server name nor one of the `dedicated` ports.
+    /// Whether the clients of a tenant may use neither a server name nor a `dedicated` port.
     pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
-        self.all().any(|one| one.server_names.is_empty() && !dedicated.contains(&one.name))
+        self.all().any(|one| {
+            !one.requires_address || one.server_names.is_empty() && !dedicated.contains(&one.name)
+        })
     }
 
     /// Returns the tenant that a connection asks for before it presents a certificate.

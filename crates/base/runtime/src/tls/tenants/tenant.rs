@@ -49,6 +49,8 @@ pub struct TenantSettings<'a> {
     pub private_key: &'a [u8],
     /// Maximum number of connections to a node; 0 = the default.
     pub connections_max: u32,
+    /// Whether its clients must dial its server name or its port, if it has one.
+    pub requires_address: bool,
 }
 
 /// A tenant, ready for handshakes.
@@ -57,6 +59,7 @@ pub(in crate::tls) struct Tenant {
     pub id: u64,
     pub(super) revision: u64,
     pub(super) server_names: Vec<String>,
+    pub(super) requires_address: bool,
     pub(super) authorities: Vec<Authority>,
     /// The certificates of `authorities`.
     pub(super) trusted: Vec<CertificateDer<'static>>,
@@ -97,6 +100,7 @@ impl Tenant {
             id: settings.id,
             revision: settings.revision,
             server_names: settings.server_names.to_vec(),
+            requires_address: settings.requires_address,
             authorities: links(&trusted).map(authority).collect(),
             expires_at_s: expiries.map(|one| one.not_after_s).min().unwrap_or_default(),
             verifier: verifier(trusted.clone(), settings.revoked)?,
