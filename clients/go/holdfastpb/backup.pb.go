@@ -1860,7 +1860,7 @@ type ListSchedulesResponse struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Schedules          []*BackupSchedule      `protobuf:"bytes,1,rep,name=schedules,proto3" json:"schedules,omitempty"`
 	RecoveredRevisions []uint64               `protobuf:"varint,2,rep,packed,name=recovered_revisions,json=recoveredRevisions,proto3" json:"recovered_revisions,omitempty"`
-	BegunCutWallMs     uint64                 `protobuf:"varint,3,opt,name=begun_cut_wall_ms,json=begunCutWallMs,proto3" json:"begun_cut_wall_ms,omitempty"`
+	DeletedCutWallMs   uint64                 `protobuf:"varint,3,opt,name=deleted_cut_wall_ms,json=deletedCutWallMs,proto3" json:"deleted_cut_wall_ms,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1909,9 +1909,9 @@ func (x *ListSchedulesResponse) GetRecoveredRevisions() []uint64 {
 	return nil
 }
 
-func (x *ListSchedulesResponse) GetBegunCutWallMs() uint64 {
+func (x *ListSchedulesResponse) GetDeletedCutWallMs() uint64 {
 	if x != nil {
-		return x.BegunCutWallMs
+		return x.DeletedCutWallMs
 	}
 	return 0
 }
@@ -2172,11 +2172,11 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x16_forgotten_cut_wall_ms\"Q\n" +
 	"\x16UpdateScheduleResponse\x127\n" +
 	"\bschedule\x18\x01 \x01(\v2\x1b.holdfast.v1.BackupScheduleR\bschedule\"\x16\n" +
-	"\x14ListSchedulesRequest\"\xae\x01\n" +
+	"\x14ListSchedulesRequest\"\xb2\x01\n" +
 	"\x15ListSchedulesResponse\x129\n" +
 	"\tschedules\x18\x01 \x03(\v2\x1b.holdfast.v1.BackupScheduleR\tschedules\x12/\n" +
-	"\x13recovered_revisions\x18\x02 \x03(\x04R\x12recoveredRevisions\x12)\n" +
-	"\x11begun_cut_wall_ms\x18\x03 \x01(\x04R\x0ebegunCutWallMs\"+\n" +
+	"\x13recovered_revisions\x18\x02 \x03(\x04R\x12recoveredRevisions\x12-\n" +
+	"\x13deleted_cut_wall_ms\x18\x03 \x01(\x04R\x10deletedCutWallMs\"+\n" +
 	"\x15ForgetScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"2\n" +
 	"\x16ForgetScheduleResponse\x12\x18\n" +

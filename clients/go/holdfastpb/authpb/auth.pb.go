@@ -604,6 +604,7 @@ type Tenant struct {
 	LacksPrivateKey bool                   `protobuf:"varint,10,opt,name=lacks_private_key,json=lacksPrivateKey,proto3" json:"lacks_private_key,omitempty"`
 	ExpiresAtS      uint64                 `protobuf:"varint,11,opt,name=expires_at_s,json=expiresAtS,proto3" json:"expires_at_s,omitempty"`
 	Owner           string                 `protobuf:"bytes,12,opt,name=owner,proto3" json:"owner,omitempty"`
+	RequiresAddress bool                   `protobuf:"varint,13,opt,name=requires_address,json=requiresAddress,proto3" json:"requires_address,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -720,6 +721,13 @@ func (x *Tenant) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *Tenant) GetRequiresAddress() bool {
+	if x != nil {
+		return x.RequiresAddress
+	}
+	return false
 }
 
 type PutTenant struct {
@@ -1824,7 +1832,7 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	"\x06ApiKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x12\"\n" +
-	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\xf2\x02\n" +
+	"\rcreated_at_ms\x18\x03 \x01(\x04R\vcreatedAtMs\"\x9d\x03\n" +
 	"\x06Tenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fserver_names\x18\x02 \x03(\tR\vserverNames\x12\x1b\n" +
@@ -1840,7 +1848,8 @@ const file_holdfast_v1_auth_proto_rawDesc = "" +
 	" \x01(\bR\x0flacksPrivateKey\x12 \n" +
 	"\fexpires_at_s\x18\v \x01(\x04R\n" +
 	"expiresAtS\x12\x14\n" +
-	"\x05owner\x18\f \x01(\tR\x05owner\"]\n" +
+	"\x05owner\x18\f \x01(\tR\x05owner\x12)\n" +
+	"\x10requires_address\x18\r \x01(\bR\x0frequiresAddress\"]\n" +
 	"\tPutTenant\x12+\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x13.holdfast.v1.TenantR\x06tenant\x12#\n" +
 	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x12\n" +

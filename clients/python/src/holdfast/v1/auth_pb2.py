@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16holdfast/v1/auth.proto\x12\x0bholdfast.v1\".\n\x0cLoginRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"5\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12\x15\n\rexpires_in_ms\x18\x02 \x01(\x04\"!\n\rWhoamiRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\"\x9f\x01\n\x0eWhoamiResponse\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\r\n\x05proof\x18\x03 \x01(\t\x12\r\n\x05roles\x18\x04 \x03(\t\x12\x13\n\x0b\x61\x64ministers\x18\x05 \x01(\x08\x12+\n\npermission\x18\x06 \x01(\x0b\x32\x17.holdfast.v1.Permission\x12\x0e\n\x06tenant\x18\x07 \x01(\t\"\x87\x01\n\nPermission\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x0c\x12\x0c\n\x04read\x18\x03 \x01(\x08\x12\r\n\x05write\x18\x04 \x01(\x08\x12\r\n\x05watch\x18\x05 \x01(\x08\x12\x0c\n\x04lock\x18\x06 \x01(\x08\x12\r\n\x05\x61\x64min\x18\x07 \x01(\x08\x12\x0e\n\x06\x62\x61\x63kup\x18\x08 \x01(\x08\"B\n\x04Role\x12\x0c\n\x04name\x18\x01 \x01(\t\x12,\n\x0bpermissions\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Permission\"\\\n\x04User\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x14\n\x0chas_password\x18\x03 \x01(\x08\x12!\n\x04keys\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.ApiKey\"9\n\x06\x41piKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\x12\x15\n\rcreated_at_ms\x18\x03 \x01(\x04\"\xf1\x01\n\x06Tenant\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cserver_names\x18\x02 \x03(\t\x12\x11\n\tclient_ca\x18\x03 \x01(\x0c\x12\x0f\n\x07revoked\x18\x04 \x01(\x0c\x12\x13\n\x0b\x63\x65rtificate\x18\x05 \x01(\x0c\x12\x13\n\x0bprivate_key\x18\x06 \x01(\x0c\x12\x17\n\x0f\x63onnections_max\x18\x07 \x01(\r\x12\x10\n\x08revision\x18\x08 \x01(\x04\x12\n\n\x02id\x18\t \x01(\x04\x12\x19\n\x11lacks_private_key\x18\n \x01(\x08\x12\x14\n\x0c\x65xpires_at_s\x18\x0b \x01(\x04\x12\r\n\x05owner\x18\x0c \x01(\t\"G\n\tPutTenant\x12#\n\x06tenant\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Tenant\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"\x12\n\x10ListUsersRequest\"\xa7\x01\n\x11ListUsersResponse\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12 \n\x05users\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.User\x12 \n\x05roles\x18\x03 \x03(\x0b\x32\x11.holdfast.v1.Role\x12$\n\x07tenants\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Tenant\x12\x17\n\x0fremoved_tenants\x18\x05 \x03(\t\"\xc3\x04\n\x12\x43hangeUsersRequest\x12\x11\n\x07\x65nabled\x18\x01 \x01(\x08H\x00\x12(\n\x08\x61\x64\x64_user\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.AddUserH\x00\x12\x15\n\x0b\x64\x65lete_user\x18\x03 \x01(\tH\x00\x12\x30\n\x0cset_password\x18\x04 \x01(\x0b\x32\x18.holdfast.v1.SetPasswordH\x00\x12+\n\ngrant_role\x18\x05 \x01(\x0b\x32\x15.holdfast.v1.UserRoleH\x00\x12,\n\x0brevoke_role\x18\x06 \x01(\x0b\x32\x15.holdfast.v1.UserRoleH\x00\x12\x12\n\x08\x61\x64\x64_role\x18\x07 \x01(\tH\x00\x12\x15\n\x0b\x64\x65lete_role\x18\x08 \x01(\tH\x00\x12,\n\x05grant\x18\t \x01(\x0b\x32\x1b.holdfast.v1.RolePermissionH\x00\x12-\n\x06revoke\x18\n \x01(\x0b\x32\x1b.holdfast.v1.RolePermissionH\x00\x12&\n\x07\x61\x64\x64_key\x18\x0b \x01(\x0b\x32\x13.holdfast.v1.AddKeyH\x00\x12\x14\n\ndelete_key\x18\x0c \x01(\tH\x00\x12\x35\n\x0frenew_token_key\x18\r \x01(\x0b\x32\x1a.holdfast.v1.RenewTokenKeyH\x00\x12,\n\nput_tenant\x18\x0e \x01(\x0b\x32\x16.holdfast.v1.PutTenantH\x00\x12\x17\n\rdelete_tenant\x18\x0f \x01(\tH\x00\x42\x08\n\x06\x63hange\"8\n\x07\x41\x64\x64User\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\x12\r\n\x05roles\x18\x03 \x03(\t\"-\n\x0bSetPassword\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"&\n\x08UserRole\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\"K\n\x0eRolePermission\x12\x0c\n\x04role\x18\x01 \x01(\t\x12+\n\npermission\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.Permission\"#\n\rRenewTokenKey\x12\x12\n\nend_tokens\x18\x01 \x01(\x08\"$\n\x06\x41\x64\x64Key\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\"\"\n\x13\x43hangeUsersResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\";\n\x12\x45xportUsersRequest\x12\x0f\n\x07salvage\x18\x01 \x01(\x08\x12\x14\n\x0cprivate_keys\x18\x02 \x01(\x08\"t\n\x13\x45xportUsersResponse\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12\r\n\x05users\x18\x02 \x01(\r\x12\x0f\n\x07\x65nabled\x18\x03 \x01(\x08\x12\x0f\n\x07tenants\x18\x04 \x03(\t\x12\x1b\n\x13tenants_without_key\x18\x05 \x03(\t\"c\n\x12ImportUsersRequest\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12%\n\x04mode\x18\x02 \x01(\x0e\x32\x17.holdfast.v1.ImportMode\x12\x15\n\rvalidate_only\x18\x03 \x01(\x08\"W\n\x13ImportUsersResponse\x12\x10\n\x08imported\x18\x01 \x01(\x08\x12\x11\n\tconflicts\x18\x02 \x03(\t\x12\x1b\n\x13\x63onflicting_tenants\x18\x03 \x03(\t*Y\n\nImportMode\x12\x1b\n\x17IMPORT_MODE_UNSPECIFIED\x10\x00\x12\x15\n\x11IMPORT_MODE_MERGE\x10\x01\x12\x17\n\x13IMPORT_MODE_REPLACE\x10\x02\x32\xb7\x03\n\x04\x41uth\x12>\n\x05Login\x12\x19.holdfast.v1.LoginRequest\x1a\x1a.holdfast.v1.LoginResponse\x12\x41\n\x06Whoami\x12\x1a.holdfast.v1.WhoamiRequest\x1a\x1b.holdfast.v1.WhoamiResponse\x12\x45\n\x04List\x12\x1d.holdfast.v1.ListUsersRequest\x1a\x1e.holdfast.v1.ListUsersResponse\x12K\n\x06\x43hange\x12\x1f.holdfast.v1.ChangeUsersRequest\x1a .holdfast.v1.ChangeUsersResponse\x12K\n\x06\x45xport\x12\x1f.holdfast.v1.ExportUsersRequest\x1a .holdfast.v1.ExportUsersResponse\x12K\n\x06Import\x12\x1f.holdfast.v1.ImportUsersRequest\x1a .holdfast.v1.ImportUsersResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16holdfast/v1/auth.proto\x12\x0bholdfast.v1\".\n\x0cLoginRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"5\n\rLoginResponse\x12\r\n\x05token\x18\x01 \x01(\t\x12\x15\n\rexpires_in_ms\x18\x02 \x01(\x04\"!\n\rWhoamiRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\"\x9f\x01\n\x0eWhoamiResponse\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\r\n\x05proof\x18\x03 \x01(\t\x12\r\n\x05roles\x18\x04 \x03(\t\x12\x13\n\x0b\x61\x64ministers\x18\x05 \x01(\x08\x12+\n\npermission\x18\x06 \x01(\x0b\x32\x17.holdfast.v1.Permission\x12\x0e\n\x06tenant\x18\x07 \x01(\t\"\x87\x01\n\nPermission\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0e\n\x06prefix\x18\x02 \x01(\x0c\x12\x0c\n\x04read\x18\x03 \x01(\x08\x12\r\n\x05write\x18\x04 \x01(\x08\x12\r\n\x05watch\x18\x05 \x01(\x08\x12\x0c\n\x04lock\x18\x06 \x01(\x08\x12\r\n\x05\x61\x64min\x18\x07 \x01(\x08\x12\x0e\n\x06\x62\x61\x63kup\x18\x08 \x01(\x08\"B\n\x04Role\x12\x0c\n\x04name\x18\x01 \x01(\t\x12,\n\x0bpermissions\x18\x02 \x03(\x0b\x32\x17.holdfast.v1.Permission\"\\\n\x04User\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x14\n\x0chas_password\x18\x03 \x01(\x08\x12!\n\x04keys\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.ApiKey\"9\n\x06\x41piKey\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\x12\x15\n\rcreated_at_ms\x18\x03 \x01(\x04\"\x8b\x02\n\x06Tenant\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cserver_names\x18\x02 \x03(\t\x12\x11\n\tclient_ca\x18\x03 \x01(\x0c\x12\x0f\n\x07revoked\x18\x04 \x01(\x0c\x12\x13\n\x0b\x63\x65rtificate\x18\x05 \x01(\x0c\x12\x13\n\x0bprivate_key\x18\x06 \x01(\x0c\x12\x17\n\x0f\x63onnections_max\x18\x07 \x01(\r\x12\x10\n\x08revision\x18\x08 \x01(\x04\x12\n\n\x02id\x18\t \x01(\x04\x12\x19\n\x11lacks_private_key\x18\n \x01(\x08\x12\x14\n\x0c\x65xpires_at_s\x18\x0b \x01(\x04\x12\r\n\x05owner\x18\x0c \x01(\t\x12\x18\n\x10requires_address\x18\r \x01(\x08\"G\n\tPutTenant\x12#\n\x06tenant\x18\x01 \x01(\x0b\x32\x13.holdfast.v1.Tenant\x12\x15\n\rvalidate_only\x18\x02 \x01(\x08\"\x12\n\x10ListUsersRequest\"\xa7\x01\n\x11ListUsersResponse\x12\x0f\n\x07\x65nabled\x18\x01 \x01(\x08\x12 \n\x05users\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.User\x12 \n\x05roles\x18\x03 \x03(\x0b\x32\x11.holdfast.v1.Role\x12$\n\x07tenants\x18\x04 \x03(\x0b\x32\x13.holdfast.v1.Tenant\x12\x17\n\x0fremoved_tenants\x18\x05 \x03(\t\"\xc3\x04\n\x12\x43hangeUsersRequest\x12\x11\n\x07\x65nabled\x18\x01 \x01(\x08H\x00\x12(\n\x08\x61\x64\x64_user\x18\x02 \x01(\x0b\x32\x14.holdfast.v1.AddUserH\x00\x12\x15\n\x0b\x64\x65lete_user\x18\x03 \x01(\tH\x00\x12\x30\n\x0cset_password\x18\x04 \x01(\x0b\x32\x18.holdfast.v1.SetPasswordH\x00\x12+\n\ngrant_role\x18\x05 \x01(\x0b\x32\x15.holdfast.v1.UserRoleH\x00\x12,\n\x0brevoke_role\x18\x06 \x01(\x0b\x32\x15.holdfast.v1.UserRoleH\x00\x12\x12\n\x08\x61\x64\x64_role\x18\x07 \x01(\tH\x00\x12\x15\n\x0b\x64\x65lete_role\x18\x08 \x01(\tH\x00\x12,\n\x05grant\x18\t \x01(\x0b\x32\x1b.holdfast.v1.RolePermissionH\x00\x12-\n\x06revoke\x18\n \x01(\x0b\x32\x1b.holdfast.v1.RolePermissionH\x00\x12&\n\x07\x61\x64\x64_key\x18\x0b \x01(\x0b\x32\x13.holdfast.v1.AddKeyH\x00\x12\x14\n\ndelete_key\x18\x0c \x01(\tH\x00\x12\x35\n\x0frenew_token_key\x18\r \x01(\x0b\x32\x1a.holdfast.v1.RenewTokenKeyH\x00\x12,\n\nput_tenant\x18\x0e \x01(\x0b\x32\x16.holdfast.v1.PutTenantH\x00\x12\x17\n\rdelete_tenant\x18\x0f \x01(\tH\x00\x42\x08\n\x06\x63hange\"8\n\x07\x41\x64\x64User\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\x12\r\n\x05roles\x18\x03 \x03(\t\"-\n\x0bSetPassword\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\"&\n\x08UserRole\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\"K\n\x0eRolePermission\x12\x0c\n\x04role\x18\x01 \x01(\t\x12+\n\npermission\x18\x02 \x01(\x0b\x32\x17.holdfast.v1.Permission\"#\n\rRenewTokenKey\x12\x12\n\nend_tokens\x18\x01 \x01(\x08\"$\n\x06\x41\x64\x64Key\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0c\n\x04note\x18\x02 \x01(\t\"\"\n\x13\x43hangeUsersResponse\x12\x0b\n\x03key\x18\x01 \x01(\t\";\n\x12\x45xportUsersRequest\x12\x0f\n\x07salvage\x18\x01 \x01(\x08\x12\x14\n\x0cprivate_keys\x18\x02 \x01(\x08\"t\n\x13\x45xportUsersResponse\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12\r\n\x05users\x18\x02 \x01(\r\x12\x0f\n\x07\x65nabled\x18\x03 \x01(\x08\x12\x0f\n\x07tenants\x18\x04 \x03(\t\x12\x1b\n\x13tenants_without_key\x18\x05 \x03(\t\"c\n\x12ImportUsersRequest\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12%\n\x04mode\x18\x02 \x01(\x0e\x32\x17.holdfast.v1.ImportMode\x12\x15\n\rvalidate_only\x18\x03 \x01(\x08\"W\n\x13ImportUsersResponse\x12\x10\n\x08imported\x18\x01 \x01(\x08\x12\x11\n\tconflicts\x18\x02 \x03(\t\x12\x1b\n\x13\x63onflicting_tenants\x18\x03 \x03(\t*Y\n\nImportMode\x12\x1b\n\x17IMPORT_MODE_UNSPECIFIED\x10\x00\x12\x15\n\x11IMPORT_MODE_MERGE\x10\x01\x12\x17\n\x13IMPORT_MODE_REPLACE\x10\x02\x32\xb7\x03\n\x04\x41uth\x12>\n\x05Login\x12\x19.holdfast.v1.LoginRequest\x1a\x1a.holdfast.v1.LoginResponse\x12\x41\n\x06Whoami\x12\x1a.holdfast.v1.WhoamiRequest\x1a\x1b.holdfast.v1.WhoamiResponse\x12\x45\n\x04List\x12\x1d.holdfast.v1.ListUsersRequest\x1a\x1e.holdfast.v1.ListUsersResponse\x12K\n\x06\x43hange\x12\x1f.holdfast.v1.ChangeUsersRequest\x1a .holdfast.v1.ChangeUsersResponse\x12K\n\x06\x45xport\x12\x1f.holdfast.v1.ExportUsersRequest\x1a .holdfast.v1.ExportUsersResponse\x12K\n\x06Import\x12\x1f.holdfast.v1.ImportUsersRequest\x1a .holdfast.v1.ImportUsersResponseB&Z$holdfast.example/holdfast/holdfastpbb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,8 +22,8 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast.v1.auth_pb2', _glo
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z$holdfast.example/holdfast/holdfastpb'
-  _globals['_IMPORTMODE']._serialized_start=2489
-  _globals['_IMPORTMODE']._serialized_end=2578
+  _globals['_IMPORTMODE']._serialized_start=2515
+  _globals['_IMPORTMODE']._serialized_end=2604
   _globals['_LOGINREQUEST']._serialized_start=39
   _globals['_LOGINREQUEST']._serialized_end=85
   _globals['_LOGINRESPONSE']._serialized_start=87
@@ -41,37 +41,37 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_APIKEY']._serialized_start=639
   _globals['_APIKEY']._serialized_end=696
   _globals['_TENANT']._serialized_start=699
-  _globals['_TENANT']._serialized_end=940
-  _globals['_PUTTENANT']._serialized_start=942
-  _globals['_PUTTENANT']._serialized_end=1013
-  _globals['_LISTUSERSREQUEST']._serialized_start=1015
-  _globals['_LISTUSERSREQUEST']._serialized_end=1033
-  _globals['_LISTUSERSRESPONSE']._serialized_start=1036
-  _globals['_LISTUSERSRESPONSE']._serialized_end=1203
-  _globals['_CHANGEUSERSREQUEST']._serialized_start=1206
-  _globals['_CHANGEUSERSREQUEST']._serialized_end=1785
-  _globals['_ADDUSER']._serialized_start=1787
-  _globals['_ADDUSER']._serialized_end=1843
-  _globals['_SETPASSWORD']._serialized_start=1845
-  _globals['_SETPASSWORD']._serialized_end=1890
-  _globals['_USERROLE']._serialized_start=1892
-  _globals['_USERROLE']._serialized_end=1930
-  _globals['_ROLEPERMISSION']._serialized_start=1932
-  _globals['_ROLEPERMISSION']._serialized_end=2007
-  _globals['_RENEWTOKENKEY']._serialized_start=2009
-  _globals['_RENEWTOKENKEY']._serialized_end=2044
-  _globals['_ADDKEY']._serialized_start=2046
-  _globals['_ADDKEY']._serialized_end=2082
-  _globals['_CHANGEUSERSRESPONSE']._serialized_start=2084
-  _globals['_CHANGEUSERSRESPONSE']._serialized_end=2118
-  _globals['_EXPORTUSERSREQUEST']._serialized_start=2120
-  _globals['_EXPORTUSERSREQUEST']._serialized_end=2179
-  _globals['_EXPORTUSERSRESPONSE']._serialized_start=2181
-  _globals['_EXPORTUSERSRESPONSE']._serialized_end=2297
-  _globals['_IMPORTUSERSREQUEST']._serialized_start=2299
-  _globals['_IMPORTUSERSREQUEST']._serialized_end=2398
-  _globals['_IMPORTUSERSRESPONSE']._serialized_start=2400
-  _globals['_IMPORTUSERSRESPONSE']._serialized_end=2487
-  _globals['_AUTH']._serialized_start=2581
-  _globals['_AUTH']._serialized_end=3020
+  _globals['_TENANT']._serialized_end=966
+  _globals['_PUTTENANT']._serialized_start=968
+  _globals['_PUTTENANT']._serialized_end=1039
+  _globals['_LISTUSERSREQUEST']._serialized_start=1041
+  _globals['_LISTUSERSREQUEST']._serialized_end=1059
+  _globals['_LISTUSERSRESPONSE']._serialized_start=1062
+  _globals['_LISTUSERSRESPONSE']._serialized_end=1229
+  _globals['_CHANGEUSERSREQUEST']._serialized_start=1232
+  _globals['_CHANGEUSERSREQUEST']._serialized_end=1811
+  _globals['_ADDUSER']._serialized_start=1813
+  _globals['_ADDUSER']._serialized_end=1869
+  _globals['_SETPASSWORD']._serialized_start=1871
+  _globals['_SETPASSWORD']._serialized_end=1916
+  _globals['_USERROLE']._serialized_start=1918
+  _globals['_USERROLE']._serialized_end=1956
+  _globals['_ROLEPERMISSION']._serialized_start=1958
+  _globals['_ROLEPERMISSION']._serialized_end=2033
+  _globals['_RENEWTOKENKEY']._serialized_start=2035
+  _globals['_RENEWTOKENKEY']._serialized_end=2070
+  _globals['_ADDKEY']._serialized_start=2072
+  _globals['_ADDKEY']._serialized_end=2108
+  _globals['_CHANGEUSERSRESPONSE']._serialized_start=2110
+  _globals['_CHANGEUSERSRESPONSE']._serialized_end=2144
+  _globals['_EXPORTUSERSREQUEST']._serialized_start=2146
+  _globals['_EXPORTUSERSREQUEST']._serialized_end=2205
+  _globals['_EXPORTUSERSRESPONSE']._serialized_start=2207
+  _globals['_EXPORTUSERSRESPONSE']._serialized_end=2323
+  _globals['_IMPORTUSERSREQUEST']._serialized_start=2325
+  _globals['_IMPORTUSERSREQUEST']._serialized_end=2424
+  _globals['_IMPORTUSERSRESPONSE']._serialized_start=2426
+  _globals['_IMPORTUSERSRESPONSE']._serialized_end=2513
+  _globals['_AUTH']._serialized_start=2607
+  _globals['_AUTH']._serialized_end=3046
 # @@protoc_insertion_point(module_scope)

@@ -106,7 +106,7 @@ class ApiKey(_message.Message):
     def __init__(self, id: _Optional[str] = ..., note: _Optional[str] = ..., created_at_ms: _Optional[int] = ...) -> None: ...
 
 class Tenant(_message.Message):
-    __slots__ = ("name", "server_names", "client_ca", "revoked", "certificate", "private_key", "connections_max", "revision", "id", "lacks_private_key", "expires_at_s", "owner")
+    __slots__ = ("name", "server_names", "client_ca", "revoked", "certificate", "private_key", "connections_max", "revision", "id", "lacks_private_key", "expires_at_s", "owner", "requires_address")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SERVER_NAMES_FIELD_NUMBER: _ClassVar[int]
     CLIENT_CA_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +119,7 @@ class Tenant(_message.Message):
     LACKS_PRIVATE_KEY_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_S_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    REQUIRES_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     name: str
     server_names: _containers.RepeatedScalarFieldContainer[str]
     client_ca: bytes
@@ -131,7 +132,8 @@ class Tenant(_message.Message):
     lacks_private_key: bool
     expires_at_s: int
     owner: str
-    def __init__(self, name: _Optional[str] = ..., server_names: _Optional[_Iterable[str]] = ..., client_ca: _Optional[bytes] = ..., revoked: _Optional[bytes] = ..., certificate: _Optional[bytes] = ..., private_key: _Optional[bytes] = ..., connections_max: _Optional[int] = ..., revision: _Optional[int] = ..., id: _Optional[int] = ..., lacks_private_key: bool = ..., expires_at_s: _Optional[int] = ..., owner: _Optional[str] = ...) -> None: ...
+    requires_address: bool
+    def __init__(self, name: _Optional[str] = ..., server_names: _Optional[_Iterable[str]] = ..., client_ca: _Optional[bytes] = ..., revoked: _Optional[bytes] = ..., certificate: _Optional[bytes] = ..., private_key: _Optional[bytes] = ..., connections_max: _Optional[int] = ..., revision: _Optional[int] = ..., id: _Optional[int] = ..., lacks_private_key: bool = ..., expires_at_s: _Optional[int] = ..., owner: _Optional[str] = ..., requires_address: bool = ...) -> None: ...
 
 class PutTenant(_message.Message):
     __slots__ = ("tenant", "validate_only")

@@ -351,14 +351,14 @@ class ListSchedulesRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListSchedulesResponse(_message.Message):
-    __slots__ = ("schedules", "recovered_revisions", "begun_cut_wall_ms")
+    __slots__ = ("schedules", "recovered_revisions", "deleted_cut_wall_ms")
     SCHEDULES_FIELD_NUMBER: _ClassVar[int]
     RECOVERED_REVISIONS_FIELD_NUMBER: _ClassVar[int]
-    BEGUN_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_CUT_WALL_MS_FIELD_NUMBER: _ClassVar[int]
     schedules: _containers.RepeatedCompositeFieldContainer[BackupSchedule]
     recovered_revisions: _containers.RepeatedScalarFieldContainer[int]
-    begun_cut_wall_ms: int
-    def __init__(self, schedules: _Optional[_Iterable[_Union[BackupSchedule, _Mapping]]] = ..., recovered_revisions: _Optional[_Iterable[int]] = ..., begun_cut_wall_ms: _Optional[int] = ...) -> None: ...
+    deleted_cut_wall_ms: int
+    def __init__(self, schedules: _Optional[_Iterable[_Union[BackupSchedule, _Mapping]]] = ..., recovered_revisions: _Optional[_Iterable[int]] = ..., deleted_cut_wall_ms: _Optional[int] = ...) -> None: ...
 
 class ForgetScheduleRequest(_message.Message):
     __slots__ = ("name",)
