@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin::health::{Health, health};
-use holdfast_health::{Kind, Presence, describe_backups, named};
+use holdfast_health::{Kind, Presence, count, describe_backups, named};
 use holdfast_model::{ETCD_KEYSPACE, NodeDescriptor};
 use holdfast_wire::v1::{Availability, BackupSchedule, StatusResponse};
 use serde_json::json;
@@ -216,7 +216,8 @@ pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
             let document =
                 json!({"nodes": nodes, "ranges": ranges, "margin": margin_json(&health)});
             let survival = &health.assessment.survival;
-            let text = format!("healthy: {nodes} nodes, {ranges} ranges; {survival}");
+            let (nodes, ranges) = (count(nodes, "node"), count(ranges, "range"));
+            let text = format!("healthy: {nodes}, {ranges}; {survival}");
             return say(cli, &text, &document);
         }
         let is_only = |kind| health.findings(|found| found == kind) == problems;

@@ -462,7 +462,7 @@ impl MapCache {
                         self.install(map);
                         return Ok(());
                     }
-                    Err(error) => last = error,
+                    Err(error) => last = error_to_report(last, error),
                 }
             }
             Err(last)
@@ -491,7 +491,7 @@ impl MapCache {
                     self.install(map);
                     return Ok(connection);
                 }
-                Err(error) => last = error,
+                Err(error) => last = error_to_report(last, error),
             }
         }
         Err(last)
@@ -707,6 +707,11 @@ impl MapCache {
             self.install(map.clone());
         }
     }
+}
+
+/// Returns the later of two errors, unless that would hide that the credentials are not valid.
+fn error_to_report(earlier: Error, later: Error) -> Error {
+    if matches!(earlier, Error::Unauthenticated(_)) { earlier } else { later }
 }
 
 /// Replaces the ranges and keyspaces of `map` that `difference` has.

@@ -16,10 +16,10 @@ fn matches_model(seed: u64, steps: usize, kinds: &[&str]) {
 
 #[test]
 fn random_steps_with_a_recovery_match_the_model() {
-    matches_model(2, 17, &["stale survivors", "salvages", "restores", "recoveries"]);
+    matches_model(187, 16, &["stale survivors", "tenants", "salvages", "restores", "recoveries"]);
 }
 
 #[test]
-fn random_steps_with_damage_and_a_short_history_match_the_model() {
-    matches_model(2_598, 25, &["splits", "damaged backups", "verifications", "refusals"]);
+fn random_steps_with_damage_and_a_setback_match_the_model() {
+    matches_model(97, 24, &["splits", "damaged backups", "verifications", "setbacks"]);
 }

@@ -1,6 +1,6 @@
 //! Commands that would lose data or access rights refuse, until the operator accepts that.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Cli, Cluster, Options, copy_directory, ensure_eventually, scenario, until};
@@ -97,6 +97,17 @@ fn other_schedules_neither_hide_a_setback_nor_accept_it() {
 }
 
 #[test]
+fn schedule_that_a_newer_one_has_displaced_is_no_setback() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        for store in (0..33).chain([0]) {
+            cli.ok(&format!("--keyspace etcd backup create store-{store}"))?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn cluster_that_was_set_back_takes_only_newer_users_and_asks_before_it_deletes_one() {
     scenario(Options::single(), async |cluster| {
         let cli = cluster.cli();
@@ -127,6 +138,11 @@ fn schedule_of_another_keyspace_does_not_delay_a_restore() {
         cli.ok("put k saved")?;
         cli.ok("--keyspace default backup create store")?;
         cli.ok("restore store --keyspace default --as copy --at 1ms --yes")?;
+        let time = UNIX_EPOCH.elapsed()?.as_secs() + 1;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cli.ok("backup create store")?;
+        let restore = format!("restore store --keyspace other --as late --at @{time} --yes");
+        cli.reports(&restore, 2, "has not stored the times after")?;
         schedule.terminate()?;
         schedule.finish()?;
         has_value(&cli, "copy", "saved")
@@ -156,6 +172,7 @@ fn recovery_heeds_the_backups_in_other_stores_and_writes_no_plain_text_into_an_e
         cluster.kill([3])?;
         until(async || cli.ok("cluster recover --lost 3 --dry-run")).await?;
         cli.reports("cluster recover --lost 3 --empty --yes", 2, "a backup may be newer")?;
+        cli.exits("backup create old --name some", 1)?;
         cli.reports("cluster recover --from old --yes", 2, "which schedule new has recorded")?;
         cluster.kill([2])?;
         until(async || cli.ok("cluster recover --lost 2,3 --dry-run")).await?;

@@ -275,3 +275,24 @@ fn the_command_line_and_the_rest_api_take_api_keys_and_tokens() {
         Ok(())
     });
 }
+
+#[test]
+fn revoked_key_is_reported_although_another_endpoint_is_down() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        cli.ok("auth user add admin --role root")?;
+        let admin = cli.with_token(cli.ok("auth key add admin")?.text().trim());
+        admin.ok("auth enable")?;
+        let (up, down) = (cluster.endpoints(), cluster.neighbor().await?.endpoints());
+        for _ in 0..10 {
+            for endpoints in [[&up[..], &down].concat(), [&down[..], &up].concat()] {
+                Cli::new(&endpoints).with_token("revoked").reports(
+                    "get k",
+                    2,
+                    "unauthenticated",
+                )?;
+            }
+        }
+        Ok(())
+    });
+}

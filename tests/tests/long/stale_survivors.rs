@@ -88,12 +88,13 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         let recover = format!("{RECOVER} --from {}", store.display());
         let others = cluster.cli_at(2);
         let client = cluster.client().await?;
-        for name in ["shop", "quiet", "reborn"] {
+        for name in ["shop", "quiet", "reborn", "gone"] {
             others.ok(&format!("keyspace create {name} --ranges 1 --splits manual"))?;
             fill(&client, name, "old").await?;
         }
         until(async || others.ok("check")).await?;
         miss_a_split(cluster, &client.keyspace("shop")).await?;
+        others.ok("keyspace drop gone --yes")?;
         others.ok("keyspace drop reborn --yes")?;
         others.ok("keyspace create reborn --ranges 1")?;
         others.ok("keyspace create young --ranges 2 --history 3h")?;
@@ -126,7 +127,11 @@ fn newer_backup_replaces_survivors_and_restores_forgotten_keyspaces() {
         cli.ok(&format!("backup create {} --salvage", store.display()))?;
         let plan = cli.json(&format!("{recover} --dry-run"))?;
         ensure!(plan["restored_keyspaces"] == json!(["reborn", "young"]), "{plan}");
+        let shown = cli.ok(&format!("{recover} --dry-run"))?.text();
+        ensure!(shown.contains("drop them again: gone."), "{shown}");
         lose_store_after_plan(&cli, &format!("{recover} --allow-partial --empty --yes"), &store)?;
+        let write = cli.run("--keyspace reborn --timeout 2s put k vanishes")?;
+        ensure!(write.expect_code(0).is_err(), "the dropped keyspace serves under the name");
         let done = cli.json(&format!("{recover} --yes"))?;
         ensure!(done["missing"] == json!([]), "{done}");
         let client = cluster.client_at(1).connect().await?;
@@ -248,7 +253,7 @@ fn backups_that_cannot_fill_a_range_are_reported_and_leave_a_way_out() {
         let cursor = vec![1; 61].into();
         client.backups().import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
         refuses(" --allow-partial", "with --allow-partial in place of --from")?;
-        cli.ok(&format!("{RECOVER} --empty --yes"))?;
+        cli.ok(&format!("{RECOVER} --allow-partial --yes"))?;
         cli.ok(&format!("restore {store} --keyspace shop --prefix k --replace --yes"))?;
         expect(&client, "shop", "new").await
     });

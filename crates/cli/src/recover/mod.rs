@@ -3,10 +3,10 @@
 mod report;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueHint};
-use futures_util::future::join_all;
 use holdfast_admin::network;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::create::Job;
@@ -34,6 +34,8 @@ use crate::{output, session};
 
 /// Plans that one command presents. A plan becomes worse only if something else fails meanwhile.
 const PLANS_MAX: usize = 4;
+/// The time that a lost node gets to show that it still runs.
+const PROBE_LIMIT: Duration = Duration::from_secs(3);
 
 /// The arguments of `holdfast cluster recover`.
 #[derive(Debug, Args)]
@@ -173,11 +175,10 @@ impl Recovery<'_> {
     /// Refuses to give up nodes that respond to this command. They may be the majority, and the
     /// node that has made the plan may be cut off from them.
     async fn refuse_running(&self, lost: &[NodeId]) -> Result<()> {
-        let cluster = self.client.cluster();
+        let cluster = self.client.with_deadline(PROBE_LIMIT)?.cluster();
         let map = cluster.map().await?;
-        let nodes = lost.iter().filter_map(|id| map.nodes.get(id));
-        let statuses = join_all(nodes.map(|node| cluster.status_at(&node.client_address))).await;
-        let mut running = statuses.into_iter().flatten();
+        let statuses = if lost.is_empty() { Vec::new() } else { cluster.statuses().await? };
+        let mut running = statuses.into_iter().flat_map(|(_, status)| status);
         match running.find(|it| it.cluster == map.cluster && lost.contains(&it.node)) {
             None => Ok(()),
             Some(status) => Err(refused(format!(
@@ -298,7 +299,7 @@ impl Recovery<'_> {
         let plan = report.to_confirm();
         let RecoverArgs { allow_partial, empty, from, .. } = self.arguments;
         let remedy = match from {
-            Some(_) => "Check the store with `holdfast backup verify`, or add --allow-partial",
+            Some(_) => "Correct that, or accept it with --allow-partial",
             None => "Add --from STORE to use the backups, or --allow-partial to do without them",
         };
         let accepts = |kind| *allow_partial || *empty && kind == Kind::Absent;

@@ -27,9 +27,18 @@ pub(super) fn lost_nodes(plan: &RecoveryPlan) -> String {
     plan.lost.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
 }
 
+/// Returns the sentence about the keyspaces that come back although they were dropped.
+fn dropped(plan: &recover::Plan) -> Option<String> {
+    let names = plan.dropped.join(", ");
+    (!names.is_empty()).then(|| {
+        format!("the last backup shows that these keyspaces were dropped; drop them again: {names}")
+    })
+}
+
 impl Report {
     pub(super) fn new(plan: recover::Plan, has_store: bool) -> Self {
-        Self { plan, has_store, salvage: None, warnings: Vec::new() }
+        let warnings = Vec::from_iter(dropped(&plan));
+        Self { plan, has_store, salvage: None, warnings }
     }
 
     /// Returns the plan that the operator confirms.
@@ -143,26 +152,29 @@ impl Report {
         let replaced = survivors.clone().filter(|one| lacks_data(one)).count();
         let unknown = survivors.filter(|one| !self.plan.is_newer.contains_key(&one.range)).count();
         let restored = Vec::from_iter(self.restored_keyspaces()).join(", ");
-        let sentences = [
-            Some(time.map_or("The store has no regular backup.".into(), |time| {
-                format!("The last backup is of {time}.")
-            })),
-            (replaced > 0).then(|| {
-                format!(
-                    "The store is newer than the survivors of {}, and replaces them.",
-                    count(replaced, "range")
-                )
-            }),
-            (unknown > 0).then(|| {
-                format!(
-                    "For {}, it is unknown whether the store is newer.",
-                    count(unknown, "range")
-                )
-            }),
-            (!restored.is_empty()).then(|| {
-                format!("Only the store has these keyspaces, which are restored: {restored}.")
-            }),
-        ];
+        let sentences =
+            [
+                Some(time.map_or(
+                    "The store has no readable backup, apart from salvages.".into(),
+                    |time| format!("The last backup is of {time}."),
+                )),
+                (replaced > 0).then(|| {
+                    format!(
+                        "The store is newer than the survivors of {}, and replaces them.",
+                        count(replaced, "range")
+                    )
+                }),
+                (unknown > 0).then(|| {
+                    format!(
+                        "For {}, it is unknown whether the store is newer.",
+                        count(unknown, "range")
+                    )
+                }),
+                (!restored.is_empty()).then(|| {
+                    format!("Only the store has these keyspaces, which are restored: {restored}.")
+                }),
+                dropped(&self.plan).map(|text| format!("Warning: {text}.")),
+            ];
         sentences.into_iter().flatten().collect()
     }
 

@@ -5,9 +5,10 @@
 
 use anyhow::Result;
 use holdfast_client::Error;
+use holdfast_env::defect;
 use holdfast_model::ETCD_KEYSPACE;
 use holdfast_wire::v1::change_users_request::Change;
-use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace, RolePermission};
+use holdfast_wire::v1::{DropKeyspaceRequest, Keyspace, Role, RolePermission};
 use serde_json::json;
 
 use super::{Survey, incomplete};
@@ -46,17 +47,12 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
         return Err(refused(format!("tenant {name:?} does not exist; {remedy}")));
     }
     let mut revoked = Vec::new();
-    for role in survey.roles.iter().filter(|_| tenant.is_some() || doomed.is_some()) {
-        for permission in role.permissions.iter().filter(|one| one.keyspace == name) {
-            // These were granted for the data that an earlier removal has kept.
-            if tenant.is_none() {
-                let (role, permission) = (role.name.clone(), Some(permission.clone()));
-                auth::change(cli, Change::Revoke(RolePermission { role, permission })).await?;
-            }
-            revoked.push(role.name.as_str());
-        }
+    if (tenant.is_some() || doomed.is_some()) && !defect!(GRANTS_OUTLIVE_TENANT) {
+        let state = "the tenant was removed, but roles may still have permissions for it";
+        revoke_remaining(cli, survey, name).await.map_err(|error| incomplete(state, &error))?;
+        let names_it = |role: &&Role| role.permissions.iter().any(|one| one.keyspace == name);
+        revoked.extend(survey.roles.iter().filter(names_it).map(|role| role.name.as_str()));
     }
-    revoked.dedup();
     if let Some(id) = doomed {
         let state = "the tenant was removed, but its keyspace may still exist";
         drop_keyspace(cli, name, id).await.map_err(|error| incomplete(state, &error))?;
@@ -85,6 +81,18 @@ pub async fn run(cli: &Cli, survey: &Survey, name: &str, keeps_data: bool) -> Re
     let document = json!({"tenant": name, "removed": true, "dropped": doomed.is_some(),
         "copies": copies, "revoked_roles": revoked});
     say(cli, &text, &document)
+}
+
+/// Revokes the permissions for the keyspace `name` that the deletion of its tenant has not: those
+/// that were granted for kept data, and all if a node before version 0.4.0 has deleted it.
+async fn revoke_remaining(cli: &Cli, survey: &Survey, name: &str) -> Result<()> {
+    for role in survey.requests.list_users().await?.roles {
+        for permission in role.permissions.into_iter().filter(|one| one.keyspace == name) {
+            let (role, permission) = (role.name.clone(), Some(permission));
+            auth::change(cli, Change::Revoke(RolePermission { role, permission })).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a keyspace has kept its owner, which requires cluster version 7.

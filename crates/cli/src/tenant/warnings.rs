@@ -42,9 +42,8 @@ pub fn of(tenants: &[Tenant], map: &MapResponse) -> Vec<String> {
             .map(|who| format!("the keyspace of {who} is missing; restore it from a backup")),
         listed(&foreign).map(|who| {
             format!(
-                "the keyspace of {who} has the data of another owner, and is closed; restore it \
-                 with --replace, or run `holdfast tenant remove --keep-data` and then `holdfast \
-                 tenant add --existing-keyspace`"
+                "the keyspace of {who} has the data of another owner, and is closed; repeat an \
+                 interrupted `holdfast cluster recover`, or restore the keyspace with --replace"
             )
         }),
         missing_key_warning(&names(&|one| one.lacks_private_key)),

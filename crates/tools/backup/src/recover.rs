@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_client::{Client, RangeRecovery, RecoveryAction, RecoveryPlan};
 use holdfast_model::limits::NAME_BYTES_MAX;
-use holdfast_model::{NodeId, RangeId, Span};
+use holdfast_model::{NodeId, RangeId, SYSTEM_KEYSPACE, Span};
 use holdfast_wire::v1::{
     BackedUpKeyspace, BackedUpSpan, BackupComparison, BackupSchedule, ExportUsersRequest, Keyspace,
     MapResponse, RecoveryBackups, ReplaceKeyspaceRequest,
@@ -37,6 +37,8 @@ pub struct Plan {
     pub system_backup_ms: Option<u64>,
     /// The time of the last backup in the store or, without one, that the cluster has recorded.
     pub backup_ms: Option<u64>,
+    /// The keyspaces that are kept, although a newer backup shows that they were dropped.
+    pub dropped: Vec<String>,
 }
 
 /// The uses of a store.
@@ -62,8 +64,9 @@ struct Planner<'a> {
 impl From<RecoveryPlan> for Plan {
     /// Returns the plan without a store or a verdict.
     fn from(cluster: RecoveryPlan) -> Self {
-        let (sources, is_newer, verdict) = <_>::default();
-        Self { cluster, sources, is_newer, verdict, system_backup_ms: None, backup_ms: None }
+        let (sources, is_newer, verdict, dropped) = <_>::default();
+        let (system_backup_ms, backup_ms) = (None, None);
+        Self { cluster, sources, is_newer, verdict, system_backup_ms, backup_ms, dropped }
     }
 }
 
@@ -148,6 +151,7 @@ pub async fn plan(
     let (at_ms, schedules) = (Some(u64::MAX), &schedules);
     let evidence = Evidence { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules };
     plan.verdict = judge(&state, &evidence).await;
+    plan.dropped = dropped(catalog, &map, state.system_revision);
     plan.compare_survivors(planner.offer.system_revision > state.system_revision);
     Ok(plan)
 }
@@ -222,6 +226,21 @@ impl Plan {
             }
         }
     }
+}
+
+/// Returns the keyspaces of a map at `system_revision` that a later backup no longer knows.
+fn dropped(catalog: &Catalog, map: &MapResponse, system_revision: u64) -> Vec<String> {
+    let newest =
+        catalog.newest_first().into_iter().find(|it| it.summary.scope.keyspaces.is_empty());
+    let newest = newest.filter(|newest| newest.summary.system_revision > system_revision);
+    let is_dropped = |one: &&Keyspace| {
+        newest.is_some_and(|newest| {
+            !newest.moment().cut.lacking_ids.contains(&one.id)
+                && newest.summary.keyspaces.iter().all(|it| it.id != one.id && it.name != one.name)
+        })
+    };
+    let serving = map.keyspaces.iter().filter(|one| one.name != SYSTEM_KEYSPACE && !one.suspended);
+    serving.filter(is_dropped).map(|one| one.name.clone()).collect()
 }
 
 /// Returns the schedules that the remaining node with the newest copy of range 0 knows.

@@ -131,6 +131,9 @@ pub struct ForcedRange {
     /// Whether its leases can no longer be renewed. Requires cluster version 6.
     #[prost(bool, tag = "9")]
     pub outdates_leases: bool,
+    /// Whether it rejects clients from then on. Requires cluster version 7.
+    #[prost(bool, tag = "10")]
+    pub suspended: bool,
 }
 /// Destroys replicas of held ranges, and notes them as removed, whether or not they exist.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -106,6 +106,7 @@ impl Registry {
             return Err(error);
         }
         let mut commands = configuration(&hosted, forced);
+        commands.extend(forced.suspended.then(|| Command::single(Suspend { order: 0 })));
         let ForcedRange { floor, outdates_leases, .. } = *forced;
         commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));
         self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)

@@ -88,8 +88,10 @@ impl BackupSchedules {
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
         let lineage = records.lineage.clone();
+        let store = self.system_range.store()?;
+        let deleted = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
-            deleted_cut_wall_ms: self.deleted_cut_wall_ms(deadline).await?,
+            deleted_cut_wall_ms: deleted.map_or(0, |deleted| deleted.value),
             schedules: describe_all(&records, self.clock.wall()),
             recovered_revisions: lineage.map(|it| it.value.recovered_revisions).unwrap_or_default(),
         })
@@ -158,22 +160,32 @@ impl BackupSchedules {
             let release = v1::ReleaseMarksRequest { holder: name.into(), ..<_>::default() };
             self.release_marks(&release, deadline).await?;
             let Some(schedule) = &stored.schedule else { return Ok(false) };
-            let mut steps = vec![delete_step(backup_key(name))];
-            let begun_ms = schedule.value.condition.as_ref().map_or(0, |it| it.begun_cut_wall_ms);
-            if begun_ms > self.deleted_cut_wall_ms(deadline).await? {
-                steps.push(put_step(DELETED_BACKUP.into(), begun_ms.encode_to_vec()));
-            }
-            if self.write(name, &stored, steps, deadline).await? {
+            let steps = vec![delete_step(backup_key(name))];
+            let mut change =
+                Transaction { compares: stored.compares(name), steps, ..<_>::default() };
+            self.note_deletion(&mut change, begun_ms(&schedule.value), deadline).await?;
+            if self.system_range.store()?.transact(change.compares, change.steps, deadline).await? {
                 return Ok(true);
             }
         }
         Err(ApiError::NotReady(BUSY.into()))
     }
 
-    async fn deleted_cut_wall_ms(&self, deadline: Deadline) -> Result<u64, ApiError> {
-        let store = self.system_range.store()?;
-        let record = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
-        Ok(record.map_or(0, |record| record.value))
+    /// Makes `change` remember the last cut of the schedules that it deletes. Their backups would
+    /// otherwise look as if the cluster had lost them.
+    async fn note_deletion(
+        &self,
+        change: &mut Transaction,
+        cut_ms: u64,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        if cut_ms > 0 {
+            let store = self.system_range.store()?;
+            let known = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
+            let latest_ms = known.as_ref().map_or(cut_ms, |known| known.value.max(cut_ms));
+            change.put(DELETED_BACKUP.into(), revision_of(known.as_ref()), &latest_ms);
+        }
+        Ok(())
     }
 
     /// Returns `None` if the records have changed meanwhile.
@@ -303,6 +315,9 @@ impl BackupSchedules {
             transaction.delete(backup_key(other), revision_of(records.backups.get(*other)));
             transaction.require(backup_runner_key(other), 0);
         }
+        let all = retired.iter().filter_map(|other| records.backups.get(*other));
+        let cut_ms = all.map(|record| begun_ms(&record.value)).max().unwrap_or(0);
+        self.note_deletion(&mut transaction, cut_ms, deadline).await?;
         if !self.system_range.commit(&records, transaction, deadline).await? {
             return Ok(false);
         }
@@ -329,6 +344,10 @@ impl Stored {
             at_revision(backup_runner_key(name), revision_of(self.runner.as_ref())),
         ]
     }
+}
+
+fn begun_ms(schedule: &BackupScheduleRecord) -> u64 {
+    schedule.condition.as_ref().map_or(0, |condition| condition.begun_cut_wall_ms)
 }
 
 async fn read_record<M: Message + Default>(

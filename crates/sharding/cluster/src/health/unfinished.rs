@@ -34,7 +34,8 @@ impl Health {
         let keyspace = map.keyspace_of_range(hosted.group.range).filter(|one| !one.suspended)?;
         let records = self.system_range.load();
         let record = &records.keyspaces.get(&keyspace.name)?.value;
-        Some(if records.unfilled.contains(&hosted.group.range) {
+        // A keyspace that a recovered one replaces is suspended until that has been filled.
+        Some(if self.awaits_fill() {
             FILL_REMEDY.into()
         } else if record.replacement.is_some() || record.successor_id != 0 {
             "a replacement of the keyspace is in progress".into()

@@ -19,6 +19,7 @@ use super::splits::span_of;
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::system_range::layout::Records;
 use crate::system_range::transaction::revision_of;
+use crate::versions::OWNERS;
 
 /// Compares what remains of `range` with its backup.
 pub(super) fn compare(
@@ -94,6 +95,22 @@ pub(super) fn fill_settings(
     if records.has_owners() {
         own.owner = records.owner_of(own);
     }
+}
+
+/// Returns whether the caller will give the name of a keyspace to a newer one from a backup. The
+/// older one must not serve clients until then, since their writes would vanish with it.
+pub(super) fn is_superseded(listed: &Listed, surveys: &Surveys, inventory: &Inventory) -> bool {
+    let own = &listed.keyspace;
+    let awaits_name = |newer: &Listed| {
+        !matches!(newer.source, Source::Record { .. })
+            || newer.keyspace.name.ends_with(&format!("-{}", newer.keyspace.id))
+    };
+    surveys.cluster_version() >= OWNERS
+        && surveys.backups.keyspaces.iter().flat_map(|one| &one.keyspace).any(|saved| {
+            (&saved.name, saved.kind) == (&own.name, own.kind)
+                && saved.id > own.id
+                && inventory.kept.get(&saved.id).is_some_and(awaits_name)
+        })
 }
 
 /// Returns the remains of all ranges, in which no replica is usable if `plan` prefers the backup.

@@ -435,6 +435,10 @@ impl Run<'_> {
         let beginnings = Beginnings::of(round);
         let mut by_node: BTreeMap<NodeId, Vec<ForcedRange>> = BTreeMap::new();
         let divided = round.inventory.divided();
+        let all = round.inventory.kept.values();
+        let superseded =
+            all.filter(|it| backups::is_superseded(it, &round.surveys, &round.inventory));
+        let superseded: BTreeSet<_> = superseded.flat_map(|listed| listed.ranges.keys()).collect();
         for (range, Survivor { node, replica, last }) in survivors {
             let shape = divided.get(range).map(|range| (range.epoch, range.start, range.end));
             let (epoch, start, end) = shape.unwrap_or_default();
@@ -447,6 +451,7 @@ impl Run<'_> {
                 outdates_leases: round.surveys.cluster_version() >= STALE_LEASES
                     && *range != SYSTEM_RANGE
                     && self.done.get(&range.0).is_none_or(|done| !done.lossless),
+                suspended: superseded.contains(range),
                 epoch,
                 start,
                 end,

@@ -517,7 +517,9 @@ pub(super) fn remaining_problems(
                 later.name
             ));
         }
-        let ranges = inventory.kept.get(&keyspace.id).into_iter().flat_map(|one| one.ranges.keys());
+        let listed = inventory.kept.get(&keyspace.id);
+        let listed = listed.filter(|one| !backups::is_superseded(one, surveys, inventory));
+        let ranges = listed.into_iter().flat_map(|one| one.ranges.keys());
         let is_stuck = |id: &RangeId| {
             let newest =
                 replicas.get(id).into_iter().flatten().max_by_key(|(_, r)| r.applied_index);

@@ -162,7 +162,7 @@ impl Surveys {
                 ));
             }
             return Err(format!(
-                "node {hearer} has missed node {lost} for only {} s, but {} s are required; try \
+                "node {hearer} heard from node {lost} only {} s ago, but {} s are required; try \
                  again in {} s",
                 silence.as_secs(),
                 silence_min.as_secs_f64().ceil(),

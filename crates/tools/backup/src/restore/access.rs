@@ -217,8 +217,10 @@ fn conflicts(all: &[String], mode: ImportMode) -> Option<String> {
     let (first, rest) = all.split_at(all.len().min(CONFLICTS_MAX));
     let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
     let why = match mode {
-        ImportMode::Replace => "which the cluster has, but the newer users of the backup do not",
-        _ => "since the cluster has something else under the same name, or other tenants",
+        ImportMode::Replace => {
+            "which the cluster has and the newer backup lacks, and which is deleted"
+        }
+        _ => "because of a different one with that name, or of the cluster's other tenants",
     };
     (!all.is_empty()).then(|| format!("{}{more}, {why}", first.join(", ")))
 }

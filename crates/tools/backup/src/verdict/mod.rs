@@ -284,13 +284,21 @@ fn unstored(evidence: &Evidence<'_>, schedule: &BackupSchedule, at_ms: u64) -> O
     if own.is_some_and(|own| !own.is_empty() && !own.iter().any(|it| (evidence.is_wanted)(it))) {
         return None;
     }
-    // A backup of the whole cluster has all that an earlier one of another schedule has.
-    let stored = all().filter(|it| it.schedule == *name || it.scope.keyspaces.is_empty());
+    let is_complete = |it: &Summary| {
+        it.scope.keyspaces.is_empty()
+            && !it.is_salvage
+            && it.cuts.last().is_some_and(|cut| cut.lacking.is_empty())
+    };
+    let stored =
+        all().filter(|it| it.schedule == *name || is_complete(it) && it.wall_ms() <= at_ms);
     let end_ms = stored.map(Summary::wall_ms).max().unwrap_or(0);
     let is_unreadable = catalog.unreadable().iter().any(|one| one.id == last.backup);
     if end_ms < last.cut_wall_ms && last.cut_wall_ms <= at_ms && !is_unreadable {
         let id = &last.backup;
-        return Some(format!("the store lacks backup {id}, which schedule {name} has recorded"));
+        return Some(format!(
+            "the store lacks backup {id}, which schedule {name} has recorded; if that has the lost \
+             keyspaces and another store, pass that store"
+        ));
     }
     (end_ms < at_ms && at_ms < u64::MAX && !schedule.runner.is_empty()).then(|| {
         format!(
