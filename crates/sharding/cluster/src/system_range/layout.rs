@@ -617,7 +617,7 @@ mod tests {
             let replicas = (1..=count).map(|id| v1::Replica { id, node_id: id, voter: true });
             let (replicas, end) = (replicas.collect(), 1 << 32);
             let range = v1::Range { id: 1, keyspace_id: 7, end, replicas, ..v1::Range::default() };
-            let record = RangeRecord { range: Some(range), ..RangeRecord::default() };
+            let record = RangeRecord { range: Some(range) };
             set(&mut records, &range_key(RangeId(1)), &record);
             assert_eq!(u64::from(records.map().unwrap().keyspaces["a"].replication_factor), count);
         }
