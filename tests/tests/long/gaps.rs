@@ -150,6 +150,23 @@ fn schedule_of_another_keyspace_does_not_delay_a_restore() {
 }
 
 #[test]
+fn damaged_backup_cannot_have_a_keyspace_that_is_younger_than_the_next_one() {
+    scenario(Options::nodes(3).set(QUICK), async |cluster| {
+        let cli = cluster.cli();
+        let old = cli.json("backup create store")?;
+        cli.ok("backup create store --full")?;
+        let directory = ["cluster_id", "id"].map(|field| old[field].as_str().unwrap_or_default());
+        let manifest = cluster.folder().join(format!("store/{}/MANIFEST", directory.join("/")));
+        std::fs::write(manifest, "damaged")?;
+        cli.ok("keyspace create young --ranges 1")?;
+        until(async || cli.ok("check")).await?;
+        cluster.kill([2, 3])?;
+        until(async || cli.ok("cluster recover --lost 2,3 --dry-run")).await?;
+        cli.ok("cluster recover --lost 2,3 --from store --yes").map(drop)
+    });
+}
+
+#[test]
 fn recovery_gives_up_no_node_that_still_responds() {
     scenario(Options::nodes(3).linked().set(QUICK), async |cluster| {
         let cli = cluster.cli_at(1);

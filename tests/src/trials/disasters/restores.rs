@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::model::{EXTRA, SHOP, Source, Values, newest};
+use super::model::{Backup, EXTRA, SHOP, Source, Values, newest};
 use super::world::{STORE, World, scan, scan_as};
 
 /// The keyspaces that every cluster has.
@@ -24,9 +24,11 @@ impl World {
         for _ in 0..=usize::from(self.is_interrupted) {
             let store = self.store.clone();
             if self.restore_into_spare(flag, store.for_complete()).await? {
-                let last = store.sound().map(|backup| &backup.state).max_by_key(|of| of.order());
-                let has_gap = last.is_some_and(|state| {
-                    store.cannot_complete(state) || state.is_partial && !uses_salvage
+                let last = store.sound().max_by_key(|backup| backup.state.order());
+                let has_gap = last.is_some_and(|Backup { state, is_salvage, .. }| {
+                    // A salvage without newer data takes nothing away from the backup before it.
+                    let is_completed = uses_salvage || *is_salvage && store.completes(state);
+                    store.cannot_complete(state) || state.is_partial && !is_completed
                 });
                 ensure!(!has_gap, "restore claims to be complete, but ranges are missing");
                 self.count("restores");

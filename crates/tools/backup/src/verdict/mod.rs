@@ -95,6 +95,7 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
         let has_all = |moment: &Moment<'_>| {
             held.prefix.starts_with(&moment.backup.summary.scope.prefix)
                 && moment.keyspaces().iter().any(|one| one.id == held.settings.id)
+                || state.has_created_since(held, *moment)
         };
         let hidden = catalog.hidden(catalog.newest_readable(at_ms, has_all), at_ms);
         hidden.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));

@@ -124,6 +124,15 @@ impl State {
             || self.keyspaces.iter().any(|held| !held.spans.is_empty())
     }
 
+    /// Whether a keyspace was created after `moment`, so that no earlier backup has it.
+    pub(super) fn has_created_since(&self, held: &Held, moment: Moment<'_>) -> bool {
+        let summary = &moment.backup.summary;
+        let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&moment.cut.lacking_ids);
+        // A later state shows that it was not dropped before.
+        (summary.scope.keyspaces.is_empty() && !summary.is_salvage && !self.precedes(moment))
+            && ids.max() < Some(&held.settings.id)
+    }
+
     /// Whether `moment` has a later state of range 0.
     pub(super) fn precedes(&self, moment: Moment<'_>) -> bool {
         let summary = &moment.backup.summary;
