@@ -502,7 +502,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (d::RESTORE_SKIPS_CUTS, &[disasters(48)]),
     (d::SETBACK_ACCEPTED, &[disasters(8)]),
     (d::RECOVERY_KEEPS_USERS, &[disasters(50)]),
-    (d::RESTORE_CONTINUES_OUTDATED, &[disasters(60)]),
+    (d::RESTORE_CONTINUES_OUTDATED, &[disasters(40)]),
     (d::RESTORE_SKIPS_USERS, &[disasters(13)]),
     (d::GRANTS_OUTLIVE_TENANT, &[disasters(25)]),
     (d::COPY_LOSES_OWNER, &[disasters(80)]),

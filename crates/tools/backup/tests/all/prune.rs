@@ -60,8 +60,8 @@ async fn chain_is_kept_while_later_ones_lack_one_of_its_keyspaces() {
     }
     assert_eq!(kept(&world, Duration::ZERO).await, [true, false, true]);
     world.with(|state| state.unavailable.clear());
-    world.create().await;
-    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, true]);
+    world.try_create(true).await.unwrap();
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, false, true]);
 }
 
 #[tokio::test(start_paused = true)]
