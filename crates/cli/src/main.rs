@@ -48,6 +48,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use clap::error::ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use holdfast_admin::{self as admin, cert, network};
 use holdfast_bench::Target;
@@ -115,6 +116,9 @@ fn misused(error: &clap::Error) -> ! {
     let explained = holdfast_terminal::arguments::mistaken_help(error, std::env::args_os(), true);
     let explained = explained.or_else(|| args::errors::explained(error, std::env::args_os()));
     let explained = explained.or_else(|| args::settings::of_variable(error));
+    let is_help = matches!(error.kind(), DisplayHelp | DisplayHelpOnMissingArgumentOrSubcommand);
+    let abridged = || args::help::abridged(args::grammar()).try_get_matches().err();
+    let explained = explained.or_else(|| is_help.then(abridged).flatten());
     let error = explained.as_ref().unwrap_or(error);
     if error.use_stderr() && asks_for_json() {
         let exit = exit::report(Output::Json, &refused(args::errors::reason(error)));

@@ -1,4 +1,5 @@
-//! The layout of the help: commands in groups, and global options after those of a command.
+//! The layout of the help: examples first, commands in groups, and the global options in full only
+//! at the top level.
 
 use clap::{Arg, Command};
 
@@ -20,17 +21,37 @@ pub fn arranged(root: Command) -> Command {
     let header = root.get_styles().get_header();
     let literal = root.get_styles().get_literal();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    template += &format!("\n{}\n", root.get_after_help().cloned().unwrap_or_default());
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for name in names {
             template += &format!("  {literal}{name:10}{literal:#}  {}\n", summary(&root, name));
         }
     }
-    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    template += &format!("\n{header}Options:{header:#}\n{{options}}");
     root.help_template(template).mut_args(|option: Arg| match option.is_global_set() {
         true => option.help_heading("Global options"),
         false => option,
     })
+}
+
+/// Returns `root` for printing help, in which subcommands list the global options only by name.
+/// Manual pages and completions need their descriptions, and so use `root` itself.
+pub fn abridged(mut root: Command) -> Command {
+    fn abridge(command: Command, list: &str) -> Command {
+        let hide = |option: Arg| if option.is_global_set() { option.hide(true) } else { option };
+        command.mut_args(hide).after_help(list.to_owned()).mut_subcommands(|sub| abridge(sub, list))
+    }
+    // This copies the global options into the subcommands.
+    root.build();
+    let header = root.get_styles().get_header();
+    let global = root.get_arguments().filter(|option| option.is_global_set());
+    let names: Vec<_> = global.filter_map(Arg::get_long).map(|name| format!("--{name}")).collect();
+    let list = format!(
+        "{header}Global options{header:#} (see `holdfast --help`):\n  {}",
+        names.join(", ")
+    );
+    root.mut_subcommands(|sub| abridge(sub, &list))
 }
 
 fn summary(root: &Command, name: &str) -> String {
@@ -61,26 +82,23 @@ mod tests {
         assert!(help.contains("Key commands:\n  put         Write a key [alias: set]\n"), "{help}");
     }
 
+    fn help(line: &str) -> String {
+        abridged(grammar()).try_get_matches_from(line.split(' ')).unwrap_err().to_string()
+    }
+
     #[test]
-    fn every_command_lists_its_own_options_first() {
-        let mut root = grammar();
-        root.build();
-        let global = root.get_arguments().filter(|option| option.is_global_set());
-        let global: Vec<&str> = global.filter_map(Arg::get_long).collect();
-        let mut open: Vec<&Command> = root.get_subcommands().collect();
-        while let Some(command) = open.pop() {
-            if command.get_name() == "help" {
-                continue;
-            }
-            open.extend(command.get_subcommands());
-            for help in [command.clone().render_help(), command.clone().render_long_help()] {
-                let help = help.to_string();
-                let names = help.lines().filter_map(|line| {
-                    let is_option = line.starts_with("  -") || line.starts_with("      --");
-                    line.split("--").nth(1)?.split(' ').next().filter(|_| is_option)
-                });
-                assert!(names.collect::<Vec<_>>().ends_with(&global), "{help}");
-            }
+    fn top_level_help_begins_with_examples_and_describes_the_global_options() {
+        let help = help("holdfast --help");
+        let places = ["Examples:", "Key commands:", "--keyspace <"].map(|text| help.find(text));
+        assert!(places[0].is_some() && places.is_sorted(), "{help}");
+    }
+
+    #[test]
+    fn subcommands_list_the_global_options_only_by_name() {
+        for line in ["put --help", "help put", "auth", "--ca x auth user add --keyspace y -h"] {
+            let help = help(&format!("holdfast {line}"));
+            assert!(help.contains("--endpoints, --keyspace, "), "{help}");
+            assert!(!help.contains("--keyspace <"), "{help}");
         }
     }
 }

@@ -6,7 +6,7 @@
 mod auth;
 mod cluster;
 pub mod errors;
-mod help;
+pub mod help;
 mod keyspace;
 mod local;
 #[cfg(test)]
