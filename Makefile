@@ -43,7 +43,7 @@ option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        transactions disasters lint-docs release-check
+        transactions disasters lint-docs release-check size
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -117,6 +117,9 @@ lint-code: ### the same without the documentation
 	@$(CARGO) clippy $(ALL_TARGETS) --quiet -- -D warnings
 	@$(CARGO) clippy $(STORAGE) --all-targets --quiet -- -D warnings
 	@tests/dependencies
+
+size: ### print the code lines of each crate, and their change since a commit (SINCE=HEAD)
+	@tests/size "$(or $(SINCE),HEAD)"
 
 lint-docs: ### check that the documentation of the code builds without warnings
 	@RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --quiet

@@ -76,3 +76,17 @@ fn every_test_script_is_in_the_release_check() {
     let scripts = sources().into_iter().map(|file| file.path).filter(is_test);
     none(scripts.filter(|path| !checks.contains(path)).collect(), "scripts that nothing runs:");
 }
+
+#[test]
+fn size_counts_neither_comments_nor_tests() {
+    let script = r#"cd "$target"; mkdir -p tests crates/base/a/src/cases
+        cp "$root"/tests/{size,lib.sh,target-dir} tests
+        cd crates/base/a/src; echo 'fn one() {}' >lib.rs; git init --quiet "$target"; git add .
+        git -c user.name=test -c user.email=test@example.org commit --quiet --no-gpg-sign -m first
+        printf '%s\n' '' '/// Two.' '#[cfg(test)]' 'mod cases;' '#[cfg(test)]' 'mod tests {' \
+          '    fn test() {' '    }' '}' 'fn two() {' '}' >>lib.rs
+        echo 'fn case() {}' | tee cases/mod.rs >cases/more.rs; "$target/tests/size""#;
+    let (code, text) = shell(script);
+    let words: Vec<&str> = text.split_whitespace().skip(3).collect();
+    assert_eq!((code, &words[..]), (Some(0), &["a", "3", "+2", "total", "3", "+2"][..]), "{text}");
+}
