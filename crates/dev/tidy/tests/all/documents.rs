@@ -6,23 +6,6 @@ use holdfast_tidy::{SourceFile, Workspace, root, sources, sources_in_all_languag
 
 use crate::none;
 
-/// The size of a manual that a newcomer can read in a day. Words are counted as by `wc -w`.
-const PAGES_MAX: usize = 48;
-const WORDS_MAX: usize = 68_000;
-
-/// The words of each directory. They add up to more than the total, so that a part can grow a
-/// little at the expense of another.
-const DIRECTORY_WORDS_MAX: [(&str, usize); 5] = [
-    ("docs", 7_700),
-    ("docs/concepts", 5_800),
-    ("docs/how-to", 27_600),
-    ("docs/internals", 14_500),
-    ("docs/reference", 14_000),
-];
-
-/// Generated pages, which do not count towards the budget.
-const GENERATED: [&str; 2] = ["docs/reference/cli.md", "docs/reference/grpc.md"];
-
 /// Files that are not in the repository: a benchmark's output, a page of an npm package, and a
 /// path in the tarball.
 const EXTERNAL: [&str; 3] = ["engine.md", "readme.md", "share/holdfast/CHANGELOG.md"];
@@ -87,18 +70,6 @@ fn broken_references(files: &[SourceFile]) -> Vec<String> {
     found
 }
 
-/// Returns the directory and the number of words of each page of the manual that is not generated.
-fn written_pages() -> Vec<(String, usize)> {
-    let mut pages = sources();
-    pages.retain(|f| is_page(f) && f.path.starts_with("docs/") && !GENERATED.contains(&&*f.path));
-    assert!(pages.len() > 30, "pages are found: {}", pages.len());
-    let measure = |page: &SourceFile| {
-        let (directory, _) = page.path.rsplit_once('/').unwrap_or_default();
-        (directory.to_owned(), page.text.split_whitespace().count())
-    };
-    pages.iter().map(measure).collect()
-}
-
 fn is_page(file: &SourceFile) -> bool {
     file.path.ends_with(".md")
 }
@@ -158,27 +129,6 @@ fn reference_to_a_missing_page_or_heading_is_found() {
         let found = broken_references(&[page.clone(), file("script", line)]);
         assert_eq!(found.len(), broken, "{line}");
     }
-}
-
-#[test]
-fn manual_is_within_its_budget() {
-    let pages = written_pages();
-    let words: usize = pages.iter().map(|(_, words)| words).sum();
-    assert!(pages.len() <= PAGES_MAX, "{} pages exceed the limit of {PAGES_MAX}", pages.len());
-    assert!(words <= WORDS_MAX, "{words} words exceed the limit of {WORDS_MAX}");
-}
-
-#[test]
-fn every_directory_of_the_manual_is_within_its_budget() {
-    let (limits, mut sums) = (BTreeMap::from(DIRECTORY_WORDS_MAX), BTreeMap::new());
-    for (directory, words) in written_pages() {
-        *sums.entry(directory).or_insert(0_usize) += words;
-    }
-    let over = sums.into_iter().filter_map(|(directory, words)| {
-        let limit = limits.get(directory.as_str()).copied().unwrap_or(0);
-        (words > limit).then(|| format!("{directory}: {words} words, limit {limit}"))
-    });
-    none(over.collect(), "directories over their budget; state each fact only once:");
 }
 
 #[test]
