@@ -40,7 +40,6 @@ pub struct Options {
     is_linked: bool,
     is_on_disk: bool,
     small_disk: Option<(usize, u64)>,
-    has_volume: bool,
     kept: Option<PathBuf>,
     program: Option<PathBuf>,
     splits: Option<Splits>,
@@ -104,13 +103,6 @@ impl Options {
     pub fn small_disk(mut self, number: usize, bytes: u64) -> Self {
         self.small_disk = Some((number, bytes));
         self
-    }
-
-    /// Like [`Options::small_disk`], on a volume that can also be frozen.
-    #[must_use]
-    pub fn own_volume(mut self, number: usize, bytes: u64) -> Self {
-        self.has_volume = true;
-        self.small_disk(number, bytes)
     }
 
     /// Returns options for nodes of an earlier cluster. `archive` contains their data directories
@@ -209,7 +201,7 @@ impl Cluster {
             let single = options.is_single.then(|| "--single".to_owned());
             node.set_arguments(arguments.iter().cloned().chain(single).collect());
             if let Some((_, bytes)) = options.small_disk.filter(|(number, _)| *number == i) {
-                node.mount_small_disk(bytes, options.has_volume)?;
+                node.mount_small_disk(bytes)?;
             }
             nodes.push(node);
         }

@@ -117,12 +117,9 @@ impl Node {
     }
 
     /// Mounts a separate disk for the node's data, if that is allowed here.
-    pub(crate) fn mount_small_disk(&mut self, bytes: u64, is_volume: bool) -> Result<()> {
+    pub(crate) fn mount_small_disk(&mut self, bytes: u64) -> Result<()> {
         fs::create_dir_all(self.data())?;
-        self.small_disk = match is_volume {
-            true => SmallDisk::mount_volume(&self.data(), bytes)?,
-            false => SmallDisk::mount(&self.data(), bytes),
-        };
+        self.small_disk = SmallDisk::mount(&self.data(), bytes);
         Ok(())
     }
 

@@ -32,11 +32,6 @@ impl Noise {
         .await
     }
 
-    /// Whether a write of any client has failed: it has ended then.
-    pub fn has_failed(&self) -> bool {
-        self.0.iter().any(JoinHandle::is_finished)
-    }
-
     /// Waits until a write of every client has failed; returns the number of acknowledged writes.
     ///
     /// # Errors

@@ -10,8 +10,7 @@ use holdfast_client::{Client, Operation};
 use holdfast_testkit::Random;
 use holdfast_wire::v1::CutRequest;
 
-use super::probe::Probe;
-use super::removal::quiet;
+use super::probe::{Probe, quiet};
 use super::{Figure, all_of, disk_usage};
 use crate::cli::Running;
 use crate::cluster::{Cluster, Options};

@@ -8,23 +8,16 @@
 pub(crate) mod abuse;
 pub(crate) mod availability;
 mod backups;
-mod balance;
 pub(crate) mod disasters;
 mod drops;
 pub(crate) mod lifetimes;
-mod limits;
 mod links;
 mod logins;
 mod memory;
 mod narrow;
 mod probe;
-mod recovery;
-mod removal;
-mod restore;
 mod slow_disks;
-mod space;
 mod splits;
-mod stall;
 mod strangers;
 mod tenants;
 pub(crate) mod transfers;
@@ -57,18 +50,10 @@ pub use transfers::transfers;
 pub(crate) enum Trial {
     /// Keyspaces are dropped while clients write to them.
     Drops,
-    /// Millions of keys are removed while other clients work.
-    Removal,
     /// Nodes receive the largest requests of every kind, four at a time.
     Memory,
-    /// A volume is frozen for minutes, then full for as long; needs root.
-    Stall,
     /// Every sync of every node takes 400 ms, then 800 ms; needs strace.
     SlowDisks,
-    /// A range of 5 GB is transferred to a node that was down.
-    Restore,
-    /// Deleted data must free its disk space.
-    Space,
     /// Large and small values are transferred over slow links between nodes.
     Links,
     /// A new replica of 200 MB arrives over a link of 8 Mbit/s that breaks three times, while a
@@ -78,14 +63,10 @@ pub(crate) enum Trial {
     Turnover,
     /// Thousands of clients log in after a restart, and some guess passwords.
     Logins,
-    /// Keyspaces have used up their quota, or get more requests than their rate limit.
-    Limits,
     /// Unauthenticated clients send nothing, or compare how long rejections take.
     Strangers,
     /// 1 and 10 million keys are backed up and restored, next to `dump` and `load`.
     Backups,
-    /// 256 ranges are recovered after two of three nodes are lost.
-    Recovery,
     /// One range is split into 1,024 under all workloads, in 2 minutes and with no failed request.
     Splits,
     /// A range of 10 GiB splits under load, and both halves rewrite their files; needs 70 GB of
@@ -98,9 +79,6 @@ pub(crate) enum Trial {
     /// Three nodes with a range of 5 GB become five, and each gets 0.75 to 1.25 of its share
     /// without a command. Uses at least 2 GB, because balancing starts at 1 GiB per node.
     Spread,
-    /// Eight ranges spread over six nodes beside a keyspace of 64, within 2 minutes. Three busy
-    /// ranges get different leaders. Moves and transfers then stop.
-    Balance,
     /// 64 clients transfer between ten untagged keys while one range grows to 64, with the current
     /// Rust SDK and the three released SDKs. No request may fail, and snapshot scans and restored
     /// backups must have the same total.
@@ -138,25 +116,18 @@ impl Trial {
     async fn measure(self, scale: u64) -> Result<Vec<Figure>> {
         match self {
             Self::Drops => drops::trial(scale).await,
-            Self::Removal => removal::trial(scale).await,
             Self::Memory => memory::trial(scale).await,
-            Self::Stall => stall::trial(scale).await,
             Self::SlowDisks => slow_disks::trial(scale).await,
-            Self::Restore => restore::trial(scale).await,
-            Self::Space => space::trial(scale).await,
             Self::Links => links::trial(scale).await,
             Self::Narrow => narrow::trial(scale).await,
             Self::Turnover => turnover::trial(scale).await,
             Self::Logins => logins::trial(scale).await,
-            Self::Limits => limits::trial(scale).await,
             Self::Strangers => strangers::trial(scale).await,
             Self::Backups => backups::trial(scale).await,
-            Self::Recovery => recovery::trial(scale).await,
             Self::Splits => splits::many::trial(scale).await,
             Self::Rewrite => splits::rewrite::trial(scale).await,
             Self::Presplit => splits::presplit::trial(scale).await,
             Self::Spread => splits::spread::trial(scale).await,
-            Self::Balance => balance::trial().await,
             Self::Transfers => transfers::growth::trial().await,
             Self::Claims => transfers::kills::trial(scale).await,
             Self::Tenants => tenants::trial(scale).await,

@@ -8,12 +8,20 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use tokio::task::JoinSet;
 
+use crate::cluster::Cluster;
 use crate::figure;
+use crate::wait::eventually;
 
 /// Number of clients; each uses one key.
 const CLIENTS: usize = 4;
 /// Pause between two calls of a client.
 const PAUSE: Duration = Duration::from_millis(5);
+/// Duration of a measurement on idle nodes.
+const QUIET: Duration = Duration::from_secs(10);
+/// Nodes are at rest if, on average, each uses less than a thirtieth of a core for this long.
+const REST: Duration = Duration::from_secs(2);
+/// Longest time until the nodes are at rest after many writes.
+const REST_LIMIT: Duration = Duration::from_secs(300);
 
 /// Running clients that put small values, or get them, until they are stopped.
 pub(super) struct Probe {
@@ -106,4 +114,33 @@ async fn call(
         tokio::time::sleep(PAUSE).await;
     }
     Ok(seen)
+}
+
+/// Returns the CPU time that all nodes have used since their start.
+fn used(cluster: &Cluster) -> Result<Duration> {
+    let mut ticks = 0;
+    for node in 1..=cluster.size() {
+        let process = cluster.node(node).pid().context("a node does not run")?;
+        let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
+        // User and system time are the 14th and 15th field; the second one may contain spaces.
+        let (_, fields) = stat.rsplit_once(") ").context("no name in it")?;
+        for time in fields.split(' ').skip(11).take(2) {
+            ticks += time.parse::<u64>()?;
+        }
+    }
+    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
+}
+
+/// Measures puts while the nodes do nothing else. It first waits for pending compactions.
+pub(super) async fn quiet(cluster: &Cluster, client: &Client) -> Result<Latencies> {
+    let is_at_rest = async || {
+        let before = used(cluster)?;
+        tokio::time::sleep(REST).await;
+        let used = used(cluster)?.saturating_sub(before);
+        let most = REST * u32::try_from(cluster.size())? / 30;
+        ensure!(used < most, "the nodes still use {used:?} in {REST:?}");
+        Ok(())
+    };
+    eventually(REST_LIMIT, is_at_rest).await?;
+    Probe::of(client, QUIET).await
 }

@@ -6,10 +6,8 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use holdfast_wire::v1::DrainNodeRequest;
 
-use super::probe::Probe;
-use super::removal::quiet;
-use super::restore::{VALUE_BYTES, fill};
-use super::{Figure, disk_usage};
+use super::probe::{Probe, quiet};
+use super::{Figure, all_of, disk_usage, incompressible};
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::share;
 use crate::node::Node;
@@ -18,6 +16,8 @@ use crate::writers::in_moves;
 
 /// Amount of data at full scale, without copies.
 const BYTES: u64 = 5_000_000_000;
+const VALUE_BYTES: usize = 1_000_000;
+const WRITERS: usize = 4;
 /// Number of ranges that it is spread over; one of them is moved to measure its writes.
 const RANGES: u64 = 8;
 /// Number of these moves.
@@ -173,4 +173,13 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     left.into_iter().try_for_each(Node::discard)?;
     figures.extend(lose(&mut cluster, bytes).await?);
     Ok(figures)
+}
+
+/// Puts `count` values of [`VALUE_BYTES`] bytes.
+async fn fill(client: &Client, count: u64) -> Result<()> {
+    let write = async |at| {
+        client.put(format!("large/{at}"), incompressible(at, VALUE_BYTES)).await?;
+        Ok(())
+    };
+    all_of(0..count, WRITERS, write).await
 }

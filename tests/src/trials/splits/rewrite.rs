@@ -12,8 +12,7 @@ use super::fill;
 use crate::cluster::{Cluster, Options};
 use crate::figure::Figure;
 use crate::splits::{SPLITS_LIMIT, split_into};
-use crate::trials::probe::Probe;
-use crate::trials::removal::quiet;
+use crate::trials::probe::{Probe, quiet};
 use crate::writers::{Writes, flows, stall};
 
 /// Size of the range at full scale.
