@@ -93,18 +93,25 @@ fn arguments(entries: &[String]) -> Surface {
 
 /// Returns every command of `program` with its options and arguments, according to its help.
 fn commands(program: &str) -> Result<Surface> {
-    let (mut found, mut global) = (Surface::new(), Surface::new());
+    let (mut found, mut global) = (Surface::new(), Vec::new());
     let mut open = vec![program.to_owned()];
     while let Some(name) = open.pop() {
         let mut command = Command::new(binary(program));
         command.args(name.split(' ').skip(1)).arg("-h");
         let help = Running::start(command, b"")?.finish()?.expect_code(0)?.text();
-        let mut options: Surface =
-            entries(&help, "Options:").iter().flat_map(|entry| option(entry)).collect();
+        let own: Vec<Surface> = entries(&help, "Options:").iter().map(|it| option(it)).collect();
+        let mut options: Surface = own.iter().flatten().cloned().collect();
         if name == program {
-            global.clone_from(&options);
-        } else if name != WITH_GLOBAL_OPTIONS {
-            options.retain(|option| !global.contains(option));
+            global = own;
+        } else if name == WITH_GLOBAL_OPTIONS {
+            // Its help has only their names.
+            let (_, names) = help.split_once("Global options").context("no global options")?;
+            let names: Vec<&str> = names.split([' ', ',', '\n']).collect();
+            let is_named =
+                |form: &String| form.split(' ').next().is_some_and(|name| names.contains(&name));
+            options.extend(global.iter().filter(|it| it.iter().any(is_named)).flatten().cloned());
+        } else {
+            options.retain(|option| !global.iter().any(|forms| forms.contains(option)));
         }
         let with = arguments(&entries(&help, "Arguments:"));
         found.extend(options.into_iter().chain(with).map(|taken| format!("{name} {taken}")));
