@@ -1,4 +1,4 @@
-//! The identity of a tenant as the owner of keyspaces.
+//! The identity of a tenant as the owner of keyspaces, and the keyspaces that a permission covers.
 //!
 //! Names are reused, and IDs do not survive an import. So an owner is a name together with a hash
 //! of the tenant's first CA. Version 0.3.0 stored no owners, but they follow from its records too.

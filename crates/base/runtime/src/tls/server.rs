@@ -162,7 +162,7 @@ impl ServerTls {
         let directory = tenants.directory();
         let selected = directory.selected(&entrance).cloned();
         let material = keyring.material();
-        // A tenant with neither a server name nor a port has only its certificate to select it.
+        // Without a server name or a port, only a client's certificate can select its tenant.
         let is_shared = entrance.admits_tenants && entrance.keyspace.is_none();
         let asks_for_any =
             selected.is_some() || is_shared && directory.has_unaddressed(&keyring.dedicated.lock());

@@ -1,7 +1,8 @@
 //! Imports exported users, roles and tenants, beside those of the cluster or in their place.
 //!
 //! Invariants:
-//! * A repeated import changes nothing, and has the same response.
+//! * A repeated import changes nothing. It has the same response, except that a replacement no
+//!   longer lists what it has deleted.
 //! * A merge changes nothing that the cluster has. An imported user gets neither a role of the
 //!   cluster nor a permission that covers one of its other tenants, since equal names prove
 //!   nothing.

@@ -67,7 +67,7 @@ impl Directory {
         self.by_server_name.get(host)
     }
 
-    /// Whether the clients of a tenant may use neither a server name nor a `dedicated` port.
+    /// Whether the clients of some tenant can connect without a server name or a `dedicated` port.
     pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
         self.all().any(|one| {
             !one.requires_address || one.server_names.is_empty() && !dedicated.contains(&one.name)
