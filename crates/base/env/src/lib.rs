@@ -4,7 +4,7 @@
 //! ([`real`]) and the simulated ones ([`sim`]); the switches of seeded [`defects`]; [`marks`] of
 //! rare states; limits that simulations [`squeeze`], and points at which they [`buggify`]; the
 //! [`lock`]s whose holders survive no panic; the [`Ballast`] of disks that copy on write; waits for
-//! file descriptors.
+//! file descriptors; the [`TokenBucket`] of rate limits.
 //! Must never know: tokio, what the bytes mean.
 //! Invariants:
 //! * Nothing below `server` and `cli` reaches the world except through these interfaces.
@@ -37,6 +37,7 @@ pub mod real;
 pub mod sim;
 pub mod squeeze;
 pub mod sync;
+mod token_bucket;
 mod volume;
 #[cfg(all(feature = "server", target_os = "linux"))]
 mod write_out;
@@ -52,4 +53,5 @@ pub use disk::{
     lacks_room, refuses_links,
 };
 pub use entropy::Entropy;
+pub use token_bucket::TokenBucket;
 pub use volume::is_volume_entry;

@@ -1,10 +1,10 @@
 //! The asynchronous interfaces to the world: tasks, timers, threads and the network.
 //!
 //! Owns: spawning ([`spawn`], [`Tasks`], [`Reactors`]), waiting ([`sleep`], [`timeout`],
-//! [`interval`], [`Deadline`], [`few_at_once`], [`apart()`], [`step_aside`], [`Turns`]), OS
-//! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
-//! ([`net`]), their encryption ([`tls`]), the containment of panics ([`request`]), and the time
-//! that requests spend waiting ([`stages`]).
+//! [`interval`], [`Deadline`], [`Backoff`], [`few_at_once`], [`apart()`], [`step_aside`]), polling
+//! many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS threads ([`thread()`], [`Pool`],
+//! and [`Workers`], which a simulation replaces), connections ([`net`]), TLS ([`tls`]), the
+//! containment of panics ([`request`]), and the time that requests spend waiting ([`stages`]).
 //! Must never know: files but those of certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -16,7 +16,9 @@
 mod address;
 mod affinity;
 mod apart;
+mod backoff;
 mod carrier;
+mod fair_streams;
 mod few;
 mod held;
 mod names;
@@ -24,22 +26,25 @@ pub mod net;
 mod pool;
 mod priority;
 mod reactors;
+mod ready_queue;
 pub mod request;
 pub mod stages;
 mod tasks;
 mod thread;
 mod time;
 pub mod tls;
-mod turns;
 mod workers;
 
 pub use affinity::Affinity;
 pub use apart::apart;
+pub use backoff::{Backoff, jitter};
+pub use fair_streams::FairStreams;
 pub use few::few_at_once;
 pub use net::BoxFuture;
 pub use pool::{Pool, PoolError, Wanted};
 pub use priority::Priority;
 pub use reactors::Reactors;
+pub use ready_queue::{ReadyQueue, ReadyWaker};
 pub use tasks::{StillRunning, Stop, Tasks, spawn, spawn_on, yield_now};
 pub use thread::{Thread, thread};
 pub use time::{
@@ -47,5 +52,4 @@ pub use time::{
 };
 pub use tokio::runtime::Handle;
 pub use tokio::task::{JoinError, JoinHandle};
-pub use turns::Turns;
 pub use workers::{Nudge, Pace, Turn, Work, Worker, Workers, before_waiting};

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_env::lock::Mutex;
-use holdfast_runtime::Turns;
+use holdfast_runtime::FairStreams;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
@@ -177,7 +177,7 @@ pub(super) struct OutboxOptions {
 pub(super) struct Outbox {
     items: mpsc::Receiver<Item>,
     lazy: Lazy,
-    sessions: Turns<SessionOut>,
+    sessions: FairStreams<SessionOut>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
     hello: Option<Hello>,
@@ -199,7 +199,7 @@ impl Outbox {
         Self {
             items,
             lazy,
-            sessions: Turns::default(),
+            sessions: FairStreams::default(),
             ready: VecDeque::new(),
             hello: Some(hello),
             window,

@@ -17,7 +17,7 @@ use holdfast_gateway::ForwardHandler;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
-use holdfast_runtime::Turns;
+use holdfast_runtime::FairStreams;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
@@ -102,7 +102,7 @@ pub(super) struct Serve<S> {
     forward: Arc<dyn ForwardHandler>,
     node: NodeId,
     sessions: BTreeMap<u64, Requests>,
-    answers: Turns<Answers>,
+    answers: FairStreams<Answers>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
     ready: VecDeque<Message>,
     /// Whether the stream carries reads, whose large responses are sent in pieces.
@@ -140,7 +140,7 @@ where
             forward,
             node,
             sessions: BTreeMap::new(),
-            answers: Turns::default(),
+            answers: FairStreams::default(),
             requests: FuturesUnordered::new(),
             ready: VecDeque::new(),
             is_for_reads: hello.class() == Class::Read,
