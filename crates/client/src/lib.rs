@@ -67,6 +67,7 @@
 //! * The cluster map is only a hint about which node to ask; the node's response is authoritative.
 //! * No mutex is held across an await. The hot path takes one mutex, to number writes.
 //! Source: the comments in `proto/holdfast/v1` (sessions, errors, outcomes).
+#![deny(missing_docs)]
 
 mod attempts;
 mod backup;

@@ -191,7 +191,6 @@ pub trait Nemesis {
 
 /// Every kind of nemesis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)] // The names are descriptive; the table above lists their modules.
 pub enum Kind {
     KillLeader,
     KillSome,

@@ -30,7 +30,7 @@ pub fn descriptors() -> Vec<u8> {
 }
 
 /// Names and messages of the public API.
-#[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+#[allow(clippy::all, clippy::disallowed_methods)]
 pub mod v1 {
     include!("generated/holdfast.v1.rs");
 
@@ -42,31 +42,31 @@ pub mod v1 {
 /// that its clients connect unchanged; a test compares them with `tests/golden/etcd-api.txt`.
 pub mod etcd {
     /// Keys and events.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod mvccpb {
         include!("generated/mvccpb.rs");
     }
 
     /// Users and permissions.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod authpb {
         include!("generated/authpb.rs");
     }
 
     /// Keys, watches, leases, members, maintenance, users.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod etcdserverpb {
         include!("generated/etcdserverpb.rs");
     }
 
     /// Locks.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod v3lockpb {
         include!("generated/v3lockpb.rs");
     }
 
     /// Elections.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod v3electionpb {
         include!("generated/v3electionpb.rs");
     }
@@ -78,7 +78,7 @@ pub mod etcd {
 /// Messages that are stored in range 0 and in a node's own files.
 pub mod system {
     /// Version 1.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod v1 {
         include!("generated/holdfast.system.v1.rs");
     }
@@ -87,7 +87,7 @@ pub mod system {
 /// Messages between nodes.
 pub mod peer {
     /// Version 1.
-    #[allow(missing_docs, clippy::all, clippy::disallowed_methods)]
+    #[allow(clippy::all, clippy::disallowed_methods)]
     pub mod v1 {
         include!("generated/holdfast.peer.v1.rs");
     }

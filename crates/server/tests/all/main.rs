@@ -1,5 +1,5 @@
 //! The process itself, and an environment that is worse than usual.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod settings;
 

@@ -1,5 +1,5 @@
 //! Tests of the asynchronous interfaces through their public parts.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod alarm;
 mod authority;

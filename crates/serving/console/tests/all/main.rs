@@ -1,5 +1,5 @@
 //! The pages of the HTTP port, requested without a socket.
-#![allow(missing_docs, clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod pages;
 

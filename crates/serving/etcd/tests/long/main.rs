@@ -1,5 +1,5 @@
 //! The etcd API on a node in this process, called by generated clients.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod audit;
 mod cluster_users;

@@ -1,7 +1,7 @@
 //! Tests of the node through its public parts: the transport on simulated networks, the API
 //! through real sockets of a node in this process. Clusters of such nodes are tested in `long`.
 // Outside of a `#[test]` clippy does not see that this is test code.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod addressed;
 mod connections;

@@ -1,6 +1,6 @@
 //! Tests of clusters of nodes in this process, through real sockets. `make test-long` runs them.
 // Outside of a `#[test]` clippy does not see that this is test code.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod backups;
 mod checks;

@@ -1,5 +1,5 @@
 //! The REST API on a node in this process, asked without a socket.
-#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod across_ranges;
 mod batches;

@@ -12,7 +12,6 @@ use crate::monitoring::{Activities, HostFigures};
 
 /// Kinds of calls, as metrics and logs name them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(missing_docs)] // the names are those of the services' methods
 pub enum Operation {
     Get,
     Put,
