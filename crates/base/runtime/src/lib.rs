@@ -41,7 +41,7 @@ pub use backoff::{Backoff, jitter};
 pub use fair_streams::FairStreams;
 pub use few::few_at_once;
 pub use net::BoxFuture;
-pub use pool::{Pool, PoolError, Wanted};
+pub use pool::{CallerInterest, Pool, PoolError};
 pub use priority::Priority;
 pub use reactors::Reactors;
 pub use ready_queue::{ReadyQueue, ReadyWaker};
@@ -52,4 +52,4 @@ pub use time::{
 };
 pub use tokio::runtime::Handle;
 pub use tokio::task::{JoinError, JoinHandle};
-pub use workers::{Nudge, Pace, Turn, Work, Worker, Workers, before_waiting};
+pub use workers::{NextStep, StepDelay, Work, Worker, WorkerWaker, Workers, before_waiting};

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::request::{RequestId, contained};
-use crate::workers::Pace;
+use crate::workers::StepDelay;
 use crate::{Priority, Thread, sleep, thread};
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -37,9 +37,9 @@ pub enum PoolError {
 /// Whether a caller still waits for the result of a job of [`Pool::answer`]. Clones
 /// share the answer.
 #[derive(Clone, Debug)]
-pub struct Wanted(Arc<AtomicBool>);
+pub struct CallerInterest(Arc<AtomicBool>);
 
-impl Wanted {
+impl CallerInterest {
     /// Whether the result is still wanted. Long jobs check this now and then, and
     /// return early if it is not.
     pub fn is_wanted(&self) -> bool {
@@ -48,7 +48,7 @@ impl Wanted {
 }
 
 /// The waiting side of a job.
-struct Waits(Wanted);
+struct Waits(CallerInterest);
 
 impl Drop for Waits {
     fn drop(&mut self) {
@@ -86,7 +86,7 @@ struct Inner {
 struct Tasks {
     handle: Handle,
     /// The time that a job takes.
-    pace: Pace,
+    pace: StepDelay,
     /// Allows as many jobs at once as there would be threads.
     places: Arc<Semaphore>,
 }
@@ -152,7 +152,12 @@ impl Pool {
     /// Creates a pool without threads, for simulation: each job is a task on `handle` that
     /// begins after the delay that `pace` returns, so that everything else can happen before;
     /// at most `threads` run at once.
-    pub(crate) fn of_tasks(handle: Handle, pace: Pace, threads: usize, queue_max: usize) -> Self {
+    pub(crate) fn of_tasks(
+        handle: Handle,
+        pace: StepDelay,
+        threads: usize,
+        queue_max: usize,
+    ) -> Self {
         let tasks = Tasks { handle, pace, places: Arc::new(Semaphore::new(threads)) };
         let shared = Shared::new(queue_max);
         Self::of(Inner { shared, threads: Mutex::default(), tasks: Some(tasks) })
@@ -224,17 +229,17 @@ impl Pool {
     /// is full the request is refused, since its client can slow down.
     ///
     /// A panic of the job ends only the job ([`crate::request`]). Once the future is dropped, a
-    /// waiting job is not begun, and a running one learns it from [`Wanted`].
+    /// waiting job is not begun, and a running one learns it from [`CallerInterest`].
     ///
     /// # Errors
     /// [`PoolError`].
     pub async fn answer<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&Wanted) -> T + Send + 'static,
+        job: impl FnOnce(&CallerInterest) -> T + Send + 'static,
     ) -> Result<T, PoolError> {
         let request = RequestId::current_or_new();
         let (sender, receiver) = oneshot::channel();
-        let waits = Waits(Wanted(Arc::new(AtomicBool::new(true))));
+        let waits = Waits(CallerInterest(Arc::new(AtomicBool::new(true))));
         let wanted = waits.0.clone();
         self.execute(move || {
             if wanted.is_wanted()

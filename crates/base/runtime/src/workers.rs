@@ -26,7 +26,7 @@ pub fn before_waiting(tidy_up: fn()) {
 }
 
 /// Returns the duration of the next piece of simulated work.
-pub type Pace = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub type StepDelay = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The source of a node's workers; see the module.
 #[derive(Clone, Default)]
@@ -35,8 +35,8 @@ pub enum Workers {
     #[default]
     Threads,
     /// Tasks of the current runtime; each piece of work begins after the delay that the
-    /// pace returns.
-    Tasks(Pace),
+    /// function returns.
+    Tasks(StepDelay),
 }
 
 impl fmt::Debug for Workers {
@@ -50,12 +50,12 @@ impl fmt::Debug for Workers {
 
 /// The way in which a worker goes on after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum NextStep {
     /// Another step, at once.
     Again,
-    /// A step once it is nudged, or after this time.
+    /// A step once it is woken, or after this time.
     Wait(Duration),
-    /// A step after this time, even if it is nudged before.
+    /// A step after this time, even if it is woken before.
     Rest(Duration),
     /// No further step.
     End,
@@ -64,20 +64,20 @@ pub enum Turn {
 /// A loop without end, cut into steps.
 pub trait Work: Send + 'static {
     /// Does the next piece of work; does not wait for more.
-    fn step(&mut self) -> Turn;
+    fn step(&mut self) -> NextStep;
 
-    /// Blocks as the last step requested: for [`Turn::Wait`] or [`Turn::Rest`]. Only
+    /// Blocks as the last step requested: for [`NextStep::Wait`] or [`NextStep::Rest`]. Only
     /// threads call it.
-    fn wait(&mut self, turn: Turn);
+    fn wait(&mut self, next: NextStep);
 }
 
 /// Wakes a worker that is a task. Clones wake the same one.
 #[derive(Clone, Debug, Default)]
-pub struct Nudge(Arc<Notify>);
+pub struct WorkerWaker(Arc<Notify>);
 
-impl Nudge {
+impl WorkerWaker {
     /// Ends the worker's next wait at once.
-    pub fn nudge(&self) {
+    pub fn wake(&self) {
         self.0.notify_one();
     }
 }
@@ -136,8 +136,8 @@ impl Workers {
     ) -> io::Result<Pool> {
         match self {
             Self::Threads => Pool::start_with_priority(name, priority, threads, queue_max),
-            Self::Tasks(pace) => {
-                Ok(Pool::of_tasks(Handle::current(), pace.clone(), threads, queue_max))
+            Self::Tasks(delay) => {
+                Ok(Pool::of_tasks(Handle::current(), delay.clone(), threads, queue_max))
             }
         }
     }
@@ -152,9 +152,9 @@ impl Workers {
         name: &str,
         priority: Priority,
         mut work: impl Work,
-        hook: impl FnOnce(Nudge),
+        hook: impl FnOnce(WorkerWaker),
     ) -> io::Result<Worker> {
-        let pace = match self {
+        let delay = match self {
             Self::Threads => {
                 let body = move || {
                     priority.apply();
@@ -162,12 +162,12 @@ impl Workers {
                 };
                 return Ok(Worker(Kind::Thread(thread(name, body)?)));
             }
-            Self::Tasks(pace) => pace.clone(),
+            Self::Tasks(delay) => delay.clone(),
         };
-        let (nudge, shared) = (Nudge::default(), Shared::default());
+        let (waker, shared) = (WorkerWaker::default(), Shared::default());
         *shared.lock() = Some(Box::new(work));
-        hook(nudge.clone());
-        spawn(drive(shared.clone(), nudge, pace));
+        hook(waker.clone());
+        spawn(drive(shared.clone(), waker, delay));
         Ok(Worker(Kind::Task(shared)))
     }
 }
@@ -175,30 +175,30 @@ impl Workers {
 fn run(work: &mut impl Work) {
     loop {
         match work.step() {
-            Turn::Again => {}
-            Turn::End => return,
-            turn => {
+            NextStep::Again => {}
+            NextStep::End => return,
+            next => {
                 if let Some(tidy_up) = BEFORE_WAITING.get() {
                     tidy_up();
                 }
-                work.wait(turn);
+                work.wait(next);
             }
         }
     }
 }
 
-async fn drive(shared: Shared, nudge: Nudge, pace: Pace) {
+async fn drive(shared: Shared, waker: WorkerWaker, delay: StepDelay) {
     loop {
-        sleep(pace()).await;
-        let Some(turn) = shared.lock().as_mut().map(|work| work.step()) else { return };
-        match turn {
-            Turn::Again => {}
-            Turn::Rest(time) => sleep(time).await,
-            Turn::Wait(time) => {
-                // Nudged or not, the next step is due.
-                let _ = timeout(time, nudge.0.notified()).await;
+        sleep(delay()).await;
+        let Some(next) = shared.lock().as_mut().map(|work| work.step()) else { return };
+        match next {
+            NextStep::Again => {}
+            NextStep::Rest(time) => sleep(time).await,
+            NextStep::Wait(time) => {
+                // Woken or not, the next step is due.
+                let _ = timeout(time, waker.0.notified()).await;
             }
-            Turn::End => return,
+            NextStep::End => return,
         }
     }
 }
@@ -216,7 +216,7 @@ impl Worker {
             Kind::Task(shared) => {
                 let work = shared.lock().take();
                 if let Some(mut work) = work {
-                    while work.step() == Turn::Again {}
+                    while work.step() == NextStep::Again {}
                 }
             }
         }
@@ -235,18 +235,18 @@ mod tests {
     }
 
     impl Work for Counter {
-        fn step(&mut self) -> Turn {
+        fn step(&mut self) -> NextStep {
             *self.steps.lock() += 1;
             match self.left.checked_sub(1) {
-                None => Turn::Wait(Duration::from_secs(3_600)),
+                None => NextStep::Wait(Duration::from_secs(3_600)),
                 Some(left) => {
                     self.left = left;
-                    Turn::Again
+                    NextStep::Again
                 }
             }
         }
 
-        fn wait(&mut self, _turn: Turn) {
+        fn wait(&mut self, _next: NextStep) {
             panic!("a task does not block");
         }
     }
@@ -260,11 +260,11 @@ mod tests {
         static TIDIED: AtomicU32 = AtomicU32::new(0);
         struct Waiter(u32);
         impl Work for Waiter {
-            fn step(&mut self) -> Turn {
+            fn step(&mut self) -> NextStep {
                 self.0 += 1;
-                if self.0 < 3 { Turn::Wait(Duration::ZERO) } else { Turn::End }
+                if self.0 < 3 { NextStep::Wait(Duration::ZERO) } else { NextStep::End }
             }
-            fn wait(&mut self, _turn: Turn) {
+            fn wait(&mut self, _next: NextStep) {
                 assert!(TIDIED.load(Ordering::Relaxed) >= self.0);
             }
         }
@@ -278,14 +278,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn task_works_at_its_pace_until_it_waits_and_again_when_nudged() {
-        let (steps, mut nudge) = (Arc::new(Mutex::new(0)), None);
+        let (steps, mut waker) = (Arc::new(Mutex::new(0)), None);
         let work = Counter { steps: steps.clone(), left: 2 };
-        let worker = tasks().start("count", Priority::Normal, work, |n| nudge = Some(n)).unwrap();
+        let worker = tasks().start("count", Priority::Normal, work, |n| waker = Some(n)).unwrap();
         sleep(Duration::from_millis(15)).await;
         assert_eq!(*steps.lock(), 1);
         sleep(Duration::from_secs(1)).await;
         assert_eq!(*steps.lock(), 3);
-        nudge.unwrap().nudge();
+        waker.unwrap().wake();
         sleep(Duration::from_millis(15)).await;
         assert_eq!(*steps.lock(), 4);
         worker.join();

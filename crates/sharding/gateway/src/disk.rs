@@ -10,7 +10,7 @@ use std::time::Duration;
 use holdfast_kv as kv;
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{BoxFuture, Deadline, Pool, PoolError, Priority, Wanted, Workers};
+use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::ApiError;
@@ -145,7 +145,7 @@ impl DiskReader {
         let reader = reader.clone();
         let read = async move {
             let _wait = stages::wait(Stage::Read);
-            let job = move |wanted: &Wanted| {
+            let job = move |wanted: &CallerInterest| {
                 let wanted = wanted.clone();
                 job(&reader.while_wanted(move || wanted.is_wanted()))
             };

@@ -18,7 +18,7 @@ use holdfast_env::lock::{Condvar, Mutex};
 use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::{Engine, Job, JobKind, Shared};
 use holdfast_model::millis;
-use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
+use holdfast_runtime::{Deadline, NextStep, Priority, Work, Worker, WorkerWaker, Workers};
 
 use super::Fatal;
 use super::scrub::{Engines, Scrub};
@@ -60,7 +60,7 @@ struct JobsShared {
     signal: Mutex<()>,
     work: Condvar,
     /// Wakes workers that run as tasks and do not sleep at `work`.
-    nudges: Mutex<Vec<Nudge>>,
+    wakers: Mutex<Vec<WorkerWaker>>,
     has_work: AtomicBool,
     is_stopping: AtomicBool,
     turn: AtomicUsize,
@@ -107,7 +107,7 @@ impl Jobs {
             scrub: Scrub::new(scrub_bytes_per_second, clock.clone()),
             signal: Mutex::new(()),
             work: Condvar::new(),
-            nudges: Mutex::default(),
+            wakers: Mutex::default(),
             has_work: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             turn: AtomicUsize::new(0),
@@ -126,13 +126,13 @@ impl Jobs {
         });
         let (workers, count) = workers;
         let start = |name: &str, duty| {
-            let nudges = |nudge| shared.nudges.lock().push(nudge);
+            let wakers = |waker| shared.wakers.lock().push(waker);
             // Threads that answer callers take precedence over these.
             workers.start(
                 name,
                 Priority::Background,
                 Looper(shared.clone(), duty, Shortlist::default()),
-                nudges,
+                wakers,
             )
         };
         let mut started = vec![start("flushes", Duty::Flushes)?];
@@ -187,15 +187,15 @@ impl Jobs {
 struct Looper(Arc<JobsShared>, Duty, Shortlist);
 
 impl Work for Looper {
-    fn step(&mut self) -> Turn {
+    fn step(&mut self) -> NextStep {
         self.0.step(self.1, &mut self.2)
     }
 
-    fn wait(&mut self, turn: Turn) {
-        match turn {
-            Turn::Wait(time) => self.0.rest(time, true),
-            Turn::Rest(time) => self.0.rest(time, false),
-            Turn::Again | Turn::End => {}
+    fn wait(&mut self, next: NextStep) {
+        match next {
+            NextStep::Wait(time) => self.0.rest(time, true),
+            NextStep::Rest(time) => self.0.rest(time, false),
+            NextStep::Again | NextStep::End => {}
         }
     }
 }
@@ -204,13 +204,13 @@ impl JobsShared {
     fn wake(&self) {
         if !self.has_work.swap(true, Ordering::AcqRel) {
             self.work.notify_one();
-            self.nudges.lock().iter().for_each(Nudge::nudge);
+            self.wakers.lock().iter().for_each(WorkerWaker::wake);
         }
     }
 
-    fn step(&self, duty: Duty, shortlist: &mut Shortlist) -> Turn {
+    fn step(&self, duty: Duty, shortlist: &mut Shortlist) -> NextStep {
         if self.is_stopping.load(Ordering::Acquire) {
-            return Turn::End;
+            return NextStep::End;
         }
         self.has_work.store(false, Ordering::Release);
         // Before every job, since compactions may follow one another for long.
@@ -234,7 +234,7 @@ impl JobsShared {
                 false => self.give_up(group, &error),
             }
         }
-        if wait.is_zero() { Turn::Wait(self.pause()) } else { Turn::Rest(wait) }
+        if wait.is_zero() { NextStep::Wait(self.pause()) } else { NextStep::Rest(wait) }
     }
 
     /// Returns the longest pause of a worker that has found nothing to do.
@@ -290,7 +290,7 @@ impl JobsShared {
         Job::most_urgent(jobs)
     }
 
-    fn carry_out(&self, group: GroupId, job: Job) -> Turn {
+    fn carry_out(&self, group: GroupId, job: Job) -> NextStep {
         let kind = job.kind();
         let outcome = job.run();
         self.note_busy();
@@ -300,11 +300,11 @@ impl JobsShared {
                 // There may be something to compact now, for another worker than this one.
                 self.wake();
             }
-            return Turn::Again;
+            return NextStep::Again;
         };
         if matches!(error, holdfast_lsm::Error::Void) {
             // The engine was destroyed or replaced during the job, so nothing is left to do.
-            return Turn::Again;
+            return NextStep::Again;
         }
         if error.is_fatal() {
             // The files of a replica that was taken out may be deleted during its last job.
@@ -319,12 +319,12 @@ impl JobsShared {
                 self.sectors.report(group, &error.to_string(), Access::Background);
             }
             if !error.is_bad_sector() || kind != JobKind::Compaction {
-                return Turn::Rest(SPACE_WAIT);
+                return NextStep::Rest(SPACE_WAIT);
             }
             // It would fail again at once, and keep this worker from the other engines.
             self.postponed.lock().insert(group, self.clock.monotonic() + BAD_SECTOR_WAIT);
         }
-        Turn::Again
+        NextStep::Again
     }
 
     /// Logs only the first failure of a kind: on a full disk, two more follow every second.
@@ -782,7 +782,7 @@ mod tests {
                 let _ = disk.remove_dir_all(Path::new("/1"));
             }
         });
-        assert_eq!(jobs.shared.carry_out(group(1), job), Turn::Again);
+        assert_eq!(jobs.shared.carry_out(group(1), job), NextStep::Again);
         disk.unwatch();
         assert!(!disk.exists(Path::new("/1")).unwrap());
         jobs.stop();
@@ -826,11 +826,11 @@ mod tests {
         disk.set_capacity(Some(0));
         let compaction = full.next_job().unwrap();
         assert_eq!(compaction.kind(), JobKind::Compaction);
-        assert_eq!(jobs.shared.carry_out(group(1), compaction), Turn::Rest(SPACE_WAIT));
+        assert_eq!(jobs.shared.carry_out(group(1), compaction), NextStep::Rest(SPACE_WAIT));
         write(&full, 100);
         full.seal();
         let flush = full.next_flush().unwrap();
-        assert_eq!(jobs.shared.carry_out(group(1), flush), Turn::Rest(SPACE_WAIT));
+        assert_eq!(jobs.shared.carry_out(group(1), flush), NextStep::Rest(SPACE_WAIT));
         jobs.add(group(1), full);
         let next = jobs
             .shared
@@ -849,7 +849,7 @@ mod tests {
         full.seal();
         disk.set_capacity(Some(0));
         let failed = jobs.shared.carry_out(group(1), full.next_flush().unwrap());
-        assert_eq!(failed, Turn::Rest(SPACE_WAIT));
+        assert_eq!(failed, NextStep::Rest(SPACE_WAIT));
         disk.set_capacity(None);
         flush(&full, Deadline::after(PATIENCE)).unwrap();
         // A memtable of this size is sealed once space is wanted.
@@ -894,10 +894,10 @@ mod tests {
         full.seal();
         disk.set_capacity(Some(0));
         let fail = || jobs.shared.carry_out(group(1), full.next_flush().unwrap());
-        assert_eq!((fail(), fail()), (Turn::Rest(SPACE_WAIT), Turn::Rest(SPACE_WAIT)));
+        assert_eq!((fail(), fail()), (NextStep::Rest(SPACE_WAIT), NextStep::Rest(SPACE_WAIT)));
         assert_eq!(jobs.shared.failing.lock()[&(group(1), JobKind::Flush)], 2);
         disk.set_capacity(None);
-        assert_eq!(fail(), Turn::Again);
+        assert_eq!(fail(), NextStep::Again);
         assert!(jobs.shared.failing.lock().is_empty());
         jobs.stop();
     }

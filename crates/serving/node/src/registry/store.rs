@@ -12,7 +12,7 @@ use holdfast_env::{Clock, Disk, Entropy, create_durably, is_volume_entry, squeez
 use holdfast_journal::{GroupId, Journal, Step, Writer};
 use holdfast_lsm::{CompactionStyle, Engine, EngineOptions, ExpiresAt, HeadBytes, Shared};
 use holdfast_model::Compaction;
-use holdfast_runtime::{Priority, Turn, Work, Worker, Workers};
+use holdfast_runtime::{NextStep, Priority, Work, Worker, Workers};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use prost::Message;
 use tokio::sync::oneshot;
@@ -111,7 +111,7 @@ impl Store {
             is_stopping: is_stopping.clone(),
             fatal,
         };
-        let hook = |nudge: holdfast_runtime::Nudge| journal.set_wake(move || nudge.nudge());
+        let hook = |waker: holdfast_runtime::WorkerWaker| journal.set_wake(move || waker.wake());
         let writer = workers.start("journal", Priority::Normal, work, hook)?;
         let store = Self {
             environment,
@@ -283,23 +283,25 @@ struct JournalWork {
 }
 
 impl Work for JournalWork {
-    fn step(&mut self) -> Turn {
+    fn step(&mut self) -> NextStep {
         let is_split = buggify::is_chosen(Variant::SlowSync);
         match if is_split { self.writer.half_step() } else { self.writer.step() } {
-            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Tended) => Turn::Again,
-            Ok(Step::Idle { next: None }) if self.is_stopping.load(Ordering::Acquire) => Turn::End,
+            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Tended) => NextStep::Again,
+            Ok(Step::Idle { next: None }) if self.is_stopping.load(Ordering::Acquire) => {
+                NextStep::End
+            }
             Ok(Step::Idle { next }) => {
                 let pause = pause(&self.journal);
-                Turn::Wait(next.map_or(pause, |next| next.min(pause)))
+                NextStep::Wait(next.map_or(pause, |next| next.min(pause)))
             }
             Err(error) => {
                 (self.fatal)(&format!("journal: {error}"));
-                Turn::End
+                NextStep::End
             }
         }
     }
 
-    fn wait(&mut self, _turn: Turn) {
+    fn wait(&mut self, _next: NextStep) {
         self.writer.wait(pause(&self.journal));
     }
 }

@@ -34,7 +34,7 @@ use hmac::{Hmac, Mac};
 use holdfast_env::Entropy;
 use holdfast_env::lock::Mutex;
 use holdfast_model::RangeId;
-use holdfast_runtime::{Deadline, Pool, Wanted};
+use holdfast_runtime::{CallerInterest, Deadline, Pool};
 use sha2::Sha256;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -514,7 +514,7 @@ async fn work<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     // A job that has started runs to its end, even if its caller has gone.
-    let job = move |_: &Wanted| {
+    let job = move |_: &CallerInterest| {
         let done = job();
         drop(turn);
         done
