@@ -250,7 +250,7 @@ bench-sdk: ### measure watches, leases, scans and capacity by number of nodes (R
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@bench/report
 
-bench-engine: ### compare the storage engine with RocksDB and fjall (ONLY= SCALE= ROUNDS= REPORT=)
+bench-engine: ### compare the storage engine with RocksDB (ONLY= SCALE= ROUNDS= REPORT=)
 	@bench/engine/run --keys $(KEYS) --report "$(REPORT)"
 
 bench-scale: ### measure reads, writes, memory and restarts of a large node (KEYS=10000000 NODES=1)

@@ -13,7 +13,7 @@ pub struct Answer {
     pub wall_ns: u64,
     /// Processor time of the whole process, its own threads included.
     pub cpu_ns: u64,
-    /// Bytes written to files, without those of a journal that cannot be turned off.
+    /// Bytes written to files.
     pub written_bytes: u64,
     /// Bytes that had to come from the disk.
     pub read_bytes: u64,
@@ -21,11 +21,8 @@ pub struct Answer {
     pub memory_bytes: u64,
     /// Memory of filters and indexes, if the engine reports it.
     pub filter_bytes: Option<u64>,
-    pub syncs: u64,
-    pub reads: Latency,
-    pub writes: Latency,
-    /// Operations that took longer than [`crate::tails::STALL`].
-    pub stalls: u64,
+    /// The 99th percentile of the latency of repeated operations.
+    pub p99_ns: u64,
 }
 
 impl Answer {
@@ -56,28 +53,14 @@ impl Answer {
     }
 }
 
-/// The times of the slowest operations of one kind.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Latency {
-    pub p99_ns: u64,
-    pub p999_ns: u64,
-    pub longest_ns: u64,
-}
-
-impl Latency {
-    /// Returns the latency of operations that took these times.
-    pub fn of(mut times: Vec<Duration>) -> Self {
-        times.sort_unstable();
-        let at = |share: f64| {
-            let at = (times.len() as f64 * share) as usize;
-            nanos(times.get(at).or(times.last()).copied().unwrap_or_default())
-        };
-        Self { p99_ns: at(0.99), p999_ns: at(0.999), longest_ns: at(1.0) }
-    }
+/// Returns the 99th percentile of `times` in nanoseconds, or 0 if there are none.
+pub fn p99_ns(mut times: Vec<Duration>) -> u64 {
+    times.sort_unstable();
+    times.get(times.len() * 99 / 100).copied().map_or(0, nanos)
 }
 
 /// Returns a duration in nanoseconds.
-pub fn nanos(time: Duration) -> u64 {
+fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -146,11 +129,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latency_names_the_slowest_of_a_hundred_and_of_a_thousand() {
+    fn p99_is_the_fastest_of_the_slowest_percent() {
         let times = (1..=2_000).rev().map(Duration::from_nanos).collect();
-        let Latency { p99_ns, p999_ns, longest_ns } = Latency::of(times);
-        assert_eq!((p99_ns, p999_ns, longest_ns), (1_981, 1_999, 2_000));
-        assert_eq!(Latency::of(Vec::new()).longest_ns, 0);
+        assert_eq!(p99_ns(times), 1_981);
+        assert_eq!(p99_ns(Vec::new()), 0);
     }
 
     #[test]

@@ -1,41 +1,32 @@
-//! Compares Holdfast's engine with RocksDB and fjall, and its journal with raft-engine. All engines
-//! have the same keys, values, cache, filter bits and block size, and the options that their
-//! maintainers recommend; each runs in a process of its own, and they take turns.
+//! Compares Holdfast's storage engine with RocksDB. Both have the same keys, values, cache, filter
+//! bits and block size, and the options that their maintainers recommend. Each engine runs in a
+//! process of its own, and they take turns.
 //!
 //! Usage: `make bench-engine`, or `./run` with the options below. It fails if a goal is missed.
 //! Ratios compare figures of the same turn, and processor time wherever there is one, because other
 //! load on the machine affects it least.
 //!
 //! ```text
-//! --only PART,…        fill, reads, threads, large, tails, journal, nodes; default: all
+//! --only PART,…        fill, reads, threads, large; default: all
 //! --scale PERCENT      share of all sizes and of the number of short turns
 //! --rounds N           number of times that data is written, and of other long turns
 //! --keys N             number of keys
-//! --log-bytes N        size of the logs that are recovered
-//! --engines NAME,…     holdfast, rocksdb, fjall, journal; default: all
+//! --engines NAME,…     holdfast, rocksdb; default: all
 //! --report FOLDER      writes the page engine.md
 //! --rocksdb NAME=FILE  a version of RocksDB and its library; may be repeated
 //! --jemalloc FILE      the allocator that RocksDB recommends
-//! --holdfast FILE      the executable with which restart and expiry are measured
 //! --folder FOLDER      holds the data while it is measured; default: that for temporary files
 //! ```
 
 mod answer;
-mod disk;
-mod fjall;
 mod goals;
 mod holdfast;
-mod journal;
-mod journals;
-mod nodes;
 mod process;
-mod raft_engine;
 mod report;
 mod rocksdb;
 mod rows;
 mod storage;
 mod store;
-mod tails;
 mod workload;
 
 use std::fs;
@@ -45,9 +36,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use nodes::Finding;
 use process::{Launch, serve};
-use report::{Page, version_of};
+use report::Page;
 use rows::Section;
 use storage::{Plan, Storage};
 use workload::Engine;
@@ -60,38 +50,28 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PURGE_DELAY_MS: u32 = 10_000;
 /// Length of the longest block that it keeps; as in `holdfastd`.
 const KEPT_SIZE_MAX: &str = "5MiB";
-/// The parts of a run, and the number of those, from the first on, that compare storage engines.
-const PARTS: [&str; 7] = ["fill", "reads", "threads", "large", "tails", "journal", "nodes"];
-const PARTS_STORAGE: usize = 5;
+/// The parts of a run.
+const PARTS: [&str; 4] = ["fill", "reads", "threads", "large"];
 /// The parts that need a cache for all data.
-const PARTS_CACHED: [&str; 3] = ["reads", "threads", "tails"];
+const PARTS_CACHED: [&str; 2] = ["reads", "threads"];
 /// The systems that can be chosen.
-const ENGINES: [&str; 4] = ["holdfast", "rocksdb", "fjall", "journal"];
-/// Space for log files that raft-engine writes beforehand, more than its turns need.
-const PREFILLED_BYTES: u64 = 1 << 30;
+const ENGINES: [&str; 2] = ["holdfast", "rocksdb"];
 /// Number of short turns at full scale, and at least.
 const TURNS: u64 = 60;
 const TURNS_MIN: u64 = 20;
-/// Smallest log with an entry of every size in every group.
-const LOG_BYTES_MIN: u64 = 16 << 20;
 
 struct Arguments {
     only: Option<Vec<String>>,
     scale: u64,
     rounds: u64,
     keys: u64,
-    log_bytes: u64,
     large_bytes: u64,
-    restart_keys: u64,
-    expiry_keys: u64,
     engines: Option<Vec<String>>,
     report: Option<PathBuf>,
     /// Names and libraries of RocksDB's versions.
     rocksdb: Vec<(String, String)>,
     jemalloc: Option<String>,
-    /// Path of a `holdfast` executable; if given, nodes are measured too.
-    holdfast: Option<PathBuf>,
-    /// The engine or journal of this process, which answers requests from another one.
+    /// The engine of this process, which answers requests from another one.
     serve: Option<String>,
     /// The folder for all data.
     folder: PathBuf,
@@ -104,15 +84,11 @@ impl Default for Arguments {
             scale: 100,
             rounds: 5,
             keys: 1_000_000,
-            log_bytes: 1 << 30,
             large_bytes: 2 << 30,
-            restart_keys: 20_000_000,
-            expiry_keys: 1_000_000,
             engines: None,
             report: None,
             rocksdb: Vec::new(),
             jemalloc: None,
-            holdfast: None,
             serve: None,
             folder: std::env::temp_dir(),
         }
@@ -130,9 +106,6 @@ impl Arguments {
                 "--scale" => found.scale = number(&word, &value)?,
                 "--rounds" => found.rounds = number(&word, &value)?,
                 "--keys" => found.keys = number(&word, &value)?,
-                "--log-bytes" => found.log_bytes = number(&word, &value)?,
-                "--restart-keys" => found.restart_keys = number(&word, &value)?,
-                "--expiry-keys" => found.expiry_keys = number(&word, &value)?,
                 "--engines" => found.engines = list(),
                 "--report" => found.report = Some(value.into()),
                 "--rocksdb" => {
@@ -140,7 +113,6 @@ impl Arguments {
                     found.rocksdb.push((name.to_owned(), library.to_owned()));
                 }
                 "--jemalloc" => found.jemalloc = Some(value),
-                "--holdfast" => found.holdfast = Some(value.into()),
                 "--serve" => found.serve = Some(value),
                 "--folder" => found.folder = value.into(),
                 _ => bail!("unknown argument {word}"),
@@ -171,10 +143,6 @@ impl Arguments {
         self.only.as_ref().is_none_or(|parts| parts.iter().any(|name| name == part))
     }
 
-    fn wants_storage(&self) -> bool {
-        PARTS.iter().take(PARTS_STORAGE).any(|part| self.wants(part))
-    }
-
     fn wants_engine(&self, engine: &str) -> bool {
         self.engines.as_ref().is_none_or(|names| names.iter().any(|name| name == engine))
     }
@@ -194,12 +162,14 @@ impl Arguments {
         command
     }
 
+    /// Returns the name and options of each engine that takes part, for the report.
+    fn systems(&self) -> Vec<(String, String)> {
+        self.storage().into_iter().map(|(launch, options)| (launch.name, options)).collect()
+    }
+
     /// Returns the storage engines that take part, each with its options.
     fn storage(&self) -> Vec<(Launch, String)> {
         let mut engines = Vec::new();
-        if !self.wants_storage() {
-            return engines;
-        }
         if self.wants_engine("holdfast") {
             engines.push((launch("holdfast".into(), "holdfast"), holdfast::OPTIONS.into()));
         }
@@ -217,22 +187,7 @@ impl Arguments {
                 if self.jemalloc.is_some() { "jemalloc" } else { "the system's malloc" };
             engines.push((launch, format!("{}; {allocator}", rocksdb::OPTIONS)));
         }
-        if self.wants_engine("fjall") {
-            let name = format!("fjall {}", version_of("fjall"));
-            engines.push((launch(name, "fjall"), fjall::OPTIONS.into()));
-        }
         engines
-    }
-
-    /// Returns the systems that take part, each with its options, for the report.
-    fn systems(&self) -> Vec<(String, String)> {
-        let storage = self.storage().into_iter().map(|(launch, options)| (launch.name, options));
-        let mut systems: Vec<_> = storage.collect();
-        if self.wants("journal") && self.wants_engine("journal") {
-            let name = format!("raft-engine {}", version_of("raft-engine"));
-            systems.push((name, raft_engine::OPTIONS.into()));
-        }
-        systems
     }
 }
 
@@ -242,7 +197,7 @@ fn number(word: &str, value: &str) -> Result<u64> {
     Ok(number)
 }
 
-/// Returns the process of an engine or a journal.
+/// Returns the process of an engine.
 fn launch(name: String, kind: &str) -> Launch {
     let arguments = ["--serve", kind].map(str::to_owned).to_vec();
     let mut variables = vec![
@@ -253,36 +208,15 @@ fn launch(name: String, kind: &str) -> Launch {
     Launch { name, arguments, variables }
 }
 
-fn journals() -> Vec<Launch> {
-    vec![
-        launch("holdfast".into(), "holdfast-journal"),
-        launch(format!("raft-engine {}", version_of("raft-engine")), "raft-engine"),
-        launch("disk alone".into(), "disk"),
-    ]
-}
-
 /// Answers the requests of another process.
 fn answer(kind: &str, arguments: Arguments) -> Result<()> {
     let folder = arguments.folder;
     let open: store::Open = match kind {
         "holdfast" => holdfast::open,
-        "fjall" => fjall::open,
         "rocksdb" => {
             let (_, library) = arguments.rocksdb.first().context("a library")?;
             rocksdb::load(Path::new(library))?;
             rocksdb::open
-        }
-        "holdfast-journal" => {
-            let mut log = journal::Holdfast::open(folder.clone())?;
-            return serve(|request| journal::answer(&mut log, &folder, request));
-        }
-        "raft-engine" => {
-            let mut log = raft_engine::RaftEngine::open(folder.clone(), PREFILLED_BYTES)?;
-            return serve(|request| journal::answer(&mut log, &folder, request));
-        }
-        "disk" => {
-            let mut log = disk::Disk::open(folder.clone())?;
-            return serve(|request| journal::answer(&mut log, &folder, request));
         }
         _ => bail!("no such engine: {kind}"),
     };
@@ -312,7 +246,6 @@ fn main() -> Result<ExitCode> {
 #[derive(Default)]
 struct Measured {
     sections: Vec<Section>,
-    nodes: Vec<Finding>,
     /// The parts that could not be finished, each with the reason.
     failed: Vec<String>,
 }
@@ -327,38 +260,15 @@ impl Measured {
     }
 }
 
-/// Measures the parts that are wanted, with data below `root`.
+/// Measures the selected parts, with data below `root`.
 ///
 /// # Errors
 /// If there is too little memory, or if data cannot be removed.
 fn measure(arguments: &Arguments, root: &Path) -> Result<Measured> {
     let mut measured = Measured::default();
-    measure_storage(arguments, root, &mut measured)?;
-    let plan = arguments.plan();
-    if arguments.wants("journal") && arguments.wants_engine("journal") {
-        let log_bytes = arguments.scaled(arguments.log_bytes).max(LOG_BYTES_MIN);
-        match journals::run(&journals(), root, plan.turns, plan.rounds, log_bytes) {
-            Ok(section) => measured.sections.push(section),
-            Err(error) => measured.fail("journal", &error),
-        }
-        process::remove(root)?;
-    }
-    if let Some(holdfast) = arguments.holdfast.as_ref().filter(|_| arguments.wants("nodes")) {
-        let restart_keys = arguments.scaled(arguments.restart_keys);
-        let expiry_keys = arguments.scaled(arguments.expiry_keys);
-        match nodes::run(holdfast, restart_keys, expiry_keys) {
-            Ok(findings) => measured.nodes = findings,
-            Err(error) => measured.fail("nodes", &error),
-        }
-    }
-    Ok(measured)
-}
-
-/// Measures the parts that compare storage engines, and removes their data.
-fn measure_storage(arguments: &Arguments, root: &Path, measured: &mut Measured) -> Result<()> {
     let launches: Vec<_> = arguments.storage().into_iter().map(|(launch, _)| launch).collect();
     if launches.is_empty() {
-        return Ok(());
+        return Ok(measured);
     }
     let plan = arguments.plan();
     let mut storage = Storage { launches, root: root.to_owned(), plan, is_filled: false };
@@ -366,11 +276,11 @@ fn measure_storage(arguments: &Arguments, root: &Path, measured: &mut Measured) 
         // Fails if there is too little memory: better now than after half an hour.
         storage.whole_cache()?;
     }
-    let parts: [(&str, fn(&mut Storage) -> Result<Section>); 5] = [
+    type Measure = fn(&mut Storage) -> Result<Section>;
+    let parts: [(&str, Measure); 4] = [
         ("fill", Storage::fills),
         ("reads", Storage::reads),
         ("threads", Storage::threads),
-        ("tails", Storage::tails),
         ("large", Storage::large),
     ];
     for (name, part) in parts.iter().filter(|(name, _)| arguments.wants(name)) {
@@ -384,23 +294,17 @@ fn measure_storage(arguments: &Arguments, root: &Path, measured: &mut Measured) 
             }
         }
     }
-    // The next measurements must not share the disk with it.
-    process::remove(root)
+    Ok(measured)
 }
 
 /// Prints the results and writes the page.
 fn report(arguments: &Arguments, measured: &Measured) -> Result<ExitCode> {
-    let Measured { sections, nodes, failed } = measured;
-    let mut verdicts = goals::judge(sections);
-    verdicts.extend(goals::judge_nodes(nodes));
-    let mut tables: String = sections.iter().map(report::section).collect();
-    if !nodes.is_empty() {
-        tables.push_str(&report::nodes(nodes));
-    }
+    let Measured { sections, failed } = measured;
+    let verdicts = goals::judge(sections);
+    let tables: String = sections.iter().map(report::section).collect();
     let mut judgement: String = verdicts.iter().map(|verdict| format!("* {verdict}\n")).collect();
     judgement.extend(failed.iter().map(|part| format!("* NOT FINISHED: {part}\n")));
-    let wants_rocksdb = arguments.wants_storage() && arguments.wants_engine("rocksdb");
-    if wants_rocksdb && arguments.rocksdb.is_empty() {
+    if arguments.wants_engine("rocksdb") && arguments.rocksdb.is_empty() {
         judgement.push_str("* SKIPPED: rocksdb: there was no library\n");
     }
     println!("{tables}{judgement}");
@@ -434,10 +338,10 @@ mod tests {
 
     #[test]
     fn parts_can_be_chosen_and_unknown_ones_are_refused() {
-        let some = parsed("--only reads,journal").expect("valid");
+        let some = parsed("--only reads,large").expect("valid");
         let wanted = PARTS.into_iter().filter(|part| some.wants(part)).collect::<Vec<_>>();
-        assert_eq!(wanted, ["reads", "journal"]);
-        assert!(some.command().ends_with(" ONLY=reads,journal"), "{}", some.command());
+        assert_eq!(wanted, ["reads", "large"]);
+        assert!(some.command().ends_with(" ONLY=reads,large"), "{}", some.command());
         for wrong in ["--only read", "--engines holdfast,rocks", "--scale 0", "--rounds"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
@@ -449,8 +353,6 @@ mod tests {
         let engines = some.expect("valid").storage();
         let names: Vec<_> = engines.iter().map(|(launch, _)| launch.name.as_str()).collect();
         assert_eq!(names, ["holdfast", "rocksdb 7.8.3", "rocksdb 11.8.1"]);
-        let other = parsed("--rocksdb 7.8.3=a.so --only journal,nodes").expect("valid");
-        assert!(other.storage().is_empty(), "nothing is compared with it");
     }
 
     #[test]

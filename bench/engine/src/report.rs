@@ -2,8 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::nodes::Finding;
-use crate::rows::{Row, Section, Spread, Unit};
+use crate::rows::{Row, Section, Spread};
 
 /// Everything that a page says besides figures.
 pub struct Page {
@@ -22,14 +21,6 @@ pub fn machine() -> String {
     format!("{cores} cores, {}", model.map_or("unknown", |(_, model)| model))
 }
 
-/// Returns the version of a library that this program was built with.
-pub fn version_of(library: &str) -> &'static str {
-    let wanted = format!("name = \"{library}\"");
-    let mut lines = include_str!("../Cargo.lock").lines().skip_while(|line| *line != wanted);
-    let version = lines.nth(1).and_then(|line| line.strip_prefix("version = "));
-    version.map_or("unknown", |version| version.trim_matches('"'))
-}
-
 impl Page {
     /// Returns the page, in Markdown.
     pub fn text(&self, tables: &str, verdicts: &str) -> String {
@@ -40,7 +31,7 @@ impl Page {
         let Self { command, keys, .. } = self;
         format!(
             "# Engine benchmark report\n\n\
-             This report compares Holdfast's storage engine and journal with other libraries.\n\
+             This report compares Holdfast's storage engine with RocksDB.\n\
              `bench/engine/README.md` describes the method.\n\n\
              * Data: {keys} keys of 20 bytes, with half-compressible values of 200 bytes\n\
              * Machine: {}\n\
@@ -84,25 +75,14 @@ fn cell(row: &Row, engine: usize) -> String {
     }
 }
 
-/// Returns the table of the nodes' figures, in Markdown.
-pub fn nodes(findings: &[Finding]) -> String {
-    let mut out =
-        String::from("## Restart and expiry\n\n| three nodes, three replicas | |\n|---|--:|");
-    for Finding { what, value, unit, .. } in findings {
-        let value = Unit::Count.show(*value);
-        let _ = write!(out, "\n| {what} | {value} {unit} |");
-    }
-    out.push_str("\n\n");
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rows::Unit;
 
     #[test]
     fn a_page_shows_figures_with_their_ratios() {
-        let engines = ["holdfast", "fjall"].map(str::to_owned).to_vec();
+        let engines = ["holdfast", "rocksdb"].map(str::to_owned).to_vec();
         let mut found = Section::new("Reading", "One thread.", engines);
         for turn in [[100.0, 200.0], [120.0, 252.0], [90.0, 198.0]] {
             found.add("get", Unit::Nanos, turn);
@@ -111,11 +91,5 @@ mod tests {
         let table = section(&found);
         assert!(table.contains("| get | 100 ns | 200 ns (2.10; 2.05–2.15) |"), "{table}");
         assert!(table.contains("| filter | 2.50 B | – |"), "{table}");
-    }
-
-    #[test]
-    fn versions_are_those_of_the_lock_file() {
-        assert!(version_of("fjall").starts_with("3."));
-        assert_eq!(version_of("no such library"), "unknown");
     }
 }

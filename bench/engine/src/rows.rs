@@ -9,10 +9,8 @@ pub enum Unit {
     PerSecond,
     Megabytes,
     Bytes,
-    MegabytesPerSecond,
     /// A multiple of the data's own size.
     Times,
-    Count,
 }
 
 impl Unit {
@@ -31,9 +29,7 @@ impl Unit {
             Self::PerSecond => " /s",
             Self::Megabytes => " MiB",
             Self::Bytes => " B",
-            Self::MegabytesPerSecond => " MB/s",
             Self::Times => " ×",
-            Self::Count => "",
         };
         format!("{value:.digits$}{suffix}")
     }

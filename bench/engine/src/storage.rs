@@ -9,7 +9,7 @@ use crate::answer::{Answer, field};
 use crate::process::{Group, Launch, cool, disk_bytes};
 use crate::rows::{Section, Unit};
 use crate::store::{KEY_BYTES, VALUE_BYTES};
-use crate::workload::{BATCH, Order, Request, Slice, Work};
+use crate::workload::{Order, Request, Slice, Work};
 
 /// Size of a record in bytes.
 const RECORD_BYTES: u64 = (KEY_BYTES + VALUE_BYTES) as u64;
@@ -22,8 +22,6 @@ const SLICE: Duration = Duration::from_millis(50);
 const WARM_UP: Duration = Duration::from_millis(10);
 /// Length of a turn whose reads come from the disk. A longer one would warm the page cache.
 const SLICE_COLD: Duration = Duration::from_millis(100);
-/// Length of a turn in which the slowest operations are looked for.
-const TAIL: Duration = Duration::from_secs(4);
 /// A cache for this many times the data holds all blocks while some are being rewritten. It must be
 /// at least a fifth larger than the data.
 const CACHE_TIMES: u64 = 3;
@@ -319,7 +317,7 @@ impl Storage {
             section.add(name, Unit::Micros, each);
             // A turn has too few scans for a percentile.
             if matches!(work, Work::Get) {
-                let slow = answers.iter().map(|answer| answer.reads.p99_ns as f64 / 1e3);
+                let slow = answers.iter().map(|answer| answer.p99_ns as f64 / 1e3);
                 section.add(&format!("{name}: p99"), Unit::Micros, slow);
             }
             let read = |answer: &Answer| answer.read_bytes as f64 / answer.operations.max(1) as f64;
@@ -327,65 +325,6 @@ impl Storage {
         }
         Ok(())
     }
-
-    /// Looks for the slowest operations.
-    pub fn tails(&mut self) -> Result<Section> {
-        let mut section = self.section(
-            "Tail latency",
-            "The engine serves 50,000 gets per second, first without writes, then at 80 % of its \
-             sustainable write rate. Time spent waiting for a CPU is excluded.",
-        );
-        let mut group = self.reopen(self.whole_cache()?, self.plan.keys)?;
-        eprintln!("slow operations");
-        let rate = |answer: &Answer| answer.per_second() * BATCH as f64;
-        for _ in 0..self.plan.rounds {
-            let sustained = group.turn(&Request::Sustain)?;
-            section.add("writes sustained", Unit::PerSecond, sustained.iter().map(rate));
-        }
-        group.turn(&Request::Warm { reads: self.plan.keys })?;
-        // First, because writes leave work and an older cache behind.
-        for _ in 0..self.plan.rounds {
-            let quiet = group.turn(&Request::Tail { is_busy: false, time: TAIL })?;
-            section.add("get p99.9, quiet", Unit::Micros, quiet.iter().map(slow_reads));
-        }
-        self.busy(&mut section, &mut group, "while compacting")?;
-        group.end()?;
-        // Flushes now meet a cache that has no room for their blocks.
-        let mut group = self.reopen(self.raw_bytes() / 10, 0)?;
-        let sustained = group.turn(&Request::Sustain)?;
-        let name = "writes sustained, cache for a tenth";
-        section.add(name, Unit::PerSecond, sustained.iter().map(rate));
-        group.turn(&Request::Warm { reads: self.plan.keys / 10 })?;
-        self.busy(&mut section, &mut group, "while compacting, cache for a tenth")?;
-        group.end()?;
-        Ok(section)
-    }
-
-    /// Adds the slowest operations beside writes; the names of the rows end with `when`.
-    fn busy(&self, section: &mut Section, group: &mut Group, when: &str) -> Result<()> {
-        let mut worst = vec![(0, 0); group.peers.len()];
-        for _ in 0..self.plan.rounds {
-            let busy = group.turn(&Request::Tail { is_busy: true, time: TAIL })?;
-            section.add(&format!("get p99.9, {when}"), Unit::Micros, busy.iter().map(slow_reads));
-            let writes = busy.iter().map(|answer| answer.writes.p999_ns as f64 / 1e3);
-            section.add(&format!("batch of 16 p99.9, {when}"), Unit::Micros, writes);
-            for ((longest, stalls), answer) in worst.iter_mut().zip(&busy) {
-                let here = answer.reads.longest_ns.max(answer.writes.longest_ns);
-                *longest = here.max(*longest);
-                *stalls += answer.stalls;
-            }
-        }
-        let longest = worst.iter().map(|(longest, _)| *longest as f64 / 1e6);
-        section.add(&format!("longest operation, {when}"), Unit::Millis, longest);
-        let stalls = worst.iter().map(|(_, stalls)| *stalls as f64);
-        section.add(&format!("stalls > 20 ms, {when}"), Unit::Count, stalls);
-        Ok(())
-    }
-}
-
-/// Returns the p99.9 of the reads of a turn, µs.
-fn slow_reads(answer: &Answer) -> f64 {
-    answer.reads.p999_ns as f64 / 1e3
 }
 
 /// The cost of writing all keys: until the last one was written, until nothing was left to do, and

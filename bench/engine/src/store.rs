@@ -61,11 +61,6 @@ pub trait Store: Send + Sync {
 
     /// Returns the memory of indexes and filters in bytes, if the engine reports it.
     fn filter_bytes(&self) -> Option<u64>;
-
-    /// Returns the number of bytes written to a journal that cannot be turned off.
-    fn journal_bytes(&self) -> u64 {
-        0
-    }
 }
 
 /// A function that opens or creates an engine in a directory.

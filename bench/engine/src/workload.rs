@@ -7,16 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::answer::{Answer, Latency, Watch};
+use crate::answer::{Answer, Watch, p99_ns};
 use crate::store::{Key, Open, Settings, Store, key};
-use crate::tails::Load;
 
 /// Number of records in a batch of writes.
-pub const BATCH: usize = 16;
+const BATCH: usize = 16;
 /// Maximum number of flushes until level 0 is compacted.
 const FLUSHES_MAX: usize = 20;
-/// Rate of writes while latencies are measured, as a percentage of the sustained rate.
-const RATE_PERCENT: u32 = 80;
 /// Length of the text that values are taken from, in addition to their own.
 const TEXT_BYTES: usize = 1 << 20;
 
@@ -36,10 +33,6 @@ pub enum Request {
     Warm { reads: u64 },
     /// Repeats an operation for a while.
     Repeat(Slice),
-    /// Writes as fast as possible, compactions included. The answer counts batches.
-    Sustain,
-    /// Reads at a fixed rate; also writes at most of the rate that was sustained, if `is_busy`.
-    Tail { is_busy: bool, time: Duration },
 }
 
 /// The order in which keys are written.
@@ -93,21 +86,12 @@ pub struct Engine {
     text: Vec<u8>,
     random: Random,
     data: Option<Data>,
-    /// Times per batch at the rates that were sustained, in ascending order.
-    sustained: Vec<Duration>,
 }
 
 impl Engine {
     /// Returns the engine with data in folders below `folder`.
     pub fn new(open: Open, folder: PathBuf) -> Self {
-        Self {
-            open,
-            folder,
-            text: Vec::new(),
-            random: Random(1),
-            data: None,
-            sustained: Vec::new(),
-        }
+        Self { open, folder, text: Vec::new(), random: Random(1), data: None }
     }
 
     /// Does what a request wants, and measures it.
@@ -117,9 +101,6 @@ impl Engine {
         }
         let data = self.data.as_ref().context("nothing is open")?;
         let (text, random) = (self.text.as_slice(), &mut self.random);
-        let value = |random: &mut Random| data.value(text, random);
-        let (store, keys, value_bytes) = (data.store.as_ref(), data.keys, data.value_bytes);
-        let load = Load { store, keys, value_bytes, value: &value };
         match request {
             Request::Open { .. } => bail!("was answered above"),
             Request::Fill { order, part, parts, per_second } => {
@@ -131,17 +112,6 @@ impl Engine {
             Request::EmptyLevel0 => data.empty_level0(text, random),
             Request::Warm { reads } => data.warm(random, reads),
             Request::Repeat(slice) => data.repeat(text, random, slice),
-            Request::Sustain => {
-                let answer = load.sustained(random)?;
-                self.sustained.push(Duration::from_nanos(answer.wall() as u64));
-                self.sustained.sort_unstable();
-                Ok(answer)
-            }
-            Request::Tail { is_busy, time } => {
-                let median = self.sustained.get(self.sustained.len() / 2);
-                let interval = median.copied().filter(|_| is_busy);
-                load.tail(random, interval.map(|each| each * 100 / RATE_PERCENT), time)
-            }
         }
     }
 
@@ -200,7 +170,7 @@ impl Data {
         positions: std::ops::Range<u64>,
         per_second: u64,
     ) -> Result<Answer> {
-        let (store, journal_bytes) = (self.store.as_ref(), self.store.journal_bytes());
+        let store = self.store.as_ref();
         let watch = Watch::start();
         let (mut count, mut batch) = (0_u64, Vec::with_capacity(BATCH));
         for position in positions {
@@ -218,7 +188,7 @@ impl Data {
         if !batch.is_empty() {
             store.write(&batch)?;
         }
-        Ok(self.without_journal(watch.read(count), journal_bytes))
+        Ok(watch.read(count))
     }
 
     fn settle(&self) -> Result<Answer> {
@@ -240,12 +210,6 @@ impl Data {
             store.settle()?;
         }
         Ok(watch.read(0))
-    }
-
-    /// Takes off what was written to a journal since it had `before` bytes.
-    fn without_journal(&self, answer: Answer, before: u64) -> Answer {
-        let journal_bytes = self.store.journal_bytes() - before;
-        Answer { written_bytes: answer.written_bytes.saturating_sub(journal_bytes), ..answer }
     }
 
     fn warm(&self, random: &mut Random, reads: u64) -> Result<Answer> {
@@ -301,7 +265,7 @@ impl Data {
             times.push(start.elapsed());
         }
         let answer = watch.read(times.len() as u64 * slice.step);
-        Ok(Answer { reads: Latency::of(times), ..answer })
+        Ok(Answer { p99_ns: p99_ns(times), ..answer })
     }
 
     fn operate(&self, work: Work, number: u64, text: &[u8], random: &mut Random) -> Result<()> {
@@ -343,10 +307,10 @@ fn text(bytes: usize) -> Vec<u8> {
 }
 
 /// SplitMix64.
-pub struct Random(pub u64);
+struct Random(u64);
 
 impl Random {
-    pub fn next(&mut self) -> u64 {
+    fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
