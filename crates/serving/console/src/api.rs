@@ -144,7 +144,7 @@ async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Body)
     let asked: HandOver = serde_json::from_slice(&body)
         .map_err(|error| Problem::of(StatusCode::BAD_REQUEST, error.to_string()))?;
     let request = TransferLeaderRequest { range_id: asked.range, to_node_id: asked.node };
-    let answer = gateway.transfer_leader(&call, request).await?;
+    let answer = gateway.change(&call, request).await?;
     Ok(Json(Leader { leader: answer.leader_node_id }).into_response())
 }
 

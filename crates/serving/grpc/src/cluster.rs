@@ -1,24 +1,52 @@
-//! Service `Cluster`.
+//! The gRPC service `Cluster`: the cluster map, the status of nodes, and administrative changes.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::MapUpdate;
-use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, Reply};
+use holdfast_gateway::api::{ApiError, Call, ChangeRequest, Gateway, Operation, Reply};
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::Service;
 
+/// Defines service methods that pass their request to [`Gateway::change`]. `#[async_trait]` does
+/// not look into macros, so the signature is the one that it would generate.
+macro_rules! forward_changes {
+    ($($method:ident($request:ident);)*) => {$(
+        fn $method<'service: 'future, 'future>(
+            &'service self,
+            request: Request<v1::$request>,
+        ) -> BoxFuture<'future, Result<ResponseTo<v1::$request>, Status>>
+        where
+            Self: 'future,
+        {
+            Box::pin(self.administer(request, Gateway::change))
+        }
+    )*};
+}
+
+type ResponseTo<R> = Response<<R as ChangeRequest>::Response>;
+
 #[async_trait]
 impl v1::cluster_server::Cluster for Service {
-    async fn init(
-        &self,
-        request: Request<v1::InitRequest>,
-    ) -> Result<Response<v1::InitResponse>, Status> {
-        self.administer(request, Gateway::init).await
+    forward_changes! {
+        init(InitRequest);
+        finalize_upgrade(FinalizeUpgradeRequest);
+        create_keyspace(CreateKeyspaceRequest);
+        replace_keyspace(ReplaceKeyspaceRequest);
+        alter_keyspace(AlterKeyspaceRequest);
+        drop_keyspace(DropKeyspaceRequest);
+        transfer_leader(TransferLeaderRequest);
+        prefer_leaders(PreferLeadersRequest);
+        move_replica(MoveReplicaRequest);
+        split_range(SplitRangeRequest);
+        drain_node(DrainNodeRequest);
+        remove_node(RemoveNodeRequest);
+        maintain_node(MaintainNodeRequest);
     }
 
     async fn map(
@@ -77,34 +105,6 @@ impl v1::cluster_server::Cluster for Service {
         self.administer(request, Gateway::state_hash).await
     }
 
-    async fn transfer_leader(
-        &self,
-        request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        self.administer(request, Gateway::transfer_leader).await
-    }
-
-    async fn create_keyspace(
-        &self,
-        request: Request<v1::CreateKeyspaceRequest>,
-    ) -> Result<Response<v1::CreateKeyspaceResponse>, Status> {
-        self.administer(request, Gateway::create_keyspace).await
-    }
-
-    async fn alter_keyspace(
-        &self,
-        request: Request<v1::AlterKeyspaceRequest>,
-    ) -> Result<Response<v1::AlterKeyspaceResponse>, Status> {
-        self.administer(request, Gateway::alter_keyspace).await
-    }
-
-    async fn drop_keyspace(
-        &self,
-        request: Request<v1::DropKeyspaceRequest>,
-    ) -> Result<Response<v1::DropKeyspaceResponse>, Status> {
-        self.administer(request, Gateway::drop_keyspace).await
-    }
-
     type CountKeysStream = BoxStream<'static, Result<v1::CountKeysResponse, Status>>;
 
     async fn count_keys(
@@ -114,13 +114,6 @@ impl v1::cluster_server::Cluster for Service {
         let call = self.call(&request, false).map_err(|error| error.status())?;
         let totals = self.gateway.count_keys(&call, request.into_inner());
         Ok(Response::new(totals.map(|totals| totals.map_err(|error| error.status())).boxed()))
-    }
-
-    async fn finalize_upgrade(
-        &self,
-        request: Request<v1::FinalizeUpgradeRequest>,
-    ) -> Result<Response<v1::FinalizeUpgradeResponse>, Status> {
-        self.administer(request, Gateway::finalize_upgrade).await
     }
 
     async fn moves(
@@ -156,48 +149,6 @@ impl v1::cluster_server::Cluster for Service {
         Ok(Response::new(answers.boxed()))
     }
 
-    async fn move_replica(
-        &self,
-        request: Request<v1::MoveReplicaRequest>,
-    ) -> Result<Response<v1::MoveReplicaResponse>, Status> {
-        self.administer(request, Gateway::move_replica).await
-    }
-
-    async fn split_range(
-        &self,
-        request: Request<v1::SplitRangeRequest>,
-    ) -> Result<Response<v1::SplitRangeResponse>, Status> {
-        self.administer(request, Gateway::split_range).await
-    }
-
-    async fn drain_node(
-        &self,
-        request: Request<v1::DrainNodeRequest>,
-    ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        self.administer(request, Gateway::drain_node).await
-    }
-
-    async fn remove_node(
-        &self,
-        request: Request<v1::RemoveNodeRequest>,
-    ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        self.administer(request, Gateway::remove_node).await
-    }
-
-    async fn prefer_leaders(
-        &self,
-        request: Request<v1::PreferLeadersRequest>,
-    ) -> Result<Response<v1::PreferLeadersResponse>, Status> {
-        self.administer(request, Gateway::prefer_leaders).await
-    }
-
-    async fn maintain_node(
-        &self,
-        request: Request<v1::MaintainNodeRequest>,
-    ) -> Result<Response<v1::MaintainNodeResponse>, Status> {
-        self.administer(request, Gateway::maintain_node).await
-    }
-
     async fn cut(
         &self,
         request: Request<v1::CutRequest>,
@@ -210,13 +161,6 @@ impl v1::cluster_server::Cluster for Service {
         request: Request<v1::ReleaseMarksRequest>,
     ) -> Result<Response<v1::ReleaseMarksResponse>, Status> {
         self.administer(request, Gateway::release_marks).await
-    }
-
-    async fn replace_keyspace(
-        &self,
-        request: Request<v1::ReplaceKeyspaceRequest>,
-    ) -> Result<Response<v1::ReplaceKeyspaceResponse>, Status> {
-        self.administer(request, Gateway::replace_keyspace).await
     }
 }
 

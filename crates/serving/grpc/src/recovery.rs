@@ -12,13 +12,13 @@ impl v1::recovery_server::Recovery for Service {
         &self,
         request: Request<v1::PlanRecoveryRequest>,
     ) -> Result<Response<v1::RecoveryPlan>, Status> {
-        self.administer(request, Gateway::plan_recovery).await
+        self.administer(request, Gateway::change).await
     }
 
     async fn recover(
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<v1::RecoverResponse>, Status> {
-        self.administer(request, Gateway::recover).await
+        self.administer(request, Gateway::change).await
     }
 }

@@ -1,10 +1,11 @@
-//! Routes the administrative requests of the gateway to the parts that serve them.
+//! Routes the administrative requests of the gateway to the components that serve them.
 
 use std::sync::Arc;
 
-use holdfast_gateway::api::{Call, ClusterAdmin, Items, Reply};
+use holdfast_gateway::api::{ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, Reply};
 use holdfast_gateway::roles::UserChange;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
@@ -15,12 +16,8 @@ use crate::system::System;
 pub struct Admin(pub Arc<System>);
 
 impl ClusterAdmin for Admin {
-    fn init<'a>(&'a self, call: &'a Call, request: v1::InitRequest) -> Reply<'a, v1::InitResponse> {
-        Box::pin(async move {
-            let response = self.0.bootstrap.init(request, call.deadline).await?;
-            self.0.health.await_all(call.deadline).await;
-            Ok(response)
-        })
+    fn change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse> {
+        Box::pin(execute(&self.0, change, call.deadline))
     }
 
     fn status(&self) -> v1::StatusResponse {
@@ -41,77 +38,6 @@ impl ClusterAdmin for Admin {
 
     fn check(&self, range: RangeId) -> Items<v1::CheckResponse> {
         self.0.checker.clone().check(range)
-    }
-
-    fn move_replica<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::MoveReplicaRequest,
-    ) -> Reply<'a, v1::MoveReplicaResponse> {
-        Box::pin(async move {
-            let planned = self.0.commands.move_replica(request, call.deadline).await?;
-            Ok(v1::MoveReplicaResponse { wished: Some(planned) })
-        })
-    }
-
-    fn split_range<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::SplitRangeRequest,
-    ) -> Reply<'a, v1::SplitRangeResponse> {
-        Box::pin(async move {
-            let split = self.0.split_commands.split_range(request, call.deadline).await?;
-            Ok(v1::SplitRangeResponse { split: Some(split) })
-        })
-    }
-
-    fn drain_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::DrainNodeRequest,
-    ) -> Reply<'a, v1::DrainNodeResponse> {
-        Box::pin(async move {
-            self.0.commands.drain(request, call.deadline).await?;
-            Ok(v1::DrainNodeResponse {})
-        })
-    }
-
-    fn remove_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::RemoveNodeRequest,
-    ) -> Reply<'a, v1::RemoveNodeResponse> {
-        Box::pin(async move {
-            self.0.commands.remove(request, call.deadline).await?;
-            Ok(v1::RemoveNodeResponse {})
-        })
-    }
-
-    fn plan_recovery<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::PlanRecoveryRequest,
-    ) -> Reply<'a, v1::RecoveryPlan> {
-        Box::pin(self.0.recovery.plan(request, call.deadline))
-    }
-
-    fn recover<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::RecoverRequest,
-    ) -> Reply<'a, v1::RecoverResponse> {
-        Box::pin(self.0.recovery.recover(request, call.deadline))
-    }
-
-    fn maintain_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::MaintainNodeRequest,
-    ) -> Reply<'a, v1::MaintainNodeResponse> {
-        Box::pin(async move {
-            self.0.commands.maintain(request, call.deadline).await?;
-            Ok(v1::MaintainNodeResponse {})
-        })
     }
 
     fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()> {
@@ -185,48 +111,6 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.shared.follower.catch_up(call.deadline))
     }
 
-    fn transfer_leader<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::TransferLeaderRequest,
-    ) -> Reply<'a, v1::TransferLeaderResponse> {
-        let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
-        Box::pin(self.0.transfers.transfer_and_pin(range, to, call.deadline))
-    }
-
-    fn prefer_leaders<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::PreferLeadersRequest,
-    ) -> Reply<'a, v1::PreferLeadersResponse> {
-        Box::pin(async move {
-            let preferences = self.0.transfers.prefer(&request, call.deadline).await?;
-            Ok(v1::PreferLeadersResponse { preferences: Some(preferences) })
-        })
-    }
-
-    fn create_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::CreateKeyspaceRequest,
-    ) -> Reply<'a, v1::CreateKeyspaceResponse> {
-        Box::pin(async move {
-            let keyspace = self.0.keyspaces.create(request, call.deadline).await?;
-            Ok(v1::CreateKeyspaceResponse { keyspace: Some(keyspace) })
-        })
-    }
-
-    fn alter_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::AlterKeyspaceRequest,
-    ) -> Reply<'a, v1::AlterKeyspaceResponse> {
-        Box::pin(async move {
-            let changed = self.0.keyspaces.alter(&request, call.deadline).await?;
-            Ok(v1::AlterKeyspaceResponse { keyspace: Some(changed) })
-        })
-    }
-
     fn mark_suspended<'a>(
         &'a self,
         call: &'a Call,
@@ -234,37 +118,6 @@ impl ClusterAdmin for Admin {
         is_suspended: bool,
     ) -> Reply<'a, ()> {
         Box::pin(self.0.keyspaces.mark_suspended(keyspace, is_suspended, call.deadline))
-    }
-
-    fn replace_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::ReplaceKeyspaceRequest,
-    ) -> Reply<'a, v1::ReplaceKeyspaceResponse> {
-        Box::pin(async move { self.0.keyspaces.replace(&request, call.deadline).await })
-    }
-
-    fn drop_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::DropKeyspaceRequest,
-    ) -> Reply<'a, v1::DropKeyspaceResponse> {
-        Box::pin(async move {
-            self.0.keyspaces.drop_keyspace(&request, call.deadline).await?;
-            Ok(v1::DropKeyspaceResponse {})
-        })
-    }
-
-    fn finalize_upgrade<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::FinalizeUpgradeRequest,
-    ) -> Reply<'a, v1::FinalizeUpgradeResponse> {
-        Box::pin(async move {
-            let without = &request.without_node_ids;
-            let cluster_version = self.0.upgrades.finalize_upgrade(without, call.deadline).await?;
-            Ok(v1::FinalizeUpgradeResponse { cluster_version })
-        })
     }
 
     fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord> {
@@ -283,4 +136,68 @@ impl ClusterAdmin for Admin {
     fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
         Box::pin(self.0.users.change_users(change, call.deadline))
     }
+}
+
+async fn execute(
+    system: &System,
+    change: Change,
+    deadline: Deadline,
+) -> Result<ChangeResponse, ApiError> {
+    use ChangeResponse as Response;
+    Ok(match change {
+        Change::Init(request) => {
+            let response = system.bootstrap.init(request, deadline).await?;
+            system.health.await_all(deadline).await;
+            Response::Init(response)
+        }
+        Change::FinalizeUpgrade(request) => {
+            let without = &request.without_node_ids;
+            let cluster_version = system.upgrades.finalize_upgrade(without, deadline).await?;
+            Response::FinalizeUpgrade(v1::FinalizeUpgradeResponse { cluster_version })
+        }
+        Change::CreateKeyspace(request) => Response::CreateKeyspace(v1::CreateKeyspaceResponse {
+            keyspace: Some(system.keyspaces.create(request, deadline).await?),
+        }),
+        Change::ReplaceKeyspace(request) => {
+            Response::ReplaceKeyspace(system.keyspaces.replace(&request, deadline).await?)
+        }
+        Change::AlterKeyspace(request) => Response::AlterKeyspace(v1::AlterKeyspaceResponse {
+            keyspace: Some(system.keyspaces.alter(&request, deadline).await?),
+        }),
+        Change::DropKeyspace(request) => {
+            system.keyspaces.drop_keyspace(&request, deadline).await?;
+            Response::DropKeyspace(v1::DropKeyspaceResponse {})
+        }
+        Change::TransferLeader(request) => {
+            let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
+            Response::TransferLeader(system.transfers.transfer_and_pin(range, to, deadline).await?)
+        }
+        Change::PreferLeaders(request) => Response::PreferLeaders(v1::PreferLeadersResponse {
+            preferences: Some(system.transfers.prefer(&request, deadline).await?),
+        }),
+        Change::MoveReplica(request) => Response::MoveReplica(v1::MoveReplicaResponse {
+            wished: Some(system.commands.move_replica(request, deadline).await?),
+        }),
+        Change::SplitRange(request) => Response::SplitRange(v1::SplitRangeResponse {
+            split: Some(system.split_commands.split_range(request, deadline).await?),
+        }),
+        Change::DrainNode(request) => {
+            system.commands.drain(request, deadline).await?;
+            Response::DrainNode(v1::DrainNodeResponse {})
+        }
+        Change::RemoveNode(request) => {
+            system.commands.remove(request, deadline).await?;
+            Response::RemoveNode(v1::RemoveNodeResponse {})
+        }
+        Change::PlanRecovery(request) => {
+            Response::PlanRecovery(system.recovery.plan(request, deadline).await?)
+        }
+        Change::Recover(request) => {
+            Response::Recover(system.recovery.recover(request, deadline).await?)
+        }
+        Change::MaintainNode(request) => {
+            system.commands.maintain(request, deadline).await?;
+            Response::MaintainNode(v1::MaintainNodeResponse {})
+        }
+    })
 }

@@ -458,7 +458,7 @@ mod tests {
         let remote = "192.0.2.7:9".parse().unwrap();
         let identity = Identity::of_connection(&Ends::plain(remote, remote).into());
         let request = v1::DropKeyspaceRequest { name: "team".to_owned(), force: false, id: 0 };
-        let refused = gateway.drop_keyspace(&Call { identity, ..call() }, request).await;
+        let refused = gateway.change(&Call { identity, ..call() }, request).await;
         assert!(refused.unwrap_err().is_about_caller());
         let told = told(&gateway);
         let [record] = told.as_slice() else { panic!("{told:?}") };

@@ -420,7 +420,7 @@ impl Machine {
                 direct: true,
             };
             let request = TransferLeaderRequest { range_id, to_node_id: 0 };
-            let answer = match node.gateway().transfer_leader(&call, request).await {
+            let answer = match node.gateway().change(&call, request).await {
                 Ok(answer) => format!("n{} leads range {range_id}", answer.leader_node_id),
                 Err(error) => format!("range {range_id} stays: {error}"),
             };

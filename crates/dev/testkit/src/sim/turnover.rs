@@ -466,12 +466,10 @@ async fn operate(process: Process, orders: Arc<Mutex<Orders>>, trace: Trace) {
                     continue;
                 }
                 "draining" if node.replicas > 0 => continue,
-                "draining" => {
-                    gateway.remove_node(&call, RemoveNodeRequest { node_id }).await.map(drop)
-                }
+                "draining" => gateway.change(&call, RemoveNodeRequest { node_id }).await.map(drop),
                 _ => {
                     let request = DrainNodeRequest { node_id, cancel: false };
-                    gateway.drain_node(&call, request).await.map(drop)
+                    gateway.change(&call, request).await.map(drop)
                 }
             };
             let was = &node.state;

@@ -213,7 +213,7 @@ async fn finalize(Process { node, .. }: Process, answers: Finalized) {
         let deadline = Deadline::after(CALL_MAX);
         let call = Call { identity: Identity::system(), deadline, direct: false };
         let request = FinalizeUpgradeRequest::default();
-        let answer = node.gateway().finalize_upgrade(&call, request).await;
+        let answer = node.gateway().change(&call, request).await;
         let answer = answer.map(|answer| answer.cluster_version);
         answers.lock().push(answer.map_err(|error| error.to_string()));
         sleep(Duration::from_millis(100)).await;
@@ -304,7 +304,7 @@ async fn add_roles(Process { node, .. }: Process, answers: Arc<Mutex<Vec<Result<
         let answer = node.gateway().change_users(&patient(), request).await;
         answers.lock().push(answer.map(drop).map_err(|error| error.to_string()));
         // Refused until all nodes run the newer release.
-        let _ = node.gateway().finalize_upgrade(&patient(), <_>::default()).await;
+        let _ = node.gateway().change(&patient(), FinalizeUpgradeRequest::default()).await;
         sleep(Duration::from_millis(100)).await;
     }
 }
@@ -343,11 +343,11 @@ async fn ask_for_newer_features(Process { node, .. }: Process, answers: Arc<Mute
             v1::AlterKeyspaceRequest { limits, ..plain() },
             v1::AlterKeyspaceRequest { replication_factor: Some(5), ..plain() },
         ] {
-            let answer = node.gateway().alter_keyspace(&patient(), request).await;
+            let answer = node.gateway().change(&patient(), request).await;
             answers.lock().push(format!("{answer:?}"));
         }
         let drain = v1::DrainNodeRequest { node_id: 3, cancel: false };
-        let answer = node.gateway().drain_node(&patient(), drain).await;
+        let answer = node.gateway().change(&patient(), drain).await;
         answers.lock().push(format!("{answer:?}"));
         sleep(Duration::from_millis(100)).await;
     }

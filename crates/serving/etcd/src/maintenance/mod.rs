@@ -286,7 +286,7 @@ impl Service {
         }
         if target != own {
             let transfer = v1::TransferLeaderRequest { range_id, to_node_id: target };
-            self.gateway.transfer_leader(&asked.call, transfer).await?;
+            self.gateway.change(&asked.call, transfer).await?;
         }
         Ok(MoveLeaderResponse::default())
     }

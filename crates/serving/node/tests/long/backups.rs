@@ -49,7 +49,7 @@ impl Space {
         settings: v1::CreateKeyspaceRequest,
     ) -> Self {
         let request = v1::CreateKeyspaceRequest { name: name.to_owned(), ranges: 1, ..settings };
-        nodes[0].node.gateway().create_keyspace(&anonymous(), request).await.unwrap();
+        nodes[0].node.gateway().change(&anonymous(), request).await.unwrap();
         for node in nodes {
             eventually("the node knows the keyspace", || async {
                 node.node.map().load().ranges_of(name).is_ok_and(|ranges| ranges.len() == 1)

@@ -28,7 +28,7 @@ fn anybody() -> Call {
 /// Creates a keyspace as soon as the node knows the cluster's version. Returns its ID.
 async fn create(node: &Running, request: v1::CreateKeyspaceRequest) -> u64 {
     eventually("the keyspace is created", || async {
-        match node.node.gateway().create_keyspace(&anybody(), request.clone()).await {
+        match node.node.gateway().change(&anybody(), request.clone()).await {
             Err(ApiError::NotReady(_)) => false,
             created => created.map(|_| true).unwrap(),
         }
@@ -57,7 +57,7 @@ async fn replace(
     request: v1::ReplaceKeyspaceRequest,
 ) -> Result<String, ApiError> {
     loop {
-        match node.node.gateway().replace_keyspace(who, request.clone()).await {
+        match node.node.gateway().change(who, request.clone()).await {
             Err(error) if error.is_elsewhere() && !who.deadline.has_passed() => {
                 holdfast_runtime::sleep(Duration::from_millis(20)).await;
             }
@@ -192,7 +192,7 @@ async fn built_in_keyspaces_are_replaced_and_their_predecessors_dropped() {
         v1::ReplaceKeyspaceRequest { above: 1 << 52, ..replacement("default", "n", native) };
     replace(&node, &anybody(), above).await.unwrap();
     let request = v1::DropKeyspaceRequest { name: "n".into(), force: false, id: 0 };
-    gateway.drop_keyspace(&anybody(), request).await.unwrap();
+    gateway.change(&anybody(), request).await.unwrap();
     assert!(put(&node, &anybody(), "", "new").await.unwrap() > 1 << 52);
     put(&node, &anybody(), "etcd", "new").await.unwrap();
     assert!(node.node.map().load().keyspaces.keys().eq(["default", "etcd", "sys"]));

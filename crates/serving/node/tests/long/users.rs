@@ -188,11 +188,11 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let node = Running::single().await;
     let gateway = node.node.gateway();
     let nobody = call(Identity::ANONYMOUS);
-    gateway.create_keyspace(&nobody, team()).await.unwrap();
+    gateway.change(&nobody, team()).await.unwrap();
     let name = || KEYSPACE.to_owned();
     let history = Some(v1::History { kind: Some(v1::history::Kind::Revisions(9)) });
     let alter = v1::AlterKeyspaceRequest { name: name(), history, ..Default::default() };
-    assert!(gateway.alter_keyspace(&nobody, alter.clone()).await.is_ok(), "nobody is asked yet");
+    assert!(gateway.change(&nobody, alter.clone()).await.is_ok(), "nobody is asked yet");
     populate(&node).await;
     let root = showing(&login(&node, "root").await.unwrap());
     let anna = showing(&login(&node, "anna").await.unwrap());
@@ -204,27 +204,27 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let drop_it = v1::DropKeyspaceRequest { name: name(), force: false, id: 0 };
     for who in [&nobody, &anna] {
         let refusals = [
-            gateway.alter_keyspace(who, alter.clone()).await.err(),
-            gateway.transfer_leader(who, transfer).await.err(),
+            gateway.change(who, alter.clone()).await.err(),
+            gateway.change(who, transfer).await.err(),
             gateway.state_hash(who, hash).await.err(),
-            gateway.move_replica(who, move_it).await.err(),
+            gateway.change(who, move_it).await.err(),
             gateway.check(who, check).next().await.and_then(Result::err),
-            gateway.drop_keyspace(who, drop_it.clone()).await.err(),
+            gateway.change(who, drop_it.clone()).await.err(),
         ];
         for refusal in refusals {
             assert!(matches!(refusal, Some(ApiError::Auth(_))), "{refusal:?}");
         }
     }
-    assert!(gateway.alter_keyspace(&root, alter).await.is_ok());
+    assert!(gateway.change(&root, alter).await.is_ok());
     assert!(gateway.state_hash(&root, hash).await.is_ok());
     let others = [
-        gateway.transfer_leader(&root, transfer).await.err(),
-        gateway.move_replica(&root, move_it).await.err(),
+        gateway.change(&root, transfer).await.err(),
+        gateway.change(&root, move_it).await.err(),
         gateway.check(&root, check).next().await.and_then(Result::err),
     ];
     // A cluster of one node has its own reasons to refuse them.
     assert!(!others.iter().flatten().any(|e| matches!(e, ApiError::Auth(_))), "{others:?}");
-    assert!(gateway.drop_keyspace(&root, drop_it).await.is_ok());
+    assert!(gateway.change(&root, drop_it).await.is_ok());
     node.stop().await;
 }
 
@@ -233,7 +233,7 @@ async fn hot_keys_of_a_keyspace_that_asks_for_users_are_shown_to_its_administrat
     let node = Running::single().await;
     let gateway = node.node.gateway();
     let nobody = call(Identity::ANONYMOUS);
-    gateway.create_keyspace(&nobody, team()).await.unwrap();
+    gateway.change(&nobody, team()).await.unwrap();
     populate(&node).await;
     let root = showing(&login(&node, "root").await.unwrap());
     let anna = showing(&login(&node, "anna").await.unwrap());
@@ -259,7 +259,7 @@ async fn users_of_a_keyspace_are_let_in_although_the_cluster_does_not_know_them(
     let node = Running::single().await;
     let gateway = node.node.gateway();
     let nobody = call(Identity::ANONYMOUS);
-    gateway.create_keyspace(&nobody, team()).await.unwrap();
+    gateway.change(&nobody, team()).await.unwrap();
     populate(&node).await;
     eventually("the cluster has a user", || async {
         let (name, password, roles) = ("chief".into(), "chief".into(), vec!["root".into()]);
@@ -296,7 +296,7 @@ async fn users_of_a_keyspace_are_let_in_although_the_cluster_does_not_know_them(
 async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace() {
     let (_turn, mut nodes) = three_forgetful().await;
     let nobody = call(Identity::ANONYMOUS);
-    nodes[0].node.gateway().create_keyspace(&nobody, team()).await.unwrap();
+    nodes[0].node.gateway().change(&nobody, team()).await.unwrap();
     write(&nodes[2], &nobody, put("k")).await.unwrap();
     let away = nodes.pop().unwrap().stopped().await;
     populate(&nodes[0]).await;
@@ -322,7 +322,7 @@ async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace(
         asked.is_ok() || matches!(asked, Err(ApiError::Auth(_)))
     })
     .await;
-    let refusal = late.node.gateway().drop_keyspace(&nobody, drop_it).await.err();
+    let refusal = late.node.gateway().change(&nobody, drop_it).await.err();
     assert!(matches!(refusal, Some(ApiError::Auth(_))), "{refusal:?}");
     late.stop().await;
     for node in nodes {

@@ -14,7 +14,7 @@ pub async fn start() -> Running {
     running.at_newest_version().await;
     let (name, splits) = ("wide".to_owned(), v1::Splits::Manual.into());
     let create = v1::CreateKeyspaceRequest { name, ranges: 4, splits, ..Default::default() };
-    running.gateway().create_keyspace(&running.call(), create).await.unwrap();
+    running.gateway().change(&running.call(), create).await.unwrap();
     for _ in 0..5 {
         running.put("other/{k/00}?keyspace=wide", "v").await;
     }

@@ -229,7 +229,7 @@ impl Running {
             ..Default::default()
         };
         let call = self.call();
-        self.node.gateway().create_keyspace(&call, request).await.unwrap();
+        self.node.gateway().change(&call, request).await.unwrap();
     }
 
     /// Discards the history before `revision` in a keyspace of one range.

@@ -9,7 +9,7 @@ use super::harness::Running;
 /// a minute.
 async fn create(running: &Running, name: &str) {
     let request = CreateKeyspaceRequest { name: name.to_owned(), ranges: 1, ..Default::default() };
-    running.gateway().create_keyspace(&running.call(), request).await.unwrap();
+    running.gateway().change(&running.call(), request).await.unwrap();
     for (key, bytes) in [("large", 100_000), ("small", 1)] {
         let put = format!("PUT /v1/keys/{key}?keyspace={name}");
         running.ask(&put, vec![b'x'; bytes]).await.expect(200);
@@ -17,7 +17,7 @@ async fn create(running: &Running, name: &str) {
     let limits = Some(KeyspaceLimits { bytes_per_second: Some(1_000), ..Default::default() });
     let name = name.to_owned();
     let request = holdfast_wire::v1::AlterKeyspaceRequest { name, limits, ..Default::default() };
-    let altered = running.gateway().alter_keyspace(&running.call(), request).await;
+    let altered = running.gateway().change(&running.call(), request).await;
     let name = altered.unwrap().keyspace.unwrap().name;
     // The limit applies once the node's map has it.
     let call = running.call();

@@ -17,7 +17,7 @@ async fn a_tag_of_a_dropped_keyspace_matches_nothing_in_its_successor() {
     let old = running.ask(PUT, "old").await.expect(200);
     let old_json = running.ask_with(GET, &[JSON], "").await.expect(200);
     let request = DropKeyspaceRequest { name: "shop".to_owned(), force: false, id: 0 };
-    running.gateway().drop_keyspace(&running.call(), request).await.unwrap();
+    running.gateway().change(&running.call(), request).await.unwrap();
     running.create_lone("shop").await;
     let new = running.ask(PUT, "new").await.expect(200);
     assert_eq!(new.json()["revision"], old.json()["revision"]);

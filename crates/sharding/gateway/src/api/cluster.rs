@@ -1,4 +1,8 @@
-//! The cluster: founding, map, status, keyspaces, leadership.
+//! The interface through which the gateway administers the cluster, and the list of changes that
+//! an administrator can request.
+//!
+//! To add a change, add a row to the table below. The compiler then requires its permission and
+//! its validation in the gateway, and its implementation in the `cluster` crate.
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
@@ -11,15 +15,100 @@ use crate::roles::UserChange;
 /// read.
 pub const APPLIED_MEANWHILE: &str = "applied entries meanwhile";
 
+/// Defines [`Change`] and [`ChangeResponse`]. A row has the variant, its request and response
+/// messages, and its name in the audit log.
+macro_rules! changes {
+    ($($(#[$doc:meta])* $variant:ident($request:ident) -> $response:ident, $name:literal;)*) => {
+        /// An administrative request that changes the cluster.
+        #[derive(Debug)]
+        pub enum Change {
+            $($(#[$doc])* $variant(v1::$request),)*
+        }
+
+        /// The response to the [`Change`] of the same name.
+        #[derive(Debug)]
+        pub enum ChangeResponse {
+            $($variant(v1::$response),)*
+        }
+
+        impl Change {
+            /// Returns the name of the method in the audit log.
+            pub(crate) fn name(&self) -> &'static str {
+                match self {
+                    $(Self::$variant(_) => $name,)*
+                }
+            }
+        }
+
+        $(impl ChangeRequest for v1::$request {
+            type Response = v1::$response;
+
+            fn into_change(self) -> Change {
+                Change::$variant(self)
+            }
+
+            fn response(response: ChangeResponse) -> Option<Self::Response> {
+                let ChangeResponse::$variant(response) = response else { return None };
+                Some(response)
+            }
+        })*
+    };
+}
+
+changes! {
+    /// Bootstraps a cluster from the given empty nodes. Repeating it with the same nodes changes
+    /// nothing. Works before the node serves anything else.
+    Init(InitRequest) -> InitResponse, "init";
+    /// Raises the cluster version to the newest one that any node supports. Fails unless all nodes
+    /// support it.
+    FinalizeUpgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse, "finalize_upgrade";
+    /// Creates a keyspace. Returns when each of its ranges has a leader.
+    CreateKeyspace(CreateKeyspaceRequest) -> CreateKeyspaceResponse, "create_keyspace";
+    /// Gives a keyspace the name of another one, and puts it into service.
+    ReplaceKeyspace(ReplaceKeyspaceRequest) -> ReplaceKeyspaceResponse, "replace_keyspace";
+    /// Changes a keyspace's settings.
+    AlterKeyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse, "alter_keyspace";
+    /// Drops a keyspace with everything in it.
+    DropKeyspace(DropKeyspaceRequest) -> DropKeyspaceResponse, "drop_keyspace";
+    /// Transfers the leadership of a range to a given node, or to any up-to-date voter.
+    TransferLeader(TransferLeaderRequest) -> TransferLeaderResponse, "transfer_leader";
+    /// Changes the preferences for the placement of leaders.
+    PreferLeaders(PreferLeadersRequest) -> PreferLeadersResponse, "prefer_leaders";
+    /// Plans the move of a replica to another node. Returns when the plan is stored.
+    MoveReplica(MoveReplicaRequest) -> MoveReplicaResponse, "move_replica";
+    /// Requests the split of a range. Returns when the request is stored.
+    SplitRange(SplitRangeRequest) -> SplitRangeResponse, "split_range";
+    /// Starts or cancels the drain of a node. A drain that can never finish is rejected at once.
+    DrainNode(DrainNodeRequest) -> DrainNodeResponse, "drain_node";
+    /// Removes a drained node permanently.
+    RemoveNode(RemoveNodeRequest) -> RemoveNodeResponse, "remove_node";
+    /// Reports what a recovery from the loss of nodes would keep and may lose. It changes nothing,
+    /// but is authorized and audited like a change. Works without range 0.
+    PlanRecovery(PlanRecoveryRequest) -> RecoveryPlan, "plan_recovery";
+    /// Runs or continues a recovery, unless its plan has become worse.
+    Recover(RecoverRequest) -> RecoverResponse, "recover";
+    /// Keeps an unreachable node from being replaced for some time.
+    MaintainNode(MaintainNodeRequest) -> MaintainNodeResponse, "maintain_node";
+}
+
+/// The request message of a [`Change`], which determines the type of the response.
+pub trait ChangeRequest {
+    type Response: Send + 'static;
+
+    fn into_change(self) -> Change;
+
+    /// Returns the message in `response`, or `None` if it belongs to another kind of change.
+    fn response(response: ChangeResponse) -> Option<Self::Response>;
+}
+
 /// Administration of the cluster, as `cluster` implements it.
 ///
 /// Adapters use the methods of [`super::Gateway`], which check identity, permission, names and
 /// numbers first. Errors are final: the implementation itself looks for the leader of range 0 until
 /// the request's deadline.
 pub trait ClusterAdmin: Send + Sync + 'static {
-    /// Founds a cluster with the named empty nodes; a repetition with the same nodes changes
-    /// nothing. Works before the node serves anything else.
-    fn init<'a>(&'a self, call: &'a Call, request: v1::InitRequest) -> Reply<'a, v1::InitResponse>;
+    /// Executes a change, and returns the response of the same name.
+    fn change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse>;
 
     /// Returns the state of this node, its replicas and the peers it reaches. Works in every state.
     fn status(&self) -> v1::StatusResponse;
@@ -80,27 +169,6 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::ForgetScheduleRequest,
     ) -> Reply<'a, v1::ForgetScheduleResponse>;
 
-    /// Hands the leadership of a range to a node, or to any up-to-date voter.
-    fn transfer_leader<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::TransferLeaderRequest,
-    ) -> Reply<'a, v1::TransferLeaderResponse>;
-
-    /// Creates a keyspace; returns when every range of it has a leader.
-    fn create_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::CreateKeyspaceRequest,
-    ) -> Reply<'a, v1::CreateKeyspaceResponse>;
-
-    /// Changes a keyspace's settings.
-    fn alter_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::AlterKeyspaceRequest,
-    ) -> Reply<'a, v1::AlterKeyspaceResponse>;
-
     /// Sets whether the map shows a keyspace as suspended. It does not affect its ranges, and
     /// leaves a keyspace alone that takes part in a replacement.
     fn mark_suspended<'a>(
@@ -110,90 +178,11 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         is_suspended: bool,
     ) -> Reply<'a, ()>;
 
-    /// Gives a keyspace the name of another one, and puts it into service.
-    fn replace_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::ReplaceKeyspaceRequest,
-    ) -> Reply<'a, v1::ReplaceKeyspaceResponse>;
-
-    /// Drops a keyspace with everything in it.
-    fn drop_keyspace<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::DropKeyspaceRequest,
-    ) -> Reply<'a, v1::DropKeyspaceResponse>;
-
-    /// Raises the cluster to the newest version that any of its nodes speaks; fails unless all of
-    /// them speak it.
-    fn finalize_upgrade<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::FinalizeUpgradeRequest,
-    ) -> Reply<'a, v1::FinalizeUpgradeResponse>;
-
     /// Returns the planned moves and the state of all nodes, as known to this node.
     fn moves(&self) -> v1::MovesResponse;
 
     /// Compares the replicas of a range that this node leads: first the progress, last the result.
     fn check(&self, range: RangeId) -> Items<v1::CheckResponse>;
-
-    /// Plans the move of a replica to another node; returns when the plan is written.
-    fn move_replica<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::MoveReplicaRequest,
-    ) -> Reply<'a, v1::MoveReplicaResponse>;
-
-    /// Requests the split of a range; returns when the request is recorded.
-    fn split_range<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::SplitRangeRequest,
-    ) -> Reply<'a, v1::SplitRangeResponse>;
-
-    /// Starts or cancels the drain of a node. A drain that can never finish is refused at once.
-    fn drain_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::DrainNodeRequest,
-    ) -> Reply<'a, v1::DrainNodeResponse>;
-
-    /// Removes a drained node for good.
-    fn remove_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::RemoveNodeRequest,
-    ) -> Reply<'a, v1::RemoveNodeResponse>;
-
-    /// Returns what a recovery from the loss of nodes would keep and may lose. Works without
-    /// range 0.
-    fn plan_recovery<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::PlanRecoveryRequest,
-    ) -> Reply<'a, v1::RecoveryPlan>;
-
-    /// Carries out a recovery, or continues one, unless its plan has become worse.
-    fn recover<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::RecoverRequest,
-    ) -> Reply<'a, v1::RecoverResponse>;
-
-    /// Changes the preferences for leaders.
-    fn prefer_leaders<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::PreferLeadersRequest,
-    ) -> Reply<'a, v1::PreferLeadersResponse>;
-
-    /// Keeps a silent node from being replaced for some time.
-    fn maintain_node<'a>(
-        &'a self,
-        call: &'a Call,
-        request: v1::MaintainNodeRequest,
-    ) -> Reply<'a, v1::MaintainNodeResponse>;
 
     /// Returns the users of the cluster, with their secrets.
     fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord>;

@@ -8,94 +8,34 @@ use holdfast_wire::v1;
 
 use super::Gateway;
 use crate::admin::{Scope, steps_of, validation};
-use crate::api::{ApiError, Call, Items, Password, Reply};
+use crate::api::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items, Password, Reply};
 use crate::audit::{Class, Steps};
 use crate::auditing::{Recorded, done, logged_in};
 
-/// Defines a method for each change that [`crate::api::ClusterAdmin`] carries out. A row has the
-/// request and its response, the [`Scope`] of the change, and the check of the other fields.
-macro_rules! changes {
-    ($($method:ident($request:ident) -> $response:ident: $scope:expr, $check:expr;)*) => {
-        impl Gateway {$(
-            /// Checks and records a request, and hands it to
-            #[doc = concat!("[`crate::api::ClusterAdmin::", stringify!($method), "`].")]
-            pub fn $method<'a>(
-                &'a self,
-                call: &'a Call,
-                request: v1::$request,
-            ) -> Reply<'a, v1::$response> {
-                let run = |request| self.shared.parts.admin.$method(call, request);
-                self.change(call, stringify!($method), request, $scope, $check, run)
-            }
-        )*}
-    };
-}
-
-changes! {
-    init(InitRequest) -> InitResponse:
-        |_| Scope::NewCluster, validation::init;
-    finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse:
-        |_| Scope::Cluster, |_| Ok(());
-    create_keyspace(CreateKeyspaceRequest) -> CreateKeyspaceResponse:
-        |request| Scope::NewKeyspace { name: &request.name, is_suspended: request.suspended },
-        validation::create_keyspace;
-    replace_keyspace(ReplaceKeyspaceRequest) -> ReplaceKeyspaceResponse:
-        |request| Scope::Replacement { name: &request.name, with: &request.with },
-        validation::replace_keyspace;
-    alter_keyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse:
-        |it| if it.disown { Scope::Owner(&it.name) } else { Scope::Keyspace(&it.name) },
-        validation::alter_keyspace;
-    drop_keyspace(DropKeyspaceRequest) -> DropKeyspaceResponse:
-        |request| Scope::Keyspace(&request.name), validation::drop_keyspace;
-    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:
-        |request| Scope::Leader(request.range_id), |_| Ok(());
-    prefer_leaders(PreferLeadersRequest) -> PreferLeadersResponse:
-        |request| Scope::Preferences(request), validation::prefer_leaders;
-    move_replica(MoveReplicaRequest) -> MoveReplicaResponse:
-        |request| Scope::Range(request.range_id), validation::move_replica;
-    split_range(SplitRangeRequest) -> SplitRangeResponse:
-        |request| Scope::Range(request.range_id), |_| Ok(());
-    drain_node(DrainNodeRequest) -> DrainNodeResponse:
-        |request| Scope::Node(request.node_id), |_| Ok(());
-    remove_node(RemoveNodeRequest) -> RemoveNodeResponse:
-        |request| Scope::Node(request.node_id), |_| Ok(());
-    plan_recovery(PlanRecoveryRequest) -> RecoveryPlan:
-        |request| Scope::LostNodes(&request.lost_node_ids), validation::plan_recovery;
-    maintain_node(MaintainNodeRequest) -> MaintainNodeResponse:
-        |request| Scope::Node(request.node_id), |_| Ok(());
-}
-
 impl Gateway {
-    /// Checks and records a request, and hands it to [`crate::api::ClusterAdmin::recover`]. If that
-    /// revokes the caller's token, the response has another one, with which it can fill ranges.
-    pub fn recover<'a>(
+    /// Records a [`Change`] in the audit log, checks the caller's permission and the request's
+    /// fields, and executes it. If a recovery revokes the caller's token, the response has a new
+    /// one, with which the caller can fill the lost ranges.
+    pub fn change<'a, R: ChangeRequest>(
         &'a self,
         call: &'a Call,
-        request: v1::RecoverRequest,
-    ) -> Reply<'a, v1::RecoverResponse> {
-        fn scope(request: &v1::RecoverRequest) -> Scope<'_> {
-            Scope::LostNodes(request.plan.as_ref().map_or(&[], |plan| &plan.lost_node_ids))
-        }
-        let run = |request| self.shared.parts.admin.recover(call, request);
-        let recovered = self.change(call, "recover", request, scope, validation::recover, run);
+        request: R,
+    ) -> Reply<'a, R::Response> {
+        let response = self.audited_change(call, request.into_change());
         Box::pin(async move {
-            let response = recovered.await?;
-            Ok(v1::RecoverResponse { login: self.services.admin.replace_token(call), ..response })
+            let mut response = response.await?;
+            if let ChangeResponse::Recover(response) = &mut response {
+                response.login = self.services.admin.replace_token(call);
+            }
+            R::response(response)
+                .ok_or_else(|| ApiError::Internal("the response is for another request".into()))
         })
     }
 
-    /// Records a change in the audit log, checks it, and has `run` carry it out.
-    fn change<'a, R: Send + Sync + 'a, T: Send + 'a>(
-        &'a self,
-        call: &'a Call,
-        method: &'static str,
-        request: R,
-        scope: fn(&R) -> Scope<'_>,
-        check: fn(&R) -> Result<(), ApiError>,
-        run: impl FnOnce(R) -> Reply<'a, T> + Send + 'a,
-    ) -> Reply<'a, T> {
+    fn audited_change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse> {
+        let method = change.name();
         let auditor = &self.shared.auditor;
-        let noted = match scope(&request) {
+        let noted = match scope(&change) {
             Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
             Scope::Preferences(request) => auditor.note_cluster(call, method, changes_of(request)),
             Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
@@ -112,8 +52,8 @@ impl Gateway {
             Scope::Replacement { name, with } => auditor.note_replacement(call, method, name, with),
         };
         async move {
-            self.services.admin.allow_change(call, scope(&request), check(&request)).await?;
-            run(request).await
+            self.services.admin.allow_change(call, scope(&change), validate(&change)).await?;
+            self.shared.parts.admin.change(call, change).await
         }
         .recorded(noted, done)
     }
@@ -285,6 +225,55 @@ impl Gateway {
     ) -> Reply<'a, v1::ChangeUsersResponse> {
         let noted = self.shared.auditor.note_change(call, || steps_of(request.change.as_ref()));
         self.services.admin.change_users(call, request).recorded(noted, done)
+    }
+}
+
+/// Returns what a change affects, which determines the permission and the audit entry.
+fn scope(change: &Change) -> Scope<'_> {
+    match change {
+        Change::Init(_) => Scope::NewCluster,
+        Change::FinalizeUpgrade(_) => Scope::Cluster,
+        Change::CreateKeyspace(request) => {
+            Scope::NewKeyspace { name: &request.name, is_suspended: request.suspended }
+        }
+        Change::ReplaceKeyspace(request) => {
+            Scope::Replacement { name: &request.name, with: &request.with }
+        }
+        Change::AlterKeyspace(request) if request.disown => Scope::Owner(&request.name),
+        Change::AlterKeyspace(request) => Scope::Keyspace(&request.name),
+        Change::DropKeyspace(request) => Scope::Keyspace(&request.name),
+        Change::TransferLeader(request) => Scope::Leader(request.range_id),
+        Change::PreferLeaders(request) => Scope::Preferences(request),
+        Change::MoveReplica(request) => Scope::Range(request.range_id),
+        Change::SplitRange(request) => Scope::Range(request.range_id),
+        Change::DrainNode(request) => Scope::Node(request.node_id),
+        Change::RemoveNode(request) => Scope::Node(request.node_id),
+        Change::MaintainNode(request) => Scope::Node(request.node_id),
+        Change::PlanRecovery(request) => Scope::LostNodes(&request.lost_node_ids),
+        Change::Recover(request) => {
+            Scope::LostNodes(request.plan.as_ref().map_or(&[], |plan| &plan.lost_node_ids))
+        }
+    }
+}
+
+/// Checks the fields of a change that its [`scope`] does not cover.
+fn validate(change: &Change) -> Result<(), ApiError> {
+    match change {
+        Change::Init(request) => validation::init(request),
+        Change::CreateKeyspace(request) => validation::create_keyspace(request),
+        Change::ReplaceKeyspace(request) => validation::replace_keyspace(request),
+        Change::AlterKeyspace(request) => validation::alter_keyspace(request),
+        Change::DropKeyspace(request) => validation::drop_keyspace(request),
+        Change::PreferLeaders(request) => validation::prefer_leaders(request),
+        Change::MoveReplica(request) => validation::move_replica(request),
+        Change::PlanRecovery(request) => validation::plan_recovery(request),
+        Change::Recover(request) => validation::recover(request),
+        Change::FinalizeUpgrade(_)
+        | Change::TransferLeader(_)
+        | Change::SplitRange(_)
+        | Change::DrainNode(_)
+        | Change::RemoveNode(_)
+        | Change::MaintainNode(_) => Ok(()),
     }
 }
 

@@ -20,7 +20,7 @@ use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::{self, Permission, Role};
 
-use crate::api::{ApiError, Call, ClusterAdmin, Items, Reply, Silent};
+use crate::api::{ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, Reply, Silent};
 use crate::auth::Identity;
 use crate::forward::{ForwardError, ForwardSender};
 use crate::gateway::Gateway;
@@ -114,6 +114,10 @@ pub(crate) struct SystemRange {
 }
 
 impl ClusterAdmin for SystemRange {
+    fn change<'a>(&'a self, _: &'a Call, _: Change) -> Reply<'a, ChangeResponse> {
+        Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
+    }
+
     fn status(&self) -> v1::StatusResponse {
         v1::StatusResponse::default()
     }
@@ -170,27 +174,12 @@ impl ClusterAdmin for SystemRange {
     }
 
     not_asked!(
-        init: InitRequest -> InitResponse,
         cut: CutRequest -> CutResponse,
         release_marks: ReleaseMarksRequest -> ReleaseMarksResponse,
         claim_schedule: ClaimScheduleRequest -> ClaimScheduleResponse,
         list_schedules: ListSchedulesRequest -> ListSchedulesResponse,
         update_schedule: UpdateScheduleRequest -> UpdateScheduleResponse,
-        forget_schedule: ForgetScheduleRequest -> ForgetScheduleResponse,
-        transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
-        prefer_leaders: PreferLeadersRequest -> PreferLeadersResponse,
-        create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,
-        alter_keyspace: AlterKeyspaceRequest -> AlterKeyspaceResponse,
-        replace_keyspace: ReplaceKeyspaceRequest -> ReplaceKeyspaceResponse,
-        drop_keyspace: DropKeyspaceRequest -> DropKeyspaceResponse,
-        finalize_upgrade: FinalizeUpgradeRequest -> FinalizeUpgradeResponse,
-        move_replica: MoveReplicaRequest -> MoveReplicaResponse,
-        split_range: SplitRangeRequest -> SplitRangeResponse,
-        plan_recovery: PlanRecoveryRequest -> RecoveryPlan,
-        recover: RecoverRequest -> RecoverResponse,
-        drain_node: DrainNodeRequest -> DrainNodeResponse,
-        remove_node: RemoveNodeRequest -> RemoveNodeResponse,
-        maintain_node: MaintainNodeRequest -> MaintainNodeResponse
+        forget_schedule: ForgetScheduleRequest -> ForgetScheduleResponse
     );
 }
 
