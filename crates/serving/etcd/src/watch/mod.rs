@@ -16,11 +16,9 @@
 mod answer;
 mod open;
 mod progress;
-mod woken;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::StreamExt;
@@ -29,7 +27,7 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use holdfast_gateway::api::{ApiError, Operation, WatchItem};
 use holdfast_grpc::{LongMessages, Splice};
 use holdfast_model::KeyspaceId;
-use holdfast_runtime::{Interval, interval};
+use holdfast_runtime::{Interval, ReadyQueue, interval};
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, watch_server,
@@ -45,7 +43,6 @@ pub(crate) use answer::event;
 use answer::{ended, fragments, happened, refused};
 use open::{Given, OpenWatch, Opened, RequestedWatch, open};
 use progress::Round;
-use woken::Woken;
 
 /// Items that are sent in a row before the stream checks for requests again.
 const ITEMS_IN_A_ROW_MAX: usize = 64;
@@ -81,7 +78,7 @@ impl watch_server::Watch for Service {
             watches: BTreeMap::new(),
             has_begun: false,
             ending: None,
-            woken: Arc::default(),
+            woken: ReadyQueue::default(),
             items_in_a_row: 0,
             ask: watch::Sender::new(0),
             next_id: 0,
@@ -121,7 +118,7 @@ struct Multiplexer {
     has_begun: bool,
     /// The error with which the stream ends when it has nothing left to send.
     ending: Option<Status>,
-    woken: Arc<Woken>,
+    woken: ReadyQueue<i64>,
     /// Items since the last check for requests.
     items_in_a_row: usize,
     /// Every change of the value asks for the progress of the watches without their own channel.
@@ -251,7 +248,7 @@ impl Multiplexer {
         let answers = self.service.answers(&self.asked);
         let mut watch = OpenWatch::new(&requested, items, self.woken.waker(id), answers, observer);
         watch.sent = requested.begins_after(header.revision);
-        let first = watch.next_ready();
+        let first = watch.next_ready(&self.woken);
         if let Some(Ok(WatchItem::Canceled { error, .. }) | Err(error)) = &first
             && !follows_creation(error)
         {
@@ -428,7 +425,7 @@ fn reason_of(error: &ApiError, status: &Status) -> String {
 }
 
 /// Returns the next item of any watch. Cancel safe.
-async fn next_item(woken: &Woken, watches: &mut BTreeMap<i64, OpenWatch>) -> Given {
+async fn next_item(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatch>) -> Given {
     poll_fn(|context| {
         woken.register(context);
         match next_ready(woken, watches) {
@@ -442,11 +439,11 @@ async fn next_item(woken: &Woken, watches: &mut BTreeMap<i64, OpenWatch>) -> Giv
 }
 
 /// Returns an item of the first woken watch that has one; pending if the task has to yield first.
-fn next_ready(woken: &Woken, watches: &mut BTreeMap<i64, OpenWatch>) -> Poll<Option<Given>> {
+fn next_ready(woken: &ReadyQueue<i64>, watches: &mut BTreeMap<i64, OpenWatch>) -> Poll<Option<Given>> {
     // Once the task has used its budget, each watch would only wake itself again.
     for _ in (0..EMPTY_POLLS_MAX).take_while(|_| has_budget_remaining()) {
         let Some(id) = woken.pop() else { return Poll::Ready(None) };
-        if let Some(item) = watches.get_mut(&id).and_then(OpenWatch::next_ready) {
+        if let Some(item) = watches.get_mut(&id).and_then(|watch| watch.next_ready(woken)) {
             return Poll::Ready(Some(Given { id, item }));
         }
     }

@@ -9,10 +9,10 @@ use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{ApiError, Header, Items, Observer, Watch, WatchItem};
 use holdfast_model::Revision;
 use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
+use holdfast_runtime::{ReadyQueue, ReadyWaker};
 use holdfast_wire::etcd::etcdserverpb::watch_create_request::FilterType;
 use tokio::sync::watch;
 
-use super::woken::WatchWaker;
 use crate::call::{KeyspaceCall, Service};
 use crate::{Answers, EtcdError};
 
@@ -134,7 +134,7 @@ pub(super) struct Given {
 /// An open watch; it ends, and is no longer counted, when this is dropped.
 pub(super) struct OpenWatch {
     items: Items<WatchItem>,
-    waker: WatchWaker,
+    waker: ReadyWaker<i64>,
     /// Builds the headers of its responses.
     pub answers: Answers,
     observer: Arc<dyn Observer>,
@@ -162,7 +162,7 @@ impl OpenWatch {
     pub fn new(
         requested: &RequestedWatch,
         (items, ask): Stream,
-        waker: WatchWaker,
+        waker: ReadyWaker<i64>,
         answers: Answers,
         observer: Arc<dyn Observer>,
     ) -> Self {
@@ -184,11 +184,11 @@ impl OpenWatch {
     }
 
     /// Returns the next item if it is ready. The watch is queued again when it may have another.
-    pub fn next_ready(&mut self) -> Option<Result<WatchItem, ApiError>> {
+    pub fn next_ready(&mut self, woken: &ReadyQueue<i64>) -> Option<Result<WatchItem, ApiError>> {
         let Poll::Ready(item) = self.items.poll_next_unpin(&mut self.waker.context()) else {
             return None;
         };
-        self.waker.enqueue();
+        woken.push(&self.waker);
         Some(item.unwrap_or_else(|| Err(ApiError::NotHere("the watch was interrupted".into()))))
     }
 
