@@ -31,6 +31,12 @@ impl TokenBucket {
         self.full_at = self.full_at.max(now).saturating_add(cost);
     }
 
+    /// Like [`TokenBucket::charge`], but forgives what would raise the debt above `debt_max`. A
+    /// larger debt that exists already stays.
+    pub fn charge_up_to(&mut self, now: Duration, cost: Duration, debt_max: Duration) {
+        self.charge(now, cost.min(debt_max.saturating_sub(self.debt(now))));
+    }
+
     /// Returns the time from `now` until the bucket is full.
     pub fn debt(&self, now: Duration) -> Duration {
         self.full_at.saturating_sub(now)
@@ -62,6 +68,15 @@ mod tests {
         let (mut bucket, now) = (TokenBucket::default(), 3_600 * SECOND);
         bucket.charge(now, 3 * SECOND);
         assert_eq!(bucket.wait(now, SECOND), 2 * SECOND);
+    }
+
+    #[test]
+    fn limited_charge_neither_exceeds_the_limit_nor_lowers_the_debt() {
+        let (mut bucket, now) = (TokenBucket::default(), 10 * SECOND);
+        bucket.charge_up_to(now, Duration::MAX, 3 * SECOND);
+        assert_eq!(bucket.debt(now), 3 * SECOND);
+        bucket.charge_up_to(now, SECOND, SECOND);
+        assert_eq!(bucket.debt(now), 3 * SECOND);
     }
 
     #[test]

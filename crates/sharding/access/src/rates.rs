@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use holdfast_env::TokenBucket;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterMap, KeyspaceId, KeyspaceLimits, RangeId, Revision};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -56,8 +57,8 @@ pub struct Budget {
 /// The times up to which a budget is used up.
 #[derive(Debug, Default)]
 struct Used {
-    operations: Duration,
-    bytes: Duration,
+    operations: TokenBucket,
+    bytes: TokenBucket,
     /// Operations, and known bytes in them, that were admitted and are under way.
     under_way: [u64; 2],
     /// The ranges that this node leads, and when they were counted.
@@ -189,14 +190,14 @@ impl Budget {
             ("operations", operations_per_second, used.operations, operations_before, operations),
             ("bytes", bytes_per_second, used.bytes, bytes_before, bytes),
         ];
-        for (unit, per_second, until, before, amount) in limits {
+        for (unit, per_second, bucket, before, amount) in limits {
             let [ahead, own] = [before, amount].map(|amount| time_of(amount, per_second, share));
             // No debt lasts longer than this, so more would not be made up for. Operations under
             // way may still fail and cost nothing, so the caller need not wait for all of them.
             let is_enough = ahead.saturating_add(own) > DEBT_MAX
-                && until.max(now).saturating_add(ahead) > now + BURST;
+                && bucket.debt(now).saturating_add(ahead) > BURST;
             let least = if is_enough { BURST } else { Duration::ZERO };
-            let wait = until.saturating_sub(now + BURST).max(least);
+            let wait = bucket.wait(now, BURST).max(least);
             if per_second > 0 && !wait.is_zero() {
                 return Err(Exceeded { unit, per_second, wait });
             }
@@ -249,10 +250,9 @@ impl Budget {
             (&mut used.operations, self.limits.operations_per_second, operations),
             (&mut used.bytes, self.limits.bytes_per_second, bytes),
         ];
-        for (until, per_second, amount) in limits {
-            let most = now + BURST + if refusable { DEBT_MAX } else { Duration::ZERO };
-            let next = (*until).max(now).saturating_add(time_of(amount, per_second, share));
-            *until = next.min(most.max(*until));
+        let debt_max = BURST + if refusable { DEBT_MAX } else { Duration::ZERO };
+        for (bucket, per_second, amount) in limits {
+            bucket.charge_up_to(now, time_of(amount, per_second, share), debt_max);
         }
     }
 }
@@ -261,9 +261,7 @@ impl Budget {
 /// and the whole. No time without a rate.
 fn time_of(amount: u64, per_second: u64, (part, whole): (u64, u64)) -> Duration {
     let per_second = u128::from(per_second) * u128::from(part);
-    let nanos = u128::from(amount) * u128::from(whole) * 1_000_000_000;
-    let nanos = nanos.checked_div(per_second).unwrap_or(0);
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    TokenBucket::cost(u128::from(amount) * u128::from(whole), per_second)
 }
 
 #[cfg(test)]
