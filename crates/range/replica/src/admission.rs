@@ -1,10 +1,12 @@
-//! Admission control by bytes: work under way is bounded before it is proposed.
+//! Admission control: limits the bytes in flight by rejecting work before it is proposed.
 //!
-//! Apply never blocks, and openraft's core must never wait for room in the journal: only the
-//! core can purge, which makes room. So work can only be refused on entry. Two budgets apply
-//! there: one per range, one for the whole node. Entries from leaders wait there for the
-//! journal. Work that ranges start by themselves waits in a queue of the node, so that many
-//! ranges together use no more of the node than one.
+//! Work cannot be held back at a later stage. Apply never blocks, and openraft's core must never
+//! wait for space in the journal (the node's shared log), because only the core can purge the log
+//! to free that space. There are three kinds of limit:
+//! * A command needs a [`Permit`] from two budgets: that of its range, and that of the node.
+//! * Entries from a leader reserve journal space before they are passed to openraft.
+//! * Ranges work through their own backlogs one at a time, so that many ranges together use no more
+//!   of the node than one does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,9 +18,9 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::options::ENTRY_BYTES_MAX;
 use crate::probes::ProbeBudget;
 
-/// Range 0 leaves one in this many of the bytes that other ranges leave in the journal.
+/// The journal reserve of range 0, the system range, is that of other ranges divided by this.
 const SYSTEM_SHARE: u64 = 16;
-/// Time entries may wait for room before the wait is logged.
+/// Time entries may wait for journal space before the wait is logged.
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(1);
 
 /// A budget of bytes of commands that are currently queued, replicated or applied.
@@ -28,9 +30,9 @@ pub struct Admission {
     bytes_max: u64,
     used: AtomicU64,
     refuses_growth: AtomicBool,
-    /// Bytes of leaders' entries on their way into the journal.
-    entering: AtomicU64,
-    /// Whether a wait for room was logged whose end is not logged yet.
+    /// Bytes reserved for leaders' entries that have not reached the journal yet.
+    reserved: AtomicU64,
+    /// Whether the start of a wait for journal space was logged, and its end was not.
     is_wait_logged: AtomicBool,
     /// Held by the range that is working through its backlog.
     backlog: Mutex<()>,
@@ -38,14 +40,14 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Creates a budget of `bytes_max` bytes; `name` shows clients which one is used up.
+    /// Creates a budget of `bytes_max` bytes. Clients see `name` in the error when it is exhausted.
     pub fn new(name: &'static str, bytes_max: u64) -> Arc<Self> {
         Arc::new(Self {
             name,
             bytes_max,
             used: AtomicU64::new(0),
             refuses_growth: AtomicBool::new(false),
-            entering: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
             is_wait_logged: AtomicBool::new(false),
             backlog: Mutex::new(()),
             probes: ProbeBudget::default(),
@@ -54,8 +56,8 @@ impl Admission {
 
     /// Takes `bytes` out of the budget until the permit is dropped; `None` if they do not fit.
     ///
-    /// A command larger than the whole budget passes while nothing else is under way: it could
-    /// never pass otherwise.
+    /// A command larger than the whole budget is admitted if nothing else is in flight. Otherwise
+    /// it could never be admitted.
     pub fn try_acquire(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
         self.try_acquire_scaled(bytes, 1)
     }
@@ -68,8 +70,8 @@ impl Admission {
         taken.ok().map(|_| Permit { admission: self.clone(), bytes })
     }
 
-    /// Waits until it is the caller's turn to work through its backlog, such as expired keys: the
-    /// ranges of a node do so one after the other, in the order they asked.
+    /// Waits until the caller may work through its backlog, such as expired keys. The ranges of a
+    /// node do so one at a time, in order of arrival.
     pub async fn backlog_turn(&self) -> MutexGuard<'_, ()> {
         self.backlog.lock().await
     }
@@ -79,7 +81,7 @@ impl Admission {
         &self.probes
     }
 
-    /// Bytes under way.
+    /// Returns the bytes in flight.
     pub fn used_bytes(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
@@ -89,22 +91,20 @@ impl Admission {
         self.name
     }
 
-    /// Admits `bytes` of a leader's entries if the journal has room for them beside those that were
-    /// admitted before and have not arrived there, and beside what their range leaves to others
-    /// ([`room_left`]).
-    pub(crate) fn try_enter(
+    /// Reserves `bytes` for a leader's entries, if the journal has space for them, for all earlier
+    /// reservations, and for `reserve` more bytes (see [`journal_reserve`]).
+    pub(crate) fn try_reserve(
         self: &Arc<Self>,
         journal: &Journal,
         bytes: u64,
-        left: u64,
-    ) -> Option<Entering> {
-        let before = self.entering.fetch_add(bytes, Ordering::AcqRel);
-        let entering = Entering { admission: self.clone(), bytes };
-        journal.has_room(before + bytes + left).then_some(entering)
+        reserve: u64,
+    ) -> Option<Reservation> {
+        let before = self.reserved.fetch_add(bytes, Ordering::AcqRel);
+        let reserved = Reservation { admission: self.clone(), bytes };
+        journal.has_room(before + bytes + reserve).then_some(reserved)
     }
 
-    /// Notes that entries have waited for room for `waited`: logged once, until
-    /// [`Self::look_for_room`] finds that the wait is over.
+    /// Logs a long wait for journal space, once until [`Self::log_end_of_wait`] sees it end.
     pub(crate) fn note_wait(&self, waited: Duration) {
         if waited >= WAIT_LOGGED_AFTER && !self.is_wait_logged.swap(true, Ordering::AcqRel) {
             tracing::warn!(
@@ -113,42 +113,43 @@ impl Admission {
         }
     }
 
-    /// Whether replicas take no entries from their leaders because the journal has no room.
+    /// Whether replicas accept no entries from their leaders because the journal has no space.
     pub fn is_waiting_for_room(&self) -> bool {
         self.is_wait_logged.load(Ordering::Acquire)
     }
 
-    /// Logs once that entries are taken again, when the journal accepts writes and so
-    /// has room for a while.
-    pub(crate) fn look_for_room(&self, journal: &Journal) {
+    /// Logs the end of a logged wait once the journal accepts writes, which means that it has space
+    /// for a while.
+    pub(crate) fn log_end_of_wait(&self, journal: &Journal) {
         let is_over = self.is_wait_logged.load(Ordering::Acquire) && journal.accepts_writes();
         if is_over && self.is_wait_logged.swap(false, Ordering::AcqRel) {
             tracing::info!("the journal has space again: replicas are accepting entries");
         }
     }
 
-    /// Refuses (or admits again) commands that make data grow, because the disk is nearly full.
-    /// Deletes, expiry and compaction go on, since they free space.
+    /// Refuses (or admits again) commands that add data, because the disk is nearly full. Deletes,
+    /// expiry and compaction continue, since they free space.
     pub fn refuse_growth(&self, refuse: bool) {
         self.refuses_growth.store(refuse, Ordering::Relaxed);
     }
 
-    /// Whether growth is refused.
+    /// Whether commands that add data are refused.
     pub fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Ordering::Relaxed)
     }
 }
 
-/// Returns the room in the journal that the entries of a range leave to others, bytes. openraft
-/// itself appends the first entry of a new leader, and its core could purge nothing while it waited
-/// for room. Range 0 leaves little: without its entries, no keyspace could be dropped, and that may
-/// be the only way to free space.
-pub(crate) fn room_left(journal: &Journal, is_system: bool) -> u64 {
-    let left = ENTRY_BYTES_MAX.min(journal.entry_bytes_max() / 4) as u64;
-    if is_system { left / SYSTEM_SHARE } else { left }
+/// Returns the bytes of the journal that a range's entries must leave free.
+///
+/// openraft appends the first entry of a new leader without admission, and its core could purge
+/// nothing while it waited for space. Range 0 has a smaller reserve: without its entries no
+/// keyspace could be dropped, and that may be the only way to free space.
+pub(crate) fn journal_reserve(journal: &Journal, is_system: bool) -> u64 {
+    let reserve = ENTRY_BYTES_MAX.min(journal.entry_bytes_max() / 4) as u64;
+    if is_system { reserve / SYSTEM_SHARE } else { reserve }
 }
 
-/// Bytes taken from an [`Admission`]; given back when dropped.
+/// Bytes taken from an [`Admission`]; returned when dropped.
 #[derive(Debug)]
 pub struct Permit {
     admission: Arc<Admission>,
@@ -161,15 +162,15 @@ impl Drop for Permit {
     }
 }
 
-/// Admitted entries of a leader; dropped when the journal has taken them.
-pub(crate) struct Entering {
+/// Journal space for a leader's entries. It is dropped once the journal has accepted them.
+pub(crate) struct Reservation {
     admission: Arc<Admission>,
     bytes: u64,
 }
 
-impl Drop for Entering {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.admission.entering.fetch_sub(self.bytes, Ordering::AcqRel);
+        self.admission.reserved.fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 
@@ -206,8 +207,8 @@ mod tests {
         };
         let (admission, mut last) = (Admission::new("test", 100), 0);
         let enter = |is_system| {
-            let left = room_left(&journal, is_system);
-            admission.try_enter(&journal, 7_100, left)
+            let reserve = journal_reserve(&journal, is_system);
+            admission.try_reserve(&journal, 7_100, reserve)
         };
         while let Some(_entering) = enter(false) {
             last += 1;

@@ -1,7 +1,8 @@
-//! The applied state after one chosen entry, for a comparison with other replicas.
+//! Captures the applied state right after a chosen entry, so that the consistency check can compare
+//! its digest with those of the other replicas.
 //!
-//! Entries are applied in batches that differ from replica to replica. So the entry is chosen
-//! before it is applied, and the batch that has it ends with it.
+//! Each replica groups entries into apply batches in its own way. The entry must therefore be
+//! chosen before it is applied, so that its batch can end with it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::replica::Replica;
 
-/// The capture that a replica was asked for; at most one at a time.
+/// The requested capture; at most one at a time.
 #[derive(Default)]
 pub(crate) struct Captures {
     /// Index of the wanted entry, so that apply need not take the lock; 0 = none is wanted.
@@ -42,7 +43,7 @@ impl Captures {
         if wanted == 0 || wanted > index {
             return;
         }
-        // A caller whose entry was passed learns it from the dropped sender.
+        // If the entry was skipped, dropping the sender notifies the caller.
         if let Some((wanted, caller)) = self.take(index)
             && wanted == index
             && !caller.is_closed()
@@ -53,7 +54,7 @@ impl Captures {
         }
     }
 
-    /// Takes out the caller that waits for `index` or an earlier entry.
+    /// Removes the caller that waits for `index` or an earlier entry.
     fn take(&self, index: u64) -> Option<(u64, oneshot::Sender<Digester>)> {
         let mut caller = self.caller.lock();
         let taken = caller.take_if(|(wanted, _)| *wanted <= index);
@@ -65,10 +66,10 @@ impl Captures {
 }
 
 impl Replica {
-    /// Asks for the applied state right after the entry at `index`; an earlier question is dropped.
-    /// `None` if that entry is applied already. The result waits for the entry; it is `None` if the
-    /// replica has installed a snapshot since the question: then the state may be a copy of another
-    /// replica's.
+    /// Requests the applied state right after the entry at `index`; an earlier request is
+    /// cancelled. `None` if that entry is applied already. The result waits for the entry; it is
+    /// `None` if the replica has installed a snapshot since the request: then the state may be a
+    /// copy of another replica's.
     pub fn capture(&self, index: LogIndex) -> Option<BoxFuture<'static, Option<Digester>>> {
         let progress = self.inner.progress.clone();
         let installed = self.snapshots_installed();
@@ -92,8 +93,8 @@ impl Replica {
     }
 
     /// Sets whether the content of this replica is known to differ from that of the others. It then
-    /// votes and follows its leader as before, but answers no reads and sends no snapshots; if it
-    /// leads, the caller has to hand the leadership over.
+    /// votes and follows its leader as before, but serves no reads and sends no snapshots; if it
+    /// leads, the caller has to transfer the leadership.
     pub fn distrust(&self, is_distrusted: bool) {
         self.inner.leadership.note_distrusted(is_distrusted);
     }

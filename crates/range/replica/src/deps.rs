@@ -1,4 +1,4 @@
-//! Dependencies that a replica gets from its node.
+//! Dependencies that a replica gets from its node: storage, network, clocks and threads.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,17 +19,15 @@ use crate::split::Relatives;
 pub struct Deps {
     /// The node's journal; the replica's group exists in it.
     pub journal: Arc<Journal>,
-    /// The way to the journal and back, for the replicas of this reactor.
+    /// Batches the journal appends, and their completions, of all replicas on this reactor.
     pub landing: Landing,
     /// The replica's engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,
     /// The connections to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// The other half of a split on this node, and the node's map.
+    /// Access to the other half of a split on this node, and to the node's cluster map.
     pub relatives: Arc<dyn Relatives>,
-    /// Clocks.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
     pub entropy: Arc<dyn Entropy>,
     /// Files, for staging snapshots.
     pub disk: Arc<dyn Disk>,
@@ -41,13 +39,13 @@ pub struct Deps {
     pub transfer_pool: Pool,
     /// Threads for work that apply waits for.
     pub apply_pools: ApplyPools,
-    /// The node's budget of bytes under way.
+    /// The node's budget of bytes in flight.
     pub admission: Arc<Admission>,
     /// The history that the watches of all replicas of the node read.
     pub watch_history: Arc<WatchHistory>,
     /// Called when the engine may have work to do (flush, compaction). Must return at once.
     pub engine_work: Arc<dyn Fn() + Send + Sync>,
-    /// Called when the disk can no longer be trusted: must end the process.
+    /// Called when the disk can no longer be trusted: must exit the process.
     pub fatal: FatalHook,
     /// Called when a read has failed at a bad sector. The replica runs until it is replaced.
     pub bad_sector: SectorHook,
@@ -79,7 +77,7 @@ impl ApplyPools {
     }
 }
 
-/// Ends the process (in tests: records that it would have ended).
+/// Exits the process (in tests: records that it would have exited).
 #[derive(Clone)]
 pub struct FatalHook(Arc<dyn Fn(&str) + Send + Sync>);
 
@@ -89,7 +87,7 @@ impl FatalHook {
         Self(Arc::new(hook))
     }
 
-    /// Reports that the process cannot go on.
+    /// Reports that the process cannot continue.
     pub(crate) fn call(&self, reason: &str) {
         tracing::error!(reason, "unrecoverable error; the process will exit");
         (self.0)(reason);

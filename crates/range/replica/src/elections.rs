@@ -1,7 +1,20 @@
-//! Elections: the boot delay, quick campaigns after the leader is lost, leadership transfer.
+//! Elections beyond plain Raft: the boot delay, quick campaigns, and leadership transfer.
 //!
-//! A successor's vote request identifies the leader that asked it to take over. That of an older
-//! version identifies none, which is taken to mean the leader of the previous term.
+//! A follower that acknowledges a heartbeat promises not to vote for another candidate for a short
+//! time. This promise is the *leader lease*. To *campaign* is to request votes.
+//! * **Boot delay.** A restarted voter has forgotten its promises, so it neither votes nor
+//!   campaigns until any lease must have expired.
+//! * **Quick campaigns.** A broken connection to the leader's node is an earlier signal than the
+//!   random election timeout.
+//! * **Transfer.** A leader asks a *successor* that has caught up to campaign at once. Voters
+//!   disregard their leases for it, but only if they follow the leader that asked.
+//!
+//! For example, A leads and crashes. B and C see their connections break. B campaigns 720 ms after
+//! A's last message, when the lease of 700 ms has expired. C would campaign 60 ms later, so they do
+//! not split the vote.
+//!
+//! A successor's vote request identifies the leader that asked it to take over. The request of an
+//! older version identifies none, which is taken to mean the leader of the previous term.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -30,30 +43,30 @@ use crate::replica::Inner;
 const QUICK_STAGGER: Duration = Duration::from_millis(60);
 /// Pause after a quick campaign that found no majority.
 const QUICK_RETRY: Duration = Duration::from_millis(150);
-/// Quick campaigns after one loss; ordinary elections go on anyway.
+/// Quick campaigns after one loss; ordinary elections continue anyway.
 const QUICK_ATTEMPTS_MAX: usize = 10;
-/// Time to wait after the calculated end of a lease, until it has certainly run out.
+/// Time to wait after the calculated end of a lease, until it has certainly expired.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
-/// Entries that a voter may lack and still be handed leadership.
+/// Entries that a voter may lack and still become the successor.
 const TRANSFER_LAG_MAX: u64 = 64;
 /// The same in bytes, as long as the transfer can wait: nothing is proposed until the successor has
 /// received them, and on a slow link that takes longer than an election.
 const TRANSFER_LAG_BYTES_MAX: u64 = 1 << 20;
 /// Longest wait for a voter that can take over, and then for it to do so. Slow syncs extend it.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
-/// Time after which a voter that does not answer, or does not take over, is asked again, or another
-/// one is.
+/// Time after which the request is repeated, to the same voter or another, if the voter does not
+/// respond or does not take over.
 const TRANSFER_REPEAT: Duration = Duration::from_millis(500);
-/// Interval at which a waiting transfer looks for a voter that has caught up.
+/// Interval at which a waiting transfer polls for a voter that has caught up.
 const TRANSFER_POLL: Duration = Duration::from_millis(20);
-/// Interval at which a leader that hands over asks the other voters whether one of them leads.
+/// Interval at which a leader in a transfer asks the other voters whether one of them leads.
 const SUCCESSOR_POLL: Duration = Duration::from_millis(100);
-/// The problem of a transfer after which this replica still leads, or none does.
+/// The error message of a transfer after which this replica still leads, or none does.
 const NOT_TAKEN: &str = "the new leader did not take over";
-/// The problem of a transfer that openraft's core cannot begin, because it waits for its log.
+/// The error message of a transfer that openraft's core cannot begin, because it waits for its log.
 const DISK_HANGS: &str = "the disk is not responding";
 
-/// The nodes whose connection is lost. Numbers tell one loss of a node from the next.
+/// The nodes whose connection is lost. Each loss has a number, to distinguish it from the next.
 #[derive(Default)]
 pub(crate) struct Losses {
     nodes: BTreeMap<NodeId, u64>,
@@ -78,13 +91,14 @@ impl Losses {
     }
 }
 
-/// Follows openraft's view of the leader.
+/// Copies openraft's view of the leader and the members to the replica's state, until openraft
+/// stops.
 pub(crate) async fn follow(inner: Arc<Inner>) {
     let mut metrics = inner.raft.server_metrics();
     let own = inner.options.replica;
     loop {
         let now = metrics.borrow_and_update().clone();
-        // The founder of a range serves it before its first membership is committed.
+        // The replica that bootstraps a range serves it before its first membership is committed.
         let is_voter = votes(&now.committed_membership_config, own)
             .or_else(|| votes(&now.membership_config, own));
         if let Some(is_voter) = is_voter {
@@ -94,7 +108,7 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
         let info = info_of(&now);
         let membership = now.membership_config.membership().clone();
         // There is another leader, or other members.
-        inner.sleep.stir();
+        inner.sleep.note_activity();
         if info.leader.map(|(replica, _)| replica) == Some(own) {
             // Without ticks a leader sends no heartbeats.
             inner.sleep.unpark();
@@ -143,7 +157,7 @@ fn info_of(metrics: &RaftServerMetrics<TypeConfig>) -> LeaderInfo {
     LeaderInfo { role, leader, term: holdfast_model::Term(metrics.vote.leader_id.term) }
 }
 
-/// Lets the replica campaign once every lease it may have granted before its start has run out.
+/// Lets the replica campaign once every lease it may have granted before its start has expired.
 ///
 /// A replica that never voted has granted no lease, and the only voter of a range has no peer to
 /// wait for: both may campaign at once.
@@ -178,15 +192,15 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
         return;
     }
     let after_lease = LEASE_MARGIN + QUICK_STAGGER * rank.unwrap_or_default();
-    let turn = inner.options.timings.election_max + after_lease;
+    let campaign_delay = inner.options.timings.election_max + after_lease;
     // All voters may learn of the loss at once, long after the last message.
     sleep(after_lease).await;
     let mut attempts = 0;
     while attempts < QUICK_ATTEMPTS_MAX && still_lost(inner.leadership.info()) {
-        // Any message of the leader may be its last one, and postpones the turns of all voters.
-        let until_turn = turn.saturating_sub(inner.unheard_for());
-        if !until_turn.is_zero() {
-            sleep(until_turn).await;
+        // Any message of the leader may be its last one, and postpones the campaigns of all voters.
+        let remaining = campaign_delay.saturating_sub(inner.unheard_for());
+        if !remaining.is_zero() {
+            sleep(remaining).await;
             continue;
         }
         attempts += 1;
@@ -197,22 +211,22 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
     }
 }
 
-/// Hands leadership to the voter on `to`, or to the most up-to-date one.
+/// Transfers leadership to the voter on `to`, or to the most up-to-date one.
 pub(crate) async fn transfer(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     tokio::select! {
         biased;
-        ended = hand_over(inner, to) => ended,
-        next = look_for_successor(inner) => Ok(next),
+        ended = transfer_to_successor(inner, to) => ended,
+        next = poll_for_successor(inner) => Ok(next),
     }
 }
 
 /// Asks the other voters whether one of them leads, and steps down if so. Returns that leader if
 /// this replica is slow to step down, because it must sync a vote first.
 ///
-/// A leader that hands over sends no heartbeats, so it learns of its successor only from that one's
+/// A leader in a transfer sends no heartbeats, so it learns of its successor only from that one's
 /// messages. If the successor cannot connect to this node, none arrives, and this replica would
-/// take itself for the leader for as long as that lasts.
-async fn look_for_successor(inner: &Inner) -> ReplicaId {
+/// consider itself the leader for as long as that lasts.
+async fn poll_for_successor(inner: &Inner) -> ReplicaId {
     let term = inner.leadership.info().term;
     loop {
         sleep(SUCCESSOR_POLL).await;
@@ -252,44 +266,44 @@ async fn vote_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) -> Option<pe
     Some(peer::Vote { term: confirmed.term, node: id.0, committed: true })
 }
 
-async fn hand_over(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
+async fn transfer_to_successor(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     let late = |_| Error::Timeout("no other voter is both reachable and caught up");
-    let syncs = inner.waiting.sync_allowance();
+    let syncs = inner.disk_wait.sync_allowance();
     let chosen = timeout(TRANSFER_MAX + syncs, choose(inner, to)).await.map_err(late)??;
-    inner.sleep.leave();
+    inner.sleep.note_transfer();
     let _hold = inner.sleep.timers.hold_for_transfer();
     inner.network.expect_successor(inner.leadership.info().term);
     // The successor syncs its vote, and then the voters do.
-    let taken = timeout(TRANSFER_MAX + 2 * syncs, ask(inner, to, chosen)).await;
+    let taken = timeout(TRANSFER_MAX + 2 * syncs, request_takeover(inner, to, chosen)).await;
     let next = taken.unwrap_or(Err(Error::Unconfirmed(NOT_TAKEN)))?;
     holdfast_env::sometimes!(LEADERSHIP_TRANSFERRED);
     Ok(next)
 }
 
-/// Returns the voter to hand over to, once there is one that answers.
+/// Returns the voter to transfer leadership to, once there is one that responds.
 async fn choose(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     let end = inner.network.tail.end();
-    let hurries = Deadline::after(TRANSFER_MAX / 2);
-    let mut silent = None;
+    let strict_until = Deadline::after(TRANSFER_MAX / 2);
+    let mut unresponsive = None;
     loop {
         if !inner.leadership.is_leader() {
             return Err(Error::NotLeader { leader: inner.leadership.leader() });
         }
         // A leader whose disk hangs does not learn that it was deposed.
-        if inner.waiting.is_long() {
+        if inner.disk_wait.is_long() {
             return Err(Error::Timeout(DISK_HANGS));
         }
         // A caller that accepts any successor is about to stop: a late successor is better than
         // none.
-        let is_late = to.is_none() && hurries.remaining().is_zero();
-        let next = successor(inner, to, (!is_late).then_some(end), silent)?;
+        let is_late = to.is_none() && strict_until.remaining().is_zero();
+        let next = successor(inner, to, (!is_late).then_some(end), unresponsive)?;
         if let Some(next) = next
-            && answers(inner, next).await
+            && accepts_heartbeat(inner, next).await
         {
             return Ok(next);
         }
-        // The others have their turns before it is asked again.
-        silent = next.filter(|next| silent != Some(*next));
+        // The other voters are tried before it is asked again.
+        unresponsive = next.filter(|next| unresponsive != Some(*next));
         sleep(TRANSFER_POLL).await;
     }
 }
@@ -297,20 +311,20 @@ async fn choose(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
 /// Whether the voter `to` accepts a heartbeat that is sent now.
 ///
 /// A voter that has not heard from the leader since its own start refuses to take over: its
-/// openraft does not know yet that it holds the leader's log. A leader that hands over sends no
+/// openraft does not know yet that it holds the leader's log. A leader in a transfer sends no
 /// heartbeats, so the range would be without one until an ordinary election. A voter that has voted
 /// for a later candidate refuses too.
 ///
-/// A leader that no quorum has answered within its lease sends nothing: its followers could not
+/// A leader that no quorum has acknowledged within its lease sends nothing: its followers could not
 /// elect another while they hear from it.
-async fn answers(inner: &Inner, to: ReplicaId) -> bool {
-    if !inner.network.answers.is_followed() {
+async fn accepts_heartbeat(inner: &Inner, to: ReplicaId) -> bool {
+    if !inner.network.acks.is_followed() {
         return false;
     }
     let Some((address, heartbeat)) = heartbeat(inner, to) else { return false };
     let sent = inner.network.peers.heartbeat(&address, heartbeat, true);
     match timeout(TRANSFER_REPEAT, sent).await {
-        Ok(Ok(answer)) => answer.kind() == peer::append_response::Kind::Matched,
+        Ok(Ok(response)) => response.kind() == peer::append_response::Kind::Matched,
         Ok(Err(_)) | Err(_) => false,
     }
 }
@@ -349,7 +363,11 @@ fn heartbeat(inner: &Inner, to: ReplicaId) -> Option<(PeerAddress, peer::AppendR
 /// and campaigns although the other one leads. It cannot win: it lacks the first entry of the term.
 /// But openraft orders the votes of a term by id, so a leader steps down when it learns of a
 /// candidate with a higher one. Therefore the voters are asked in the order of their ids.
-async fn ask(inner: &Inner, to: Option<NodeId>, mut chosen: ReplicaId) -> Result<ReplicaId> {
+async fn request_takeover(
+    inner: &Inner,
+    to: Option<NodeId>,
+    mut chosen: ReplicaId,
+) -> Result<ReplicaId> {
     let own = inner.options.replica;
     let term = inner.leadership.info().term;
     let has_changed = |info: &LeaderInfo| {
@@ -378,9 +396,9 @@ async fn ask(inner: &Inner, to: Option<NodeId>, mut chosen: ReplicaId) -> Result
     }
 }
 
-/// Returns the voter to hand over to: the most up-to-date one, or the one on `to`; `None` while it
-/// lags. Of voters that are level, the one with the lowest id comes first. After `asked`, only
-/// those with higher ids can follow, or else itself.
+/// Returns the voter to transfer leadership to: the most up-to-date one, or the one on `to`; `None`
+/// while it lags. Of voters that are equally up to date, the one with the lowest id comes first.
+/// After `asked`, only those with higher ids can follow, or else itself.
 ///
 /// With `end`, the voter must hold the log up to there, and lack few bytes of the rest. A voter
 /// whose disk hangs never gets there, and would leave the range without a leader.
@@ -408,7 +426,7 @@ fn successor(
     let matched = |id: &ReplicaId| replication.get(id).copied().flatten().map(|m| m.index);
     let rank = |id: ReplicaId| {
         let index = matched(&id)?;
-        // Those that hold the log up to `end` are level: entries are always under way.
+        // Those that hold the log up to `end` count as equal: entries are always in flight.
         let level = index.min(end.unwrap_or(u64::MAX));
         Some((level, Some(id) != asked, Reverse(id), index))
     };

@@ -1,17 +1,16 @@
-//! Errors of the caller, errors of the environment, and damage, in this order.
+//! The errors of administrative requests, of proposals and of reads.
 
 use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, ReplicaId, Revision};
 
-/// A replica could not be opened, or one of its administrative calls failed.
+/// A replica could not be opened, or one of its administrative requests failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     // Caller: the request does not fit; nothing changed.
     /// An option is out of its bounds.
     #[error("option {option} is out of range: {reason}")]
     Option {
-        /// Name of the option.
         option: &'static str,
         /// The values it may have.
         reason: &'static str,
@@ -62,20 +61,20 @@ pub enum Error {
     },
 }
 
-/// Results of administrative calls.
+/// Results of administrative requests.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A command was not carried out, or its outcome is unknown.
+/// A command was not executed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not appended here; safe to send to `leader`, or to another node if it is unknown.
     #[error("not the leader")]
     NotLeader {
-        /// The current leader, if known; `None` also if this replica leads and its
-        /// lease has run out.
+        /// The current leader, if known; `None` also if this replica leads and its lease has
+        /// expired.
         leader: Option<(ReplicaId, NodeId)>,
     },
-    /// Not appended: the bytes under way have reached their bound.
+    /// Not appended: the bytes in flight have reached their bound.
     #[error("overloaded: {budget}; retry after {retry_after:?}")]
     Overloaded {
         /// The budget that is used up.
@@ -86,7 +85,7 @@ pub enum ProposeError {
     /// Not appended: the disk or the journal's budget is nearly full.
     #[error("disk is full; only deletes are accepted")]
     DiskFull,
-    /// Not appended: the disk is slow or hangs, and too much waits to be written to it.
+    /// Not appended: the disk is slow or hangs, and too much data is waiting to be written to it.
     #[error("too many writes are waiting for the disk; retry after {retry_after:?}")]
     DiskBehind {
         /// Time to wait before the next attempt.
@@ -97,16 +96,16 @@ pub enum ProposeError {
     TooLarge {
         /// The size of the command.
         bytes: usize,
-        /// The limit.
         max: usize,
     },
-    /// Not executed: the range is suspended. Only renewals end so; a command has it as its outcome.
+    /// Not executed: the range is suspended. Only lease renewals fail with this error; other
+    /// commands get it as their outcome.
     #[error("range is suspended")]
     Suspended,
     /// Not appended: the deadline passed first.
     #[error("deadline exceeded before the command was proposed")]
     Deadline,
-    /// Not executed: a transaction across ranges kept its keys claimed until the deadline.
+    /// Not executed: a transaction across ranges kept its keys locked until the deadline.
     #[error("deadline exceeded while waiting for a transaction")]
     Claimed,
     /// Not executed: this attempt of a transaction has to be aborted in favour of another request.
@@ -115,7 +114,7 @@ pub enum ProposeError {
     /// Not executed: the command has waited for a claim, and then failed the check of its caller.
     #[error("the request must be authorized again after waiting for a transaction")]
     Outdated,
-    /// The command may have been carried out, or may still be. Retry only in a session.
+    /// The command may have been executed, or may still be. Retry only in a session.
     #[error("outcome unknown: {0}")]
     Unknown(&'static str),
     /// Not appended: the replica is stopping or has stopped.
@@ -123,7 +122,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// A read could not be answered. Reads change nothing: all of these may be tried again.
+/// A read could not be served. Reads change nothing: all of these may be tried again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The read needs the leader.
@@ -132,7 +131,7 @@ pub enum ReadError {
         /// The current leader, if known.
         leader: Option<(ReplicaId, NodeId)>,
     },
-    /// The leader says that the replica was removed from its range: ask another one.
+    /// The leader reports that the replica was removed from its range: ask another one.
     #[error("not a member of the range")]
     NotMember,
     /// No quorum confirmed the read in time.
@@ -155,7 +154,7 @@ pub enum ReadError {
     /// The deadline passed first.
     #[error("deadline exceeded")]
     Deadline,
-    /// A transaction across ranges kept its keys claimed until the deadline.
+    /// A transaction across ranges kept its keys locked until the deadline.
     #[error("deadline exceeded while waiting for a transaction")]
     Claimed,
     /// The bound on waiting reads of this range is reached.

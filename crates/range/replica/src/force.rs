@@ -1,14 +1,16 @@
 //! Makes a replica the only member of its range, after the majority was permanently lost.
 //!
-//! This is the one place where a log grows without an election. The caller guarantees that no other
-//! replica of the range is ever heard again.
+//! This is disaster recovery, and the only case in which a log grows without an election. While the
+//! replica is opened, the recovery's commands and a new membership are appended to its log, and the
+//! whole log is marked as committed. The caller guarantees that no other replica of the range ever
+//! communicates with this one again.
 //!
 //! Invariants:
 //! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority.
 //!   The exception is a `Split` that would drop the last copy of the upper half.
 //! * The membership is the last entry. After a crash before it, the replica is like a deposed
 //!   leader with the newest log of its range, and is forced again.
-//! * Range time continues as after a restart of all nodes.
+//! * Range time, the clock by which data expires, continues as after a restart of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +65,7 @@ impl Replica {
         let end = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
         let is_level = end >= inner.heard_commit.load(Ordering::Relaxed);
         let as_follower = (has_heard && is_level).then(|| inner.unheard_for());
-        as_follower.into_iter().chain(inner.network.answers.last_ago()).min()
+        as_follower.into_iter().chain(inner.network.acks.last_ago()).min()
     }
 
     /// Returns the wall time at which the newest command of the log was proposed, estimated from
@@ -79,8 +81,8 @@ impl Replica {
         })
     }
 
-    /// Returns the cuts whose marks are in the log, but are not applied yet; `None` if the log
-    /// cannot be read. Cost: reads all entries that are not applied.
+    /// Returns the consistent cuts (of backups) whose marks are in the log, but are not applied
+    /// yet; `None` if the log cannot be read. Cost: reads all entries that are not applied.
     pub fn unapplied_cuts(&self) -> BoxFuture<'_, Option<Vec<u64>>> {
         let inner = self.inner.clone();
         let read = move || {
@@ -203,9 +205,10 @@ fn split_in(entry: &Entry, members: &mut u64) -> Option<(u64, Split)> {
 fn last_stamp(journal: &Journal, group: GroupId, health: &Health, reader: &Reader) -> LastStamp {
     let last = log_store::last_stamp(journal, group, health);
     let clock_ms = reader.point().clock_ms;
-    match last.clock_ms >= clock_ms {
-        true => last,
-        false => LastStamp { clock_ms, lag_ms: reader.lag_ms().ok().flatten(), ..last },
+    if last.clock_ms >= clock_ms {
+        last
+    } else {
+        LastStamp { clock_ms, lag_ms: reader.lag_ms().ok().flatten(), ..last }
     }
 }
 
@@ -269,7 +272,7 @@ fn entries(
     Ok(indexes.zip(blank.into_iter().chain(payloads)).map(entry).collect())
 }
 
-/// Waits until the record that `submit` hands to the journal is durable.
+/// Waits until the record that `submit` passes to the journal is durable.
 async fn durably(submit: impl FnOnce(Done) -> holdfast_journal::Result<()>) -> Result<()> {
     let (done, durable) = oneshot::channel();
     submit(Box::new(move |result| drop(done.send(result)))).map_err(Error::Journal)?;

@@ -1,4 +1,4 @@
-//! Forks: replicas of one range that have committed different entries.
+//! Detects *forks*: replicas of one range that have committed different entries.
 //!
 //! Raft rules them out unless a voter forgets what it has acknowledged, as on a rolled-back disk.
 //! openraft then notices nothing: it takes everything up to its commit index as matching. So each
@@ -6,11 +6,16 @@
 //!
 //! A *run* is the consecutive entries of one leader. A leader describes its log by its latest runs,
 //! which reach back beyond the purged entries (`runs.rs` in `kv`). A leader of version 0.3.0 sends
-//! none, and is judged by the log IDs in its messages.
+//! none, so only the log IDs in its messages are compared. Two runs are *twins* if one replica won
+//! the same term twice; their *fingerprints*, taken from their first commands, then differ.
+//!
+//! For example, A and B commit entry 10 in term 2 while C is down. B's disk is rolled back, and B
+//! and C elect C, which commits another entry 10 in term 3. When A sees that C's run starts at or
+//! before index 10, it stops instead of acknowledging.
 //!
 //! Invariants:
 //! * A leader whose term a replica accepts has every entry that this replica has committed. A
-//!   replica that finds otherwise ends before it acknowledges the message.
+//!   replica that finds otherwise stops before it acknowledges the message.
 //! * A deposed leader proves nothing, since it may lack entries that were committed later.
 //! * A follower uses a read index only if it has compared its log with that leader's up to there,
 //!   or will do so before it applies the entry.
@@ -89,11 +94,13 @@ impl Forks {
         let applied = self.reader.runs();
         let mut runs = Vec::new();
         let mut last = self.journal.log_state(self.group).last;
-        while let Some(end) = last.filter(|_| runs.len() < RUNS_MAX) {
+        while let Some(end) = last
+            && runs.len() < RUNS_MAX
+        {
             let run = self.run_up_to(end);
             runs.push(run);
             let is_reached = applied.last().is_some_and(|it| it.first_index >= run.first_index);
-            let before = run.first_index.checked_sub(1).filter(|_| !is_reached);
+            let before = if is_reached { None } else { run.first_index.checked_sub(1) };
             last = before.and_then(|index| self.journal.position(self.group, index));
         }
         let mut next_index = None;
@@ -107,7 +114,7 @@ impl Forks {
     /// Compares an append or a heartbeat with this replica's log.
     ///
     /// # Errors
-    /// [`Error::Stopped`]: the replica has forked, and has ended.
+    /// [`Error::Stopped`]: the replica has forked, and has stopped.
     pub(crate) fn check_append(&self, request: &peer::AppendRequest) -> Result<()> {
         let leader = request.vote.map_or_else(LeaderId::default, |vote| (vote.term, vote.node));
         let entries = request.entries.iter().filter_map(|entry| entry.log_id);
@@ -144,7 +151,7 @@ impl Forks {
     }
 
     /// Whether this replica may serve a read once it has applied a leader's read index. If not, it
-    /// has ended, or a later round will succeed.
+    /// has stopped, or a later round will succeed.
     pub(crate) fn allows_read(&self, id: peer::LogId) -> bool {
         let leader = (id.term, id.leader);
         let compared = self.compared.lock().filter(|known| known.leader == leader);
@@ -285,10 +292,10 @@ impl Forks {
 
     fn read(&self, index: u64) -> Option<holdfast_journal::Entry> {
         let read = self.journal.read(self.group, index..index + 1, 1);
-        read.inspect_err(|error| self.health.judge_journal(error)).ok()?.pop()
+        read.inspect_err(|error| self.health.handle_journal_error(error)).ok()?.pop()
     }
 
-    /// Ends the replica, whose entry at `index` is not in its leader's history.
+    /// Stops the replica, whose entry at `index` is not in its leader's history.
     fn end(&self, index: u64) -> Error {
         let reason = format!(
             "its log differs from its leader's at or before entry {index}; the writes that were \

@@ -1,12 +1,16 @@
-//! Whether a replica can be trusted, and the reason if it ended by itself.
+//! Handles the storage errors of a replica, and records why it stopped if it failed.
 //!
-//! Owns: the durable verdict that a replica is damaged; the reason of an unexpected end.
+//! An error has one of three effects. A disk that can no longer be trusted exits the process.
+//! Corrupt data *retires* the replica: it stops permanently, and has to be replaced. A bad sector
+//! only fails the read, and the cluster replaces the replica.
+//!
+//! Owns: the durable record that a replica is corrupt; the reason for an unexpected stop.
 //! Invariants:
-//! * A replica whose log or state is found damaged takes no further part from that moment on: no
-//!   vote, no acknowledgement, no read.
-//! * The verdict outlives the process: the journal keeps it, and discards the log. The only voter
-//!   of a range is exempt: no other replica has its writes, and the fault may be temporary.
-//! * A bad sector is no such verdict: the read fails, and the cluster replaces the replica.
+//! * From the moment that its log or state is found to be corrupt, a replica casts no vote,
+//!   acknowledges nothing and serves no read.
+//! * Retirement outlives the process: the journal records it, and discards the log. The only voter
+//!   of a range is exempt, because no other replica has its writes and the fault may be temporary.
+//! * A bad sector retires no replica.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,10 +23,10 @@ use crate::deps::{FatalHook, SectorHook};
 use crate::membership::votes;
 use crate::raft::types::StoredMembership;
 
-/// The reason why a replica ended without being asked to.
+/// The reason why a replica stopped by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The finding, for people.
+    /// A description for operators.
     pub reason: String,
     /// Whether data of the replica is not what was written: it must then be replaced, if its
     /// range has another voter. Otherwise it may continue after a restart.
@@ -52,7 +56,7 @@ pub(crate) struct Health {
     is_over: AtomicBool,
     is_stopping: AtomicBool,
     is_only_voter: AtomicBool,
-    /// Notified once, when the replica has to end.
+    /// Notified once, when the replica has to stop.
     pub(crate) ended: Notify,
 }
 
@@ -81,7 +85,7 @@ impl Health {
         !self.is_over.load(Ordering::Acquire)
     }
 
-    /// Returns the reason why it may not.
+    /// Returns the reason why the replica has failed.
     pub(crate) fn failure(&self) -> Option<Failure> {
         self.failure.get().cloned()
     }
@@ -103,40 +107,53 @@ impl Health {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Ends the process, because the disk can no longer be trusted.
+    /// Exits the process, because the disk can no longer be trusted.
     pub(crate) fn untrustworthy_disk(&self, reason: &str) {
         self.fatal.call(reason);
     }
 
-    /// Ends the process or retires the replica if an error of the state machine requires it.
-    pub(crate) fn judge(&self, error: &holdfast_kv::Error) {
+    /// Exits the process or retires the replica if an error of the state machine requires it.
+    pub(crate) fn handle_error(&self, error: &holdfast_kv::Error) {
         match error {
             holdfast_kv::Error::Engine(cause) if cause.is_bad_sector() => {
                 (self.bad_sector)(&format!("state machine: {error}"));
             }
-            _ => self.judge_as("state machine", error, error.is_fatal(), error.is_corruption()),
+            _ => {
+                self.handle_by_kind("state machine", error, error.is_fatal(), error.is_corruption())
+            }
         }
     }
 
     /// Does the same for an error of the journal.
-    pub(crate) fn judge_journal(&self, error: &holdfast_journal::Error) {
-        self.judge_as("journal", error, error.is_fatal(), error.is_corruption());
+    pub(crate) fn handle_journal_error(&self, error: &holdfast_journal::Error) {
+        self.handle_by_kind("journal", error, error.is_fatal(), error.is_corruption());
     }
 
     /// Does the same for an error of the engine while a snapshot is sent.
-    pub(crate) fn judge_sending(&self, error: &holdfast_lsm::Error) {
+    pub(crate) fn handle_snapshot_error(&self, error: &holdfast_lsm::Error) {
         if error.is_bad_sector() {
             (self.bad_sector)(&format!("sending a snapshot: {error}"));
         } else {
-            self.judge_as("sending a snapshot", error, error.is_fatal(), error.is_corruption());
+            self.handle_by_kind(
+                "sending a snapshot",
+                error,
+                error.is_fatal(),
+                error.is_corruption(),
+            );
         }
     }
 
-    fn judge_as(&self, place: &str, error: &dyn fmt::Display, is_fatal: bool, is_damage: bool) {
+    fn handle_by_kind(
+        &self,
+        component: &str,
+        error: &dyn fmt::Display,
+        is_fatal: bool,
+        is_damage: bool,
+    ) {
         if is_fatal {
-            self.untrustworthy_disk(&format!("{place}: {error}"));
+            self.untrustworthy_disk(&format!("{component}: {error}"));
         } else if is_damage {
-            self.retire(format!("{place}: {error}"));
+            self.retire(format!("{component}: {error}"));
         }
     }
 
@@ -150,14 +167,14 @@ impl Health {
         }
     }
 
-    /// Ends the replica, which cannot go on although none of its data is damaged.
+    /// Stops the replica, which cannot continue although none of its data is damaged.
     pub(crate) fn failed(&self, reason: String) {
         if !self.is_stopping() {
             self.end(Failure { reason, is_damage: false, is_fork: false });
         }
     }
 
-    /// Ends the replica, because its history is not that of its range. The log stays for now: the
+    /// Stops the replica, because its history is not that of its range. The log stays for now: the
     /// engine may not have flushed the last copy of the lost writes.
     pub(crate) fn forked(&self, reason: String) {
         if !self.is_stopping() {

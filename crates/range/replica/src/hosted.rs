@@ -1,4 +1,5 @@
-//! A replica with its storage, and its state for the rest of the node.
+//! A replica together with its storage, as the rest of the node sees it: its entry for the cluster
+//! map, its size and its status.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,22 +18,21 @@ use crate::leadership::Role;
 use crate::replica::Replica;
 use crate::status::Status;
 
-/// A follower counts as caught up if it is at most this many entries behind, or keeps pace, ...
+/// A follower counts as caught up if it is at most this many entries behind, or keeps pace with the
+/// leader. It must also be within [`LAG_BYTES_MAX`].
 const LAG_ENTRIES_MAX: u64 = 500;
-/// ... and lacks at most this many bytes: a few of the largest values.
+/// The most bytes that a caught-up follower may lack: a few of the largest values.
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Keys from which the evenness of a split is estimated.
 const SAMPLED_KEYS: usize = 256;
 
-/// A replica of this node, with its place and its storage.
+/// A replica of this node, with its descriptors and its storage.
 pub struct Hosted {
-    /// Range and replica.
     pub group: GroupId,
     /// The descriptor it was created from.
     pub descriptor: ReplicaDescriptor,
     /// Its range as of its creation. Splits change span and epoch: see [`Hosted::range_config`].
     pub range: RangeDescriptor,
-    /// The Raft group.
     pub replica: Replica,
     /// The storage engine that holds its data.
     pub engine: Arc<Engine>,
@@ -57,13 +57,13 @@ impl Hosted {
         self.replica.reader().range_config()
     }
 
-    /// Returns the copy that the range's leader publishes for the map; `None` if the range is not
-    /// configured, or its membership is not committed or is changing.
+    /// Returns the range's entry that its leader publishes in the cluster map; `None` if the range
+    /// is not configured, or its membership is not committed or is changing.
     pub fn copy(&self, leader: NodeId) -> Option<v1::Range> {
         let config = self.range_config()?;
         let membership = self.replica.membership();
-        let position = membership.position.filter(|_| membership.committed)?;
-        if membership.is_joint() {
+        let position = membership.position?;
+        if !membership.committed || membership.is_joint() {
             return None;
         }
         let voters = membership.voters.first()?;
@@ -86,13 +86,13 @@ impl Hosted {
         })
     }
 
-    /// Whether this replica leads and every other member is among `connected`, answers and has
+    /// Whether this replica leads and every other member is among `connected`, responds and has
     /// caught up.
     pub fn is_fully_replicated(&self, connected: &BTreeSet<NodeId>) -> bool {
         let status = self.replica.status();
         status.role == Role::Leader
             && self.behind(&status, connected).is_empty()
-            && self.replica.is_answered_by_all()
+            && self.replica.is_acked_by_all()
     }
 
     /// Returns the nodes of other members that are not among `connected` or not caught up. Only the
@@ -128,8 +128,9 @@ impl Hosted {
         self.engine.stats().foreign_bytes
     }
 
-    /// Returns [`parted_milli`] for a sample of the range's keys; `None` if the span cannot be
-    /// halved, or no key could be read. Reads on the pool.
+    /// Returns how evenly a split would divide the keys ([`parted_milli`]), estimated from a sample
+    /// of the range's keys; `None` if the span cannot be halved, or no key could be read. Reads on
+    /// the pool.
     pub fn parted_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
         Box::pin(async move {
             let span = self.range_config()?.span;
@@ -162,7 +163,7 @@ impl Hosted {
         self.engine.want_space(is_wanted);
     }
 
-    /// Returns the replica's state for status answers.
+    /// Returns the replica's state for status responses.
     pub fn status(&self, connected: &BTreeSet<NodeId>) -> v1::ReplicaStatus {
         let status = self.replica.status();
         let behind = match status.role {
@@ -202,7 +203,7 @@ fn own_bytes(stats: &Stats) -> u64 {
     if defect!(HALVES_COUNT_DOUBLE) { stats.held_bytes() } else { stats.own_bytes() }
 }
 
-/// Returns the name of a role in status answers and metrics.
+/// Returns the name of a role in status responses and metrics.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Learner => "learner",

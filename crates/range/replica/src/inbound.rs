@@ -1,5 +1,9 @@
-//! Requests of peers to this replica; the node's transport passes them in, on the
-//! replica's reactor.
+//! Serves the Raft requests of peers: appends, heartbeats, votes, leadership transfers, read
+//! indexes and snapshots.
+//!
+//! The node's transport calls these handlers on the replica's reactor thread. They add the checks
+//! that openraft lacks: the replica's health, a disk that hangs, space in the journal (the node's
+//! shared log), a forked history, and leader leases that openraft does not know of.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,33 +21,34 @@ use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::mpsc;
 
-use crate::admission::{Entering, room_left};
+use crate::admission::{Reservation, journal_reserve};
 use crate::error::{Error, ReadError, Result};
 use crate::promises::{self, Promise};
 use crate::raft::late_commits::LateCommits;
 use crate::raft::snapshot::Incoming;
 use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
 use crate::raft::{convert, runtime, snapshot};
-use crate::reads::READ_INDEX_MAX;
 use crate::replica::{Inner, Replica};
+use crate::rounds::READ_INDEX_MAX;
 
 /// Interval at which waiting entries check whether they are admitted.
-const ENTER_RETRY: Duration = Duration::from_millis(20);
+const ADMIT_RETRY: Duration = Duration::from_millis(20);
 /// Bytes counted for an entry besides its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// Committed entries that may wait for apply before further ones are admitted, bytes. openraft
 /// reads a thousand of them ahead into memory, however large they are.
 const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
-/// Admissions of a session's requests that are not answered yet, oldest first.
-type Entered = Arc<Mutex<VecDeque<Option<Entering>>>>;
+/// The journal reservations of a session's requests that have no response yet, oldest first.
+type Reservations = Arc<Mutex<VecDeque<Option<Reservation>>>>;
 
 impl Replica {
-    /// Serves a replication session: takes requests in order, answers each in order.
+    /// Serves a replication session: a stream of appends from the leader, with one response for
+    /// each, in order.
     ///
-    /// The answers end after the requests have, or after one that ends the session (a conflict, a
-    /// higher vote, a stopped group); a malformed request, or the end of the replica, ends it
-    /// without an answer.
+    /// The responses end after the requests do, or after one that ends the session (a conflict, a
+    /// higher vote, a stopped group). A malformed request, or the stop of the replica, ends the
+    /// session without a response.
     pub fn handle_session(
         &self,
         requests: mpsc::Receiver<Box<peer::AppendRequest>>,
@@ -52,21 +57,21 @@ impl Replica {
         if !inner.health.is_good() {
             return stream::empty().boxed();
         }
-        let entered = Entered::default();
+        let reservations = Reservations::default();
         let stop = inner.stop_signal();
-        let input = requests_of(inner.clone(), requests, entered.clone());
-        let answers = self.inner.raft.stream_append(input).map(move |result| {
-            drop(entered.lock().pop_front());
+        let input = requests_of(inner.clone(), requests, reservations.clone());
+        let responses = self.inner.raft.stream_append(input).map(move |result| {
+            drop(reservations.lock().pop_front());
             if let Ok(Ok(Some(matched))) = &result {
                 promises::report(inner.group, Promise::entry(matched));
             }
-            let answer = match result {
+            let response = match result {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(fatal) => convert::append_fatal_to_wire(fatal.to_string()),
             };
-            peer::AppendResponse { commit_can_wait: !inner.is_watched(), ..answer }
+            peer::AppendResponse { commit_can_wait: !inner.is_watched(), ..response }
         });
-        answers.take_until(async move { stop.wanted().await }).boxed()
+        responses.take_until(async move { stop.wanted().await }).boxed()
     }
 
     /// Serves one heartbeat.
@@ -92,8 +97,9 @@ impl Replica {
                 Err(error) => convert::append_fatal_to_wire(error.to_string()),
             };
             let tail = &inner.network.tail;
-            let silence = tail.unsynced_for(|| inner.journal.durable(), inner.clock.monotonic());
-            match silence >= inner.waiting.disk_silence_max()
+            let unsynced_for =
+                tail.unsynced_for(|| inner.journal.durable(), inner.clock.monotonic());
+            match unsynced_for >= inner.disk_wait.disk_silence_max()
                 && response.kind() == peer::append_response::Kind::Matched
             {
                 true => Err(Error::Stopped("it is waiting for the disk".into())),
@@ -104,9 +110,9 @@ impl Replica {
 
     /// Serves a request for a vote or pre-vote.
     ///
-    /// Refused during the boot delay, because this replica has forgotten the leases it granted. A
-    /// transfer from the leader that it follows is exempt, since that leader has given up its
-    /// lease.
+    /// Refused during the boot delay after a restart, because this replica has forgotten the leader
+    /// leases that it granted. A transfer from the leader that it follows is exempt, since that
+    /// leader has given up its lease.
     ///
     /// # Errors
     /// [`Error::Malformed`]; [`Error::Stopped`] also for the refusal.
@@ -129,8 +135,8 @@ impl Replica {
                     "it cannot vote until earlier leader leases have expired".into(),
                 ));
             }
-            let is_kept = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
-            if is_kept && !is_transfer {
+            let supports_leader = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
+            if supports_leader && !is_transfer {
                 return Err(Error::Stopped("the leader is idle but still alive".into()));
             }
             if request.pre_vote && defect!(PRE_VOTE_STUB) {
@@ -139,9 +145,10 @@ impl Replica {
             }
             let promise = Promise::vote(&vote.vote, request.leadership_transfer);
             let context = inner.context.clone();
-            let response = match request.pre_vote {
-                true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
-                false => runtime::scope(context, inner.raft.vote(vote)).await,
+            let response = if request.pre_vote {
+                runtime::scope(context, inner.raft.pre_vote(vote)).await
+            } else {
+                runtime::scope(context, inner.raft.vote(vote)).await
             };
             let mut response = response.map_err(|e| Error::Stopped(e.to_string()))?;
             // Checked last, since the request may have waited behind a vote.
@@ -180,8 +187,8 @@ impl Replica {
     }
 
     /// Serves the request of replica `from` for a read index: from a round that starts now,
-    /// confirmed by a quorum, never by lease. Only the leader has one; otherwise the answer carries
-    /// the error.
+    /// confirmed by a quorum, never by lease. Only the leader has one; otherwise the response
+    /// carries the error.
     ///
     /// Only members get one. A replica that was removed does not receive the log, so it would wait
     /// for the index forever.
@@ -211,7 +218,7 @@ impl Replica {
     }
 
     /// Returns the parts of a snapshot that have already arrived here, so that its sender can leave
-    /// them out. Ends a transfer that is under way. Waits for the disk, on the pool.
+    /// them out. Ends a transfer that is in progress. Waits for the disk, on the pool.
     ///
     /// # Errors
     /// As [`Replica::begin_snapshot`].
@@ -247,12 +254,12 @@ impl Replica {
             let total_bytes = incoming.total_bytes;
             let pool = area.pool().clone();
             let begin = move || -> Result<_> {
-                let turn = area.begin(&manifest, total_bytes, number)?;
-                Ok((turn, area.attend(turn)))
+                let generation = area.begin(&manifest, total_bytes, number)?;
+                Ok((generation, area.attend(generation)))
             };
             let begun = pool.run(begin).await;
-            let (turn, presence) = begun.map_err(|e| Error::Stopped(e.to_string()))??;
-            Ok(SnapshotReceiver { inner, incoming, turn, _presence: presence })
+            let (generation, presence) = begun.map_err(|e| Error::Stopped(e.to_string()))??;
+            Ok(SnapshotReceiver { inner, incoming, generation, _presence: presence })
         })
     }
 
@@ -278,21 +285,21 @@ impl Replica {
 fn requests_of(
     inner: Arc<Inner>,
     requests: mpsc::Receiver<Box<peer::AppendRequest>>,
-    entered: Entered,
+    reservations: Reservations,
 ) -> impl Stream<Item = AppendEntries> + Send + 'static {
-    let state = (inner, requests, entered, LateCommits::default());
-    stream::unfold(state, |(inner, mut requests, entered, mut late)| async move {
+    let state = (inner, requests, reservations, LateCommits::default());
+    stream::unfold(state, |(inner, mut requests, reservations, mut late)| async move {
         let request = requests.recv().await?;
         inner.network.traffic.count_received(&request);
-        let entering = inner.let_in(&request, &requests).await?;
+        let reserved = inner.admit_entries(&request, &requests).await?;
         inner.network.forks.check_append(&request).ok()?;
-        entered.lock().push_back(entering);
+        reservations.lock().push_back(reserved);
         let clock_ms = request.clock_ms;
         match convert::append_from_wire(*request) {
             Ok(mut request) => {
                 inner.heard_from(&request, clock_ms);
                 late.hold_back(&mut request, inner.is_watched(), inner.clock.monotonic());
-                Some((request, (inner, requests, entered, late)))
+                Some((request, (inner, requests, reservations, late)))
             }
             Err(error) => {
                 tracing::warn!(
@@ -324,9 +331,9 @@ fn read_error_info(error: &ReadError) -> ErrorInfo {
 pub struct SnapshotReceiver {
     inner: Arc<Inner>,
     incoming: Incoming,
-    /// The number of this transfer; it can write until another transfer takes over.
-    turn: u64,
-    /// Keeps what has arrived from being dropped while the sender pauses.
+    /// The number of this transfer, which can write until a later transfer replaces it.
+    generation: u64,
+    /// Keeps the received data from being discarded while the sender pauses.
     _presence: Arc<()>,
 }
 
@@ -337,7 +344,10 @@ impl SnapshotReceiver {
     /// [`Error::Malformed`] for a damaged chunk, [`Error::Engine`]: drop the receiver; the sender
     /// starts again and resumes. [`Error::Stopped`]: it has already started again.
     pub fn write(&mut self, data: &peer::SnapshotData) -> Result<()> {
-        self.inner.staging.write(self.turn, data).inspect_err(|error| self.inner.log_staging(error))
+        self.inner
+            .staging
+            .write(self.generation, data)
+            .inspect_err(|error| self.inner.log_staging(error))
     }
 
     /// Syncs the staged files and switches to them. Returns this replica's vote. If the future is
@@ -347,8 +357,8 @@ impl SnapshotReceiver {
     /// [`Error::Malformed`] if chunks are missing, [`Error::Engine`], [`Error::Stopped`].
     pub fn finish(self) -> BoxFuture<'static, Result<peer::SnapshotResult>> {
         Box::pin(async move {
-            let Self { inner, incoming, turn, _presence } = self;
-            let checked = inner.staging.finish_in_steps(turn).await;
+            let Self { inner, incoming, generation, _presence } = self;
+            let checked = inner.staging.finish_in_steps(generation).await;
             let checked = checked.inspect_err(|error| inner.log_staging(error))?;
             inner.heard();
             let (staged, received_bytes) = checked.take()?;
@@ -366,7 +376,7 @@ impl SnapshotReceiver {
 }
 
 impl Inner {
-    /// Reports it if the device fails under an incoming snapshot. The process goes on: nothing
+    /// Logs a device error that occurs while a snapshot is received. The process continues: nothing
     /// depends on these files yet, and they are sent again.
     fn log_staging(&self, error: &Error) {
         if matches!(error, Error::Engine(error) if error.is_fatal()) {
@@ -388,39 +398,40 @@ impl Inner {
             && after(applied).saturating_sub(after(committed)) > UNAPPLIED_BYTES_MAX
     }
 
-    /// Waits until the journal has room for the entries of `request`, and the core and apply keep
-    /// up; an empty child also waits for its seed. `None` if the session ends before that.
-    async fn let_in(
+    /// Waits until the journal has space for the entries of `request`, and the core and apply keep
+    /// up. The empty child of a split also waits for its initial data. `None` if the session ends
+    /// before that.
+    async fn admit_entries(
         &self,
         request: &peer::AppendRequest,
         session: &mpsc::Receiver<Box<peer::AppendRequest>>,
-    ) -> Option<Option<Entering>> {
+    ) -> Option<Option<Reservation>> {
         let record = |entry: &peer::LogEntry| entry.payload.len() as u64 + ENTRY_OVERHEAD_BYTES;
         let bytes = request.entries.iter().map(record).sum();
         let began = self.clock.monotonic();
         loop {
-            let is_ready = !self.waiting.is_long() && !self.awaits_seed();
+            let is_ready = !self.disk_wait.is_long() && !self.awaits_seed();
             if is_ready && (bytes == 0 || !self.is_apply_behind()) {
                 if bytes == 0 {
                     return Some(None);
                 }
-                let left = room_left(&self.journal, self.options.range == RangeId(0));
-                if let Some(entering) = self.admission.try_enter(&self.journal, bytes, left) {
-                    return Some(Some(entering));
+                let reserve = journal_reserve(&self.journal, self.options.range == RangeId(0));
+                if let Some(reserved) = self.admission.try_reserve(&self.journal, bytes, reserve) {
+                    return Some(Some(reserved));
                 }
                 self.admission.note_wait(self.clock.monotonic().saturating_sub(began));
             }
-            // The sender no longer wants an answer.
+            // The sender no longer waits for a response.
             if session.is_closed() || self.health.is_stopping() {
                 return None;
             }
-            sleep(ENTER_RETRY).await;
+            sleep(ADMIT_RETRY).await;
         }
     }
 
     /// Whether a watch or a read may wait for what is committed. Every read waits for the first
     /// configuration: without it, a replica knows none of its keys. After a split, writes to the
-    /// upper half wait for the seeds.
+    /// upper half wait until the children have their data.
     fn is_watched(&self) -> bool {
         self.reader.range_config().is_none()
             || self.network.tail.has_uncommitted_split()
@@ -429,13 +440,14 @@ impl Inner {
             || self.progress.hub.is_watched()
     }
 
-    /// Refuses requests that the core would not take up soon, so that peers go on
-    /// without this replica.
+    /// Refuses requests that the core would not process soon, so that peers continue without this
+    /// replica.
     pub(crate) fn check_ready(&self) -> Result<()> {
         self.check_health()?;
-        match self.waiting.is_long() {
-            true => Err(Error::Stopped("it is waiting for the disk".into())),
-            false => Ok(()),
+        if self.disk_wait.is_long() {
+            Err(Error::Stopped("it is waiting for the disk".into()))
+        } else {
+            Ok(())
         }
     }
 

@@ -1,6 +1,10 @@
-//! Background tasks of a replica: expire, compact, purge, end.
+//! The background tasks of a replica. Each stops with the replica.
 //!
-//! Each function is one task; all of them end with the replica.
+//! * [`expire`]: the leader proposes `Expire`, which removes keys, leases, locks and sessions that
+//!   are *due*: their expiry time has passed by *range time*, the leader's clock.
+//! * [`compact`]: the leader proposes `Compact`, which removes old versions of keys.
+//! * [`purge`]: every replica discards log entries that are durable in its storage engine.
+//! * [`end_on_failure`] stops a replica that has failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,28 +14,28 @@ use holdfast_kv::command::{Compact, Expire};
 use holdfast_kv::{Command, Outcome};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
-use crate::leadership::{IDLE_PATIENCE, LeaderInfo, Role};
+use crate::leadership::{IDLE_WAIT_MAX, LeaderInfo, Role};
 use crate::replica::Inner;
 
 /// Keys removed by one `Expire`: a fraction of a millisecond of apply, which clients'
 /// commands wait for.
 const EXPIRE_KEYS_MAX: u32 = 64;
-/// Rest after an `Expire` that left part of a backlog, as a multiple of the time it took: many keys
-/// that expire at once get a fifteenth of the node, and less the busier it is. Clients no longer
-/// read these keys, and do not wait for their removal.
-const EXPIRE_REST: u32 = 14;
+/// Pause after an `Expire` that left part of a backlog, as a multiple of the time that it took.
+/// Many keys that expire at once thus get a fifteenth of the node, and less the busier it is.
+/// Clients no longer see these keys, and do not wait for their removal.
+const EXPIRE_PAUSE_FACTOR: u32 = 14;
 /// The same if keys expire faster than this removes them.
-const EXPIRE_REST_LATE: u32 = 1;
-/// Lateness of a backlog's oldest key from which rests become shorter.
+const EXPIRE_PAUSE_FACTOR_LATE: u32 = 1;
+/// Lateness of a backlog's oldest key from which pauses become shorter.
 const EXPIRE_LATE: Duration = Duration::from_secs(180);
-/// Lateness at which rests are shortest. Between the two they shrink evenly, so that under constant
-/// expiry the lateness settles where keys are removed as fast as they expire.
+/// Lateness at which pauses are shortest. Between the two they shrink evenly, so that under
+/// constant expiry the lateness settles where keys are removed as fast as they expire.
 const EXPIRE_LATE_MAX: Duration = Duration::from_secs(360);
-/// Longest such rest, however slow the node is: the backlogs of other ranges wait for it.
-const EXPIRE_REST_MAX: Duration = Duration::from_secs(1);
-/// Interval at which a range that waits or rests looks for leases, locks and sessions that are due.
-/// Every `Expire` removes them first, and they wait neither for a turn nor for a rest.
-const URGENT_LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Longest such pause, however slow the node is: the backlogs of other ranges wait for it.
+const EXPIRE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Interval at which a range that waits or pauses polls for leases, locks and sessions that are
+/// due. Every `Expire` removes them first, and they wait neither for other ranges nor for a pause.
+const URGENT_POLL: Duration = Duration::from_millis(50);
 /// Pause after a proposal of our own was refused.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 /// Time a proposal of our own may take.
@@ -51,7 +55,7 @@ const SNAPSHOT_NOTED_MAX: Duration = Duration::from_secs(1);
 /// that followers that lag a little need no snapshot.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
 
-/// Ends the replica once it is retired, or cannot go on.
+/// Stops the replica once it is retired, or cannot continue.
 pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
     inner.health.ended.notified().await;
     if inner.is_only_voter() {
@@ -80,7 +84,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
             _ = leader.wait_for(is_over) => continue,
             () = Box::pin(begin_term(&inner)) => {}
         }
-        inner.progress.look_for_due(&inner.reader);
+        inner.progress.refresh_due(&inner.reader);
         let mut is_backlog = false;
         while !is_over(&inner.leadership.info())
             && let Some(now_ms) = inner.leadership.stamp_ms()
@@ -109,18 +113,18 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
 /// does its state show what is due: followers learn of a commit after the client does.
 async fn begin_term(inner: &Inner) {
     let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
-    inner.leadership.start_clock(IDLE_PATIENCE).await;
+    inner.leadership.start_clock(IDLE_WAIT_MAX).await;
     if !defect!(TERM_SETTLED_BEFORE_APPLY) {
         // The sender lives as long as `inner`.
         let _ = inner.progress.applied.subscribe().wait_for(|applied| *applied >= last).await;
     }
 }
 
-/// Runs one `Expire` when it is this range's turn, then rests to leave the node to other work. The
-/// turn lasts until the rest is over. Returns whether there is more to remove.
+/// Runs one `Expire` under the node's backlog lock, and then pauses to leave the node to other
+/// work. The lock is held during the pause. Returns whether there is more to remove.
 async fn expire_of_backlog(inner: &Inner) -> bool {
-    let turn = tokio::select! {
-        turn = inner.admission.backlog_turn() => turn,
+    let backlog_lock = tokio::select! {
+        backlog_lock = inner.admission.backlog_turn() => backlog_lock,
         () = urgent(inner) => return expire_once(inner).await,
     };
     let begin = inner.clock.monotonic();
@@ -128,11 +132,11 @@ async fn expire_of_backlog(inner: &Inner) -> bool {
     if is_more {
         let took = inner.clock.monotonic().saturating_sub(begin);
         tokio::select! {
-            () = sleep(rest_after(took, lateness(inner))) => {}
+            () = sleep(pause_after(took, lateness(inner))) => {}
             () = urgent(inner) => {}
         }
     }
-    drop(turn);
+    drop(backlog_lock);
     is_more
 }
 
@@ -142,15 +146,16 @@ fn lateness(inner: &Inner) -> Duration {
     Duration::from_millis(inner.leadership.stamp_ms().unwrap_or(0).saturating_sub(due_ms))
 }
 
-/// Returns the rest after an `Expire` that took `took`, if the backlog is late by `late`.
-fn rest_after(took: Duration, late: Duration) -> Duration {
+/// Returns the pause after an `Expire` that took `took`, if the backlog is late by `late`.
+fn pause_after(took: Duration, late: Duration) -> Duration {
     let beyond = late.saturating_sub(EXPIRE_LATE).min(EXPIRE_LATE_MAX - EXPIRE_LATE);
     let share = beyond.as_secs_f64() / (EXPIRE_LATE_MAX - EXPIRE_LATE).as_secs_f64();
-    let saved = f64::from(EXPIRE_REST - EXPIRE_REST_LATE) * share;
-    took.mul_f64(f64::from(EXPIRE_REST) - saved).min(EXPIRE_REST_MAX)
+    let saved = f64::from(EXPIRE_PAUSE_FACTOR - EXPIRE_PAUSE_FACTOR_LATE) * share;
+    took.mul_f64(f64::from(EXPIRE_PAUSE_FACTOR) - saved).min(EXPIRE_PAUSE_MAX)
 }
 
-/// Completes when an `Expire` can wait neither for other ranges' turns nor for the end of a rest.
+/// Completes when an `Expire` can wait neither for other ranges' backlogs nor for the end of a
+/// pause.
 async fn urgent(inner: &Inner) {
     tokio::select! {
         () = urgent_due(inner) => {}
@@ -162,7 +167,7 @@ async fn urgent(inner: &Inner) {
 async fn urgent_due(inner: &Inner) {
     while let Some(now_ms) = inner.leadership.stamp_ms() {
         match inner.reader.next_urgent_due_ms() {
-            Ok(due) if due.is_none_or(|due_ms| due_ms > now_ms) => sleep(URGENT_LOOK_EVERY).await,
+            Ok(due) if due.is_none_or(|due_ms| due_ms > now_ms) => sleep(URGENT_POLL).await,
             // If it cannot be read, the `Expire` that follows reports that.
             _ => return,
         }
@@ -176,7 +181,7 @@ async fn expire_once(inner: &Inner) -> bool {
     let deadline = Deadline::after(PROPOSAL_MAX);
     match Box::pin(inner.proposer.submit(&command, deadline)).await {
         Ok(committed) => {
-            inner.progress.look_for_due(&inner.reader);
+            inner.progress.refresh_due(&inner.reader);
             inner.leadership.settle(term);
             return matches!(committed.outcomes.first(), Some(Outcome::Expired { more: true, .. }));
         }
@@ -222,8 +227,8 @@ pub(crate) async fn purge(inner: Arc<Inner>) {
         if !defect!(STAGED_PARTS_KEPT) {
             inner.staging.drop_idle(inner.reader.point().index);
         }
-        inner.look_at_pace();
-        inner.admission.look_for_room(&inner.journal);
+        inner.sample_pace();
+        inner.admission.log_end_of_wait(&inner.journal);
         let is_short = inner.journal.group_bytes(inner.group) <= LOG_TAIL_BYTES;
         // Until a split is published, a follower can catch up only from the log.
         let is_kept = is_short || inner.network.split_holds.is_unpublished();
@@ -240,9 +245,10 @@ pub(crate) async fn purge(inner: Arc<Inner>) {
 
 /// Returns the last index that may be purged; `None` if none may.
 pub(crate) fn purgeable(inner: &Inner) -> Option<u64> {
-    let durable = match defect!(PURGE_BEFORE_DURABLE) {
-        true => inner.reader.point().index.0,
-        false => inner.engine.durable_point().index.0,
+    let durable = if defect!(PURGE_BEFORE_DURABLE) {
+        inner.reader.point().index.0
+    } else {
+        inner.engine.durable_point().index.0
     };
     let purged = inner.journal.log_state(inner.group).purged.map(|p| p.index);
     let held = inner.network.holds.lowest().unwrap_or(u64::MAX);
@@ -251,7 +257,7 @@ pub(crate) fn purgeable(inner: &Inner) -> Option<u64> {
     (purged.is_none_or(|purged| upto > purged) && upto > 0).then_some(upto)
 }
 
-/// Reports to openraft that everything up to `upto` is durable, then has it purged.
+/// Reports to openraft that everything up to `upto` is durable, then requests the purge.
 pub(crate) async fn purge_to(inner: &Inner, upto: u64) -> Result<(), crate::raft::types::Fatal> {
     inner.raft.trigger().snapshot().await?;
     let noted = async {
@@ -276,23 +282,23 @@ mod tests {
     use std::time::Duration;
 
     use super::{
-        CHECKS_STEP, COMPACT_EVERY, EXPIRE_LATE, EXPIRE_LATE_MAX, EXPIRE_REST_MAX, PURGE_EVERY,
-        rest_after, until_check,
+        CHECKS_STEP, COMPACT_EVERY, EXPIRE_LATE, EXPIRE_LATE_MAX, EXPIRE_PAUSE_MAX, PURGE_EVERY,
+        pause_after, until_check,
     };
 
     const TOOK: Duration = Duration::from_millis(10);
 
     #[test]
     fn a_rest_grows_with_the_load_up_to_its_bound() {
-        assert_eq!(rest_after(TOOK, Duration::ZERO), TOOK * 14);
-        assert_eq!(rest_after(Duration::from_secs(30), Duration::ZERO), EXPIRE_REST_MAX);
+        assert_eq!(pause_after(TOOK, Duration::ZERO), TOOK * 14);
+        assert_eq!(pause_after(Duration::from_secs(30), Duration::ZERO), EXPIRE_PAUSE_MAX);
     }
 
     #[test]
     fn a_rest_shrinks_with_the_lateness_of_the_backlog_down_to_its_bound() {
-        assert_eq!(rest_after(TOOK, EXPIRE_LATE), TOOK * 14);
-        assert_eq!(rest_after(TOOK, (EXPIRE_LATE + EXPIRE_LATE_MAX) / 2), TOOK.mul_f64(7.5));
-        assert_eq!(rest_after(TOOK, EXPIRE_LATE_MAX * 10), TOOK);
+        assert_eq!(pause_after(TOOK, EXPIRE_LATE), TOOK * 14);
+        assert_eq!(pause_after(TOOK, (EXPIRE_LATE + EXPIRE_LATE_MAX) / 2), TOOK.mul_f64(7.5));
+        assert_eq!(pause_after(TOOK, EXPIRE_LATE_MAX * 10), TOOK);
     }
 
     #[test]

@@ -1,13 +1,17 @@
-//! The appends of one reactor, on their way to the journal and back to openraft.
+//! Batches the wake-ups between a reactor and the journal's writer, in both directions.
 //!
-//! One turn of a reactor appends entries of many ranges. If the first of them woke the journal's
-//! writer, it would get a sync of its own, and the others would wait for the next one. So the
-//! writer is woken at the end of the turn, unless it has been idle for some milliseconds.
+//! A *reactor* is a thread that runs many replicas. The *journal* is the log that all replicas of
+//! the node share; a thread of its own writes and syncs it.
 //!
-//! One sync of the journal makes entries of many ranges durable. Reported one by one, each would
-//! wake its reactor from the journal's thread, and the answers to their leaders would travel one by
-//! one as well. So they wait for the end of the sync, and a reactor takes up all of its own
-//! together.
+//! **Appends.** A reactor appends entries of many ranges in one pass over its tasks. If the first
+//! append woke the writer, it would get a sync of its own, and the others would wait for the next
+//! one. So the writer is woken at the end of the pass, unless it has been idle for some
+//! milliseconds.
+//!
+//! **Completions.** One sync makes entries of many ranges durable. If they were reported one by
+//! one, each would wake its reactor, and the acknowledgements to their leaders would be sent one by
+//! one too. So completions are collected until the end of the sync, and each reactor then processes
+//! its own together.
 
 use std::sync::{Arc, Weak};
 
@@ -20,13 +24,13 @@ use tokio::sync::mpsc;
 
 use crate::raft::types::TypeConfig;
 
-/// The appends of all replicas of one reactor. Clones are the same.
+/// The batching of appends for all replicas of one reactor. Clones share it.
 #[derive(Clone)]
-pub struct Landing(Option<Arc<Lane>>);
+pub struct Landing(Option<Arc<Batcher>>);
 
-struct Lane {
+struct Batcher {
     reactor: Handle,
-    /// Tells the lane's task that the journal holds appends. That task ends with the lane.
+    /// Notifies the task that wakes the writer. That task exits when this is dropped.
     held: mpsc::Sender<()>,
     /// Appends that are durable since the last sync. A lock, since the journal has a thread of its
     /// own.
@@ -39,10 +43,10 @@ impl Landing {
     /// # Panics
     /// On a second call.
     pub fn on(journal: &Arc<Journal>, reactors: impl IntoIterator<Item = Handle>) -> Vec<Self> {
-        let lane = |reactor| Arc::new(Lane::new(reactor, Arc::downgrade(journal)));
-        let lanes: Vec<_> = reactors.into_iter().map(lane).collect();
-        let landings = lanes.iter().cloned().map(|lane| Self(Some(lane))).collect();
-        journal.set_synced(move || lanes.iter().for_each(|lane| lane.land()));
+        let batcher = |reactor| Arc::new(Batcher::new(reactor, Arc::downgrade(journal)));
+        let batchers: Vec<_> = reactors.into_iter().map(batcher).collect();
+        let landings = batchers.iter().cloned().map(|batcher| Self(Some(batcher))).collect();
+        journal.set_synced(move || batchers.iter().for_each(|batcher| batcher.complete_appends()));
         landings
     }
 
@@ -52,7 +56,7 @@ impl Landing {
         Self(None)
     }
 
-    /// Appends like [`Journal::append_held`], together with all others of this turn of the reactor.
+    /// Appends like [`Journal::append_held`], together with all others of this pass of the reactor.
     /// Must be called on the reactor.
     pub(crate) fn append(
         &self,
@@ -64,29 +68,29 @@ impl Landing {
         journal.append_held(group, entries, done)?;
         match &self.0 {
             // If the channel is full, the release is due already.
-            Some(lane) => drop(lane.held.try_send(())),
+            Some(batcher) => drop(batcher.held.try_send(())),
             None => journal.release(),
         }
         Ok(())
     }
 
-    /// Has openraft learn that an append is durable. Must be called by the journal.
+    /// Notifies openraft that an append is durable. Must be called by the journal.
     pub(crate) fn add(&self, append: IOFlushed<TypeConfig>) {
         match &self.0 {
-            Some(lane) => lane.durable.lock().push(append),
+            Some(batcher) => batcher.durable.lock().push(append),
             None => append.io_completed(Ok(())),
         }
     }
 }
 
-impl Lane {
+impl Batcher {
     fn new(reactor: Handle, journal: Weak<Journal>) -> Self {
-        let (held, turns) = mpsc::channel(1);
-        spawn_on(&reactor, release_after(turns, journal));
+        let (held, passes) = mpsc::channel(1);
+        spawn_on(&reactor, release_after(passes, journal));
         Self { reactor, held, durable: Mutex::default() }
     }
 
-    fn land(&self) {
+    fn complete_appends(&self) {
         let mut durable = std::mem::take(&mut *self.durable.lock());
         if durable.len() <= 1 {
             // The reactor wakes up once in any case. openraft takes completions in any order.
@@ -99,12 +103,12 @@ impl Lane {
     }
 }
 
-/// Wakes the journal's writer at the end of each turn of the reactor in which it was appended to.
-async fn release_after(mut turns: mpsc::Receiver<()>, journal: Weak<Journal>) {
-    while turns.recv().await.is_some() {
+/// Wakes the journal's writer at the end of each pass of the reactor that has appended.
+async fn release_after(mut passes: mpsc::Receiver<()>, journal: Weak<Journal>) {
+    while passes.recv().await.is_some() {
         yield_now().await;
         // This release also covers the appends since the first one.
-        let _ = turns.try_recv();
+        let _ = passes.try_recv();
         journal.upgrade().inspect(|journal| journal.release());
     }
 }
@@ -125,8 +129,8 @@ mod tests {
 
     #[tokio::test]
     async fn appends_are_reported_together_once_their_sync_has_ended() {
-        let lane = Arc::new(Lane::new(Handle::current(), Weak::new()));
-        let landing = Landing(Some(lane.clone()));
+        let batcher = Arc::new(Batcher::new(Handle::current(), Weak::new()));
+        let landing = Landing(Some(batcher.clone()));
         let mut reported = [(); 2].map(|()| {
             let (sender, reported) = TokioOneshot::channel();
             landing.add(IOFlushed::signal(sender));
@@ -134,7 +138,7 @@ mod tests {
         });
         holdfast_runtime::yield_now().await;
         assert!(reported.iter_mut().all(|one| one.try_recv().is_err()));
-        lane.land();
+        batcher.complete_appends();
         for one in reported {
             assert!(one.await.is_ok_and(|result| result.is_ok()));
         }
@@ -163,7 +167,7 @@ mod tests {
             counter.fetch_add(1, Ordering::Relaxed);
         });
         let landing =
-            Landing(Some(Arc::new(Lane::new(Handle::current(), Arc::downgrade(&journal)))));
+            Landing(Some(Arc::new(Batcher::new(Handle::current(), Arc::downgrade(&journal)))));
         for index in 0..3 {
             while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
             wakes.store(0, Ordering::Relaxed);
@@ -186,21 +190,21 @@ mod tests {
 
     #[tokio::test]
     async fn the_task_of_a_lane_ends_with_it() {
-        let lane = Lane::new(Handle::current(), Weak::new());
+        let batcher = Batcher::new(Handle::current(), Weak::new());
         let tasks = || Handle::current().metrics().num_alive_tasks();
         yield_now().await;
         assert_eq!(tasks(), 1);
-        drop(lane);
+        drop(batcher);
         yield_now().await;
         assert_eq!(tasks(), 0);
     }
 
     #[tokio::test]
     async fn an_append_that_is_alone_needs_no_turn_of_its_reactor() {
-        let lane = Arc::new(Lane::new(Handle::current(), Weak::new()));
+        let batcher = Arc::new(Batcher::new(Handle::current(), Weak::new()));
         let (sender, mut reported) = TokioOneshot::channel();
-        Landing(Some(lane.clone())).add(IOFlushed::signal(sender));
-        lane.land();
+        Landing(Some(batcher.clone())).add(IOFlushed::signal(sender));
+        batcher.complete_appends();
         assert!(reported.try_recv().is_ok_and(|result| result.is_ok()));
     }
 }

@@ -1,14 +1,30 @@
-//! One Raft group: the only crate that names openraft.
+//! One replica of a range: a member of the Raft group that replicates one shard of a keyspace.
+//! This is the only crate that uses openraft.
+//!
+//! A node opens a [`Replica`] for each range that it hosts, and runs it on a *reactor*, a thread
+//! with a single-threaded runtime. The replica keeps its log in the *journal*, the write-ahead log
+//! that all replicas of the node share. It applies committed entries to a state machine (`kv`),
+//! which stores its data in an *engine* (`lsm`).
+//!
+//! | To follow | read |
+//! |---|---|
+//! | a write | `proposer`, `raft/log_store.rs`, `raft/session.rs`, `raft/machine.rs` |
+//! | a read | `read.rs`, `rounds.rs` |
+//! | an idle range | `sleep.rs` |
+//! | an election, also on slow disks | `elections.rs`, `raft/votes.rs` |
+//! | a snapshot | `raft/snapshot.rs`, `raft/staging.rs` |
+//! | a split | `split` |
+//! | the expiry of data | `range_time.rs`, `keeper.rs` |
 //!
 //! Owns: the setup of openraft and its binding to `journal`, `lsm` and `kv`; proposing, reading,
-//! watching, snapshots, membership, leadership and splits of one range; the ports to its peers
+//! watching, snapshots, membership, leadership and splits of one range; the interfaces to its peers
 //! ([`Peers`]) and to the other half of a split ([`Relatives`]).
 //! Must never know: tonic servers, sockets, unrelated ranges, placement.
 //! Invariants:
 //! * A command that is reported as committed is in the journals of a quorum.
-//! * A read joins a round that starts after it arrived, never one under way.
-//! * A command that may have been appended is never reported as certainly not done.
-//! * openraft's types do not leave this crate, nor reach a disk or a wire in its own encoding.
+//! * A read joins a round that starts after it arrived, never one in flight.
+//! * A command that may have been appended is never reported as certainly not executed.
+//! * openraft's types do not leave this crate, and its own encoding is never stored or sent.
 //!
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §3, §4.2, §6.3, §6.4, §9.6.
 
@@ -39,11 +55,11 @@ mod proposer;
 mod raft;
 mod range_time;
 mod read;
-mod reads;
 mod removals;
 mod renewals;
 mod replica;
 mod request_queue;
+mod rounds;
 mod sleep;
 mod split;
 mod standstill;

@@ -1,7 +1,7 @@
-//! The size of a replica's live data, counted while entries go on being applied.
+//! Counts the live data of a replica, for quotas, while entries continue to be applied.
 //!
-//! Every call waits for a batch that is being applied, so all of them belong on threads that may
-//! wait. They hold the state machine for a moment.
+//! Each function briefly locks the state machine, and so waits for a batch that is being applied.
+//! Call them only on threads that may block.
 
 use holdfast_kv::{LiveCount, StateMachine};
 
@@ -14,13 +14,13 @@ impl Replica {
         self.inner.state.with(StateMachine::count_live).ok().flatten()
     }
 
-    /// Takes over the result of a count that has read all keys.
+    /// Stores the result of a count that has read all keys.
     pub fn end_count(&self, count: &LiveCount) {
         // A replica that has stopped needs no size.
         let _ = self.inner.state.with(|state| state.end_count(count));
     }
 
-    /// Counts the live data no longer.
+    /// Stops maintaining the count.
     pub fn forget_live(&self) {
         let _ = self.inner.state.with(StateMachine::forget_live);
     }

@@ -1,4 +1,11 @@
-//! Membership of a range: founding, learners, joint changes.
+//! Changes the members of a range: bootstrap, learners, and changes of voters by joint consensus.
+//!
+//! A *learner* receives the log but does not vote. To move a replica from node C to node D, the
+//! caller adds a learner on D, and later calls [`Replica::change_voters`]. That commits the *joint*
+//! membership {A, B, C} + {A, B, D}, which needs a majority of both sets, and then {A, B, D}.
+//!
+//! Every change names the membership entry that it was *planned on*, and is refused if that is no
+//! longer the last one. A delayed request therefore cannot undo a later change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -25,11 +32,12 @@ use crate::replica::{Inner, Replica};
 /// Longest duration of one step of a change. openraft itself would wait forever.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// Entries that a learner may lack and still become a voter, unless it keeps pace.
+/// Entries that a learner may lack and still become a voter, unless it keeps pace (see `pace.rs`).
 const NEWCOMER_LAG_MAX: u64 = 500;
-/// Time within which it must have applied what is applied at the leader, unless it keeps pace.
+/// Time within which it must have applied what is applied at the leader, unless it keeps pace (see
+/// `pace.rs`).
 const NEWCOMER_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Interval at which it is asked how far it is.
+/// Interval at which its progress is polled.
 const NEWCOMER_POLL: Duration = Duration::from_millis(50);
 
 /// The reason to refuse a change while another one needs to be finished.
@@ -38,11 +46,11 @@ const UNFINISHED: &str = "a membership change is in progress; finish it first";
 /// The members of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipInfo {
-    /// The entry that set it; changes are planned on it. `None` before the founding.
+    /// The entry that set it; changes are planned on it. `None` before the bootstrap.
     pub position: Option<LogPosition>,
     /// Whether that entry is committed.
     pub committed: bool,
-    /// One set of voters, or two while a change is under way (joint consensus).
+    /// One set of voters, or two while a change is in progress (joint consensus).
     pub voters: Vec<BTreeSet<ReplicaId>>,
     /// All members, learners included, and the nodes that host them.
     pub members: BTreeMap<ReplicaId, NodeId>,
@@ -59,7 +67,7 @@ impl MembershipInfo {
         }
     }
 
-    /// Whether a change is under way.
+    /// Whether a change is in progress.
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
@@ -105,7 +113,7 @@ impl Replica {
     /// set by the entry at `planned_on`, and is committed.
     ///
     /// # Errors
-    /// [`Error::NotLeader`], also from a new leader that no quorum has answered yet: try again;
+    /// [`Error::NotLeader`], also from a new leader that no quorum has acknowledged yet: try again;
     /// [`Error::Membership`], also while a change of voters is in progress or a split is not
     /// published; [`Error::Timeout`]: it may still happen.
     pub fn add_learners(
@@ -130,7 +138,7 @@ impl Replica {
         self.add_learners([(replica, node)].into(), planned_on)
     }
 
-    /// Removes a learner, whether it answers or not.
+    /// Removes a learner, whether it responds or not.
     ///
     /// # Errors
     /// As [`Replica::add_learners`]; [`Error::Membership`] also if it votes.
@@ -147,22 +155,23 @@ impl Replica {
         change: ChangeMembers<ReplicaId, RaftNode>,
         planned_on: LogPosition,
     ) -> Result<()> {
-        // openraft would finish a change of voters on the way, and keep those that leave.
+        // openraft would finish a change of voters as a side effect, and keep those that leave.
         let membership = self.planned(planned_on)?;
         let [voters] = membership.voters.as_slice() else { return Err(refused(UNFINISHED)) };
         self.check_stays(voters)?;
         self.change(change, planned_on).await
     }
 
-    /// Makes `voters` the voters, by joint consensus. Former voters are removed. Newcomers must be
-    /// learners that have caught up: otherwise a quorum could have to wait long for one that lags.
+    /// Makes `voters` the voters, by joint consensus. Previous voters are removed. Newcomers must
+    /// be learners that have caught up: otherwise a quorum could have to wait long for one that
+    /// lags.
     ///
-    /// If no voter stays, the change is only begun: hand leadership to one of the newcomers, which
-    /// finishes it with [`Replica::finish_joint`].
+    /// If no voter stays, the change is only begun: transfer leadership to one of the newcomers,
+    /// which finishes it with [`Replica::finish_joint`].
     ///
     /// # Errors
     /// As [`Replica::add_learners`]; [`Error::Membership`] also if a newcomer is not a learner or
-    /// has not caught up, or if this replica leaves and others stay: hand leadership to one of
+    /// has not caught up, or if this replica leaves and others stay: transfer leadership to one of
     /// them.
     pub fn change_voters(
         &self,
@@ -184,9 +193,10 @@ impl Replica {
             if *before != voters {
                 position = self.begin_joint(membership, voters.clone(), planned_on).await?;
             }
-            match is_exchange {
-                true => Ok(()),
-                false => self.change(ChangeMembers::ReplaceAllVoters(voters), position).await,
+            if is_exchange {
+                Ok(())
+            } else {
+                self.change(ChangeMembers::ReplaceAllVoters(voters), position).await
             }
         })
     }
@@ -194,8 +204,8 @@ impl Replica {
     /// Finishes a change of voters that was begun: the new ones remain, all others are removed.
     ///
     /// # Errors
-    /// As [`Replica::add_learners`]; [`Error::Membership`] also if no change is under way, or if
-    /// this replica leaves with it: hand leadership to one of the new voters.
+    /// As [`Replica::add_learners`]; [`Error::Membership`] also if no change is in progress, or if
+    /// this replica leaves with it: transfer leadership to one of the new voters.
     pub fn finish_joint(&self, planned_on: LogPosition) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let membership = self.planned(planned_on)?;
@@ -214,9 +224,10 @@ impl Replica {
             return Err(Error::NotLeader { leader: leadership.leader() });
         }
         let membership = self.membership();
-        match membership.position == Some(planned_on) {
-            true => Ok(membership),
-            false => Err(refused("the membership has changed since the change was planned")),
+        if membership.position == Some(planned_on) {
+            Ok(membership)
+        } else {
+            Err(refused("the membership has changed since the change was planned"))
         }
     }
 
@@ -245,7 +256,7 @@ impl Replica {
         let joint = joint.map_err(|error| Error::Membership(error.to_string()))?;
         let raft = &self.inner.raft;
         let conditions = self.conditions(planned_on);
-        self.settled(raft.append_membership(joint, Payload::Blank, conditions)).await
+        self.await_change(raft.append_membership(joint, Payload::Blank, conditions)).await
     }
 
     async fn change(
@@ -255,7 +266,7 @@ impl Replica {
     ) -> Result<()> {
         let raft = &self.inner.raft;
         let changing = raft.change_membership_if(change, false, self.conditions(planned_on));
-        self.settled(changing).await.map(drop)
+        self.await_change(changing).await.map(drop)
     }
 
     /// Returns the conditions of a change. One is that this leadership lasts: another leader could
@@ -267,26 +278,26 @@ impl Replica {
     }
 
     /// Waits until a change is made or refused, but not forever. Returns the position of its entry.
-    async fn settled(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
+    async fn await_change(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
         let changing = async {
-            self.inner.sleep.rouse().await;
+            self.inner.sleep.wake_for_entry().await;
             if defect!(MOVE_BEFORE_PUBLISHED) {
-                return settle(changing.await);
+                return position_or_error(changing.await);
             }
-            let _turn = self.inner.take_turn().await?;
+            let _permit = self.inner.acquire_change_permit().await?;
             self.inner.check_published()?;
-            settle(changing.await)
+            position_or_error(changing.await)
         };
         let changing = runtime::scope(self.inner.context.clone(), changing);
         timeout(CHANGE_MAX, changing).await.map_err(|_| Error::Timeout("membership change"))?
     }
 
     /// Refuses newcomers for which the new quorum could have to wait: they must be close behind
-    /// this leader, answer, and soon have applied what is applied here now.
+    /// this leader, respond, and soon have applied what is applied here now.
     async fn check_newcomers(&self, newcomers: BTreeSet<ReplicaId>) -> Result<()> {
         let inner = &*self.inner;
         let clock_ms = inner.reader.point().clock_ms;
-        let asked = self.close_learners(newcomers)?.into_iter().map(|(id, node)| async move {
+        let checks = self.close_learners(newcomers)?.into_iter().map(|(id, node)| async move {
             let to = inner.network.address(id, node);
             let limit = if self.keeps_pace(id) { pace::LAG_MAX } else { NEWCOMER_DELAY_MAX };
             let reached = timeout(limit, reached(inner, to, clock_ms)).await;
@@ -294,7 +305,7 @@ impl Replica {
                 format!("replica {} is not responding or is more than {limit:?} behind", id.0);
             reached.map_err(|_| Error::Membership(late))
         });
-        try_join_all(asked).await.map(drop)
+        try_join_all(checks).await.map(drop)
     }
 
     /// Returns the nodes of `newcomers` if this leader knows their logs to be close behind its own.
@@ -319,9 +330,9 @@ impl Replica {
 /// Returns once the replica at `to` has applied everything up to the range time `clock_ms`.
 async fn reached(inner: &Inner, to: PeerAddress, clock_ms: u64) {
     loop {
-        // Only a leader has a read index, but every replica answers with its clock.
-        let answer = inner.network.peers.read_index(&to, NEWCOMER_DELAY_MAX).await;
-        if answer.is_ok_and(|answer| answer.clock_ms >= clock_ms) {
+        // Only a leader has a read index, but every replica responds with its clock.
+        let response = inner.network.peers.read_index(&to, NEWCOMER_DELAY_MAX).await;
+        if response.is_ok_and(|response| response.clock_ms >= clock_ms) {
             return;
         }
         sleep(NEWCOMER_POLL).await;
@@ -345,7 +356,7 @@ pub(crate) async fn initialize(inner: &Inner, voters: BTreeMap<ReplicaId, NodeId
         voters.into_iter().map(|(id, node)| (id, RaftNode(node))).collect();
     let initializing = inner.raft.initialize(members);
     match runtime::scope(inner.context.clone(), initializing).await {
-        // The group was founded before, so there is nothing left to do.
+        // The group was bootstrapped before, so there is nothing left to do.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(RaftError::APIError(error)) => Err(Error::Membership(error.to_string())),
         Err(RaftError::Fatal(fatal)) => Err(Error::Stopped(fatal.to_string())),
@@ -356,7 +367,7 @@ pub(crate) fn refused(reason: &str) -> Error {
     Error::Membership(reason.to_owned())
 }
 
-/// Has a change made only if the last membership is still that of `planned_on`.
+/// Returns the precondition that the last membership is still that of `planned_on`.
 fn unchanged(planned_on: LogPosition) -> Precondition<TypeConfig> {
     let planned = codec::log_id(planned_on.term.0, planned_on.leader.0, planned_on.index.0);
     Precondition::LastMembershipLogId { last_membership_log_id: Some(planned) }
@@ -365,7 +376,7 @@ fn unchanged(planned_on: LogPosition) -> Precondition<TypeConfig> {
 type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 type Changed = std::result::Result<ClientWriteResponse<TypeConfig>, ChangeError>;
 
-fn settle(changed: Changed) -> Result<LogPosition> {
+fn position_or_error(changed: Changed) -> Result<LogPosition> {
     changed.map(|response| codec::to_kv(&response.log_id)).map_err(|error| match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             Error::NotLeader { leader: crate::proposer::leader_of(&forward) }

@@ -1,4 +1,4 @@
-//! Options of a replica, validated before use.
+//! The options and timings of a replica, its fixed limits, and the configuration of openraft.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ const _: () = assert!(holdfast_watch::HELD_IN_PLACE_BYTES == ENTRY_BYTES_MAX / 2
 /// limit of more than a few would only split what one entry, one append and one sync could carry.
 /// After a small entry the limit is one: see [`COMMANDS_WORTH`] and [`BYTES_WORTH`].
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 2;
-/// Commands with which an entry is worth its fixed cost, that of several commands on each of the
-/// three nodes. Only behind such an entry another is sent while it is under way. Otherwise the
-/// range is one of many that share the node, and its next commands had better leave together.
+/// Number of commands that justify the fixed cost of an entry, which is that of several commands on
+/// each of the three nodes. A second entry is sent only behind an entry this large. After a smaller
+/// one, the range is probably one of many on the node, and its next commands should share an entry.
 pub const COMMANDS_WORTH: usize = 16;
-/// Bytes with which an entry of few commands is worth as much: sending and writing it takes longer
-/// than the rest, and the next one should not wait for that.
+/// Number of bytes that do the same for an entry of few commands. Sending and writing them
+/// dominates its cost, and the next entry should not wait for that.
 pub const BYTES_WORTH: usize = 64 << 10;
 /// Commands that may wait to be packed, per range.
 pub const PROPOSALS_WAITING_MAX: usize = 4_096;
-/// Reads that may wait for a round, per range.
+/// Reads that may wait for a read round, per range.
 pub const READS_WAITING_MAX: usize = 16_384;
 /// Time without any sync of the journal after which a disk that was fast counts as hanging.
 pub(crate) const DISK_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ const BOOT_DELAY_MARGIN_PERCENT: u32 = 20;
 pub struct Timings {
     /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that has answered an append within this time gets no extra heartbeat.
+    /// A follower that has acknowledged an append within this time gets no extra heartbeat.
     pub heartbeat_min: Duration,
     /// Shortest election timeout.
     pub election_min: Duration,
@@ -53,9 +53,9 @@ pub struct Timings {
     pub election_max: Duration,
     /// Largest difference between wall clocks that still count as agreeing.
     pub clock_offset_max: Duration,
-    /// Time without an answer after which a replication session or a request for a vote is given
-    /// up. Both end with their stream if it breaks or falls silent: this limit is for a peer that
-    /// is alive but has lost them. It must leave enough time for a slow link or a stalled disk.
+    /// Time without a response after which a replication session or a request for a vote is given
+    /// up. Both end with their stream if it breaks or stalls: this limit is for a peer that is
+    /// alive but has lost them. It must leave enough time for a slow link or a stalled disk.
     pub session_idle_max: Duration,
 }
 
@@ -74,13 +74,13 @@ impl Default for Timings {
 
 impl Timings {
     /// Returns the time for which a restarted voter neither votes nor campaigns: it has forgotten
-    /// which leases it granted, so it waits until any lease has run out.
+    /// which leases it granted, so it waits until any lease has expired.
     pub fn boot_delay(&self) -> Duration {
         self.election_max * (100 + BOOT_DELAY_MARGIN_PERCENT) / 100
     }
 
-    /// The age of a quorum's answer up to which lease reads are served: three quarters of the
-    /// lease, so that clocks may drift apart by 10 % and more.
+    /// The age of a quorum's acknowledgement up to which lease reads are served: three quarters of
+    /// the lease, so that clocks may drift apart by 10 % and more.
     pub fn lease_ack_age_max(&self) -> Duration {
         if defect!(LEASE_WITHOUT_DRIFT_MARGIN) {
             return self.election_max;
@@ -92,22 +92,19 @@ impl Timings {
 /// Options of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaOptions {
-    /// The cluster.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// The range.
     pub range: RangeId,
     /// This replica; also the journal's group, which must exist.
     pub replica: ReplicaId,
     /// Directory of the engine; snapshots are staged beside it, in directories that end
     /// in `.staging-` and a number. The caller removes those that an earlier process has left.
     pub dir: PathBuf,
-    /// Whether it was created to be seeded by a split. It then never bootstraps its range.
+    /// Whether it was created as the empty child of a split. It then never bootstraps its range.
     pub is_child: bool,
-    /// Timings.
     pub timings: Timings,
-    /// Bytes of commands of this range that may be under way.
+    /// Bytes of commands of this range that may be in flight.
     pub in_flight_bytes_max: u64,
     /// Log kept for followers that are down or behind, bytes; beyond it they get a snapshot.
     pub retention_bytes: u64,
@@ -193,17 +190,17 @@ impl ReplicaOptions {
             heartbeat_min_interval: Some(millis(t.heartbeat_min)),
             election_timeout_min: millis(t.election_min),
             election_timeout_max: millis(t.election_max),
-            // Elections wait until leases granted before the start have certainly run out.
+            // Elections wait until leases granted before the start have certainly expired.
             enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             allow_log_reversion: None,
-            // A leader that gets no answers falls silent, but see `raft::answers`.
+            // A leader that gets no responses stops sending, but by the rule of `raft::acks`.
             quorum_loss_probe_interval: None,
             max_payload_entries: 1_024,
             max_append_entries: Some(1_024),
             replication_lag_threshold: 500,
-            // The keeper triggers snapshots and purges, never openraft's own rule.
+            // `keeper.rs` triggers snapshots and purges, never openraft's own rule.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX / 2,
             purge_batch_size: 1,

@@ -1,8 +1,9 @@
 //! Finds the followers that are slow but keep pace with their leader.
 //!
-//! While clients write, a follower with a slow disk or a distant node always lacks the latest
-//! entries. It will never be closer, so whatever waits for it to catch up must not wait for that.
-//! No safety rule depends on this.
+//! While clients write, a follower with a slow disk or on a distant node always lacks the latest
+//! entries. A move or a split that waited for it to catch up completely would wait forever. A
+//! follower therefore also counts as caught up if its lag has stayed below [`LAG_MAX`] for
+//! [`STEADY_MIN`]. No safety rule depends on this.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,19 +21,24 @@ const STEADY_MIN: Duration = Duration::from_secs(10);
 
 /// A leader's recent commits, and how its followers have kept up with them.
 #[derive(Debug, Default)]
-pub(crate) struct Pace(Mutex<State>);
+pub(crate) struct PaceTracker(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The commit index at each look of the last [`LAG_MAX`], oldest first.
+    /// The commit index at each sample of the last [`LAG_MAX`], oldest first.
     commits: VecDeque<(Duration, u64)>,
-    /// The time since which each follower has had the oldest of these commits at every look.
+    /// The time since which each follower has had the oldest of these commits at every sample.
     close_since: BTreeMap<ReplicaId, Duration>,
 }
 
-impl Pace {
+impl PaceTracker {
     /// Notes the commit index at time `now`, and the index that each follower has `matched`.
-    fn look(&self, now: Duration, committed: u64, matched: impl Iterator<Item = (ReplicaId, u64)>) {
+    fn sample(
+        &self,
+        now: Duration,
+        committed: u64,
+        matched: impl Iterator<Item = (ReplicaId, u64)>,
+    ) {
         let State { commits, close_since } = &mut *self.0.lock();
         commits.retain(|(at, _)| now.saturating_sub(*at) <= LAG_MAX);
         commits.push_back((now, committed));
@@ -49,13 +55,13 @@ impl Pace {
 
 impl Inner {
     /// Compares the followers with the recent commits. Call it at intervals well below [`LAG_MAX`].
-    pub(crate) fn look_at_pace(&self) {
+    pub(crate) fn sample_pace(&self) {
         let metrics = self.raft.data_metrics();
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
         let committed = metrics.local_committed.map_or(0, |id| id.index);
         let followers = metrics.replication.iter().flatten();
         let matched = followers.filter_map(|(id, matched)| Some((*id, (*matched)?.index)));
-        self.network.pace.look(self.clock.monotonic(), committed, matched);
+        self.network.pace.sample(self.clock.monotonic(), committed, matched);
     }
 }
 
@@ -76,10 +82,10 @@ mod tests {
     /// Returns the seconds at which a follower keeps pace with 1,000 commits per second, if at each
     /// second it has matched the commits of the second `reached`.
     fn kept_at(reached: impl Fn(u64) -> u64) -> Vec<u64> {
-        let pace = Pace::default();
+        let pace = PaceTracker::default();
         let is_kept = |second: &u64| {
             let now = Duration::from_secs(*second);
-            pace.look(now, second * 1_000, [(FOLLOWER, reached(*second) * 1_000)].into_iter());
+            pace.sample(now, second * 1_000, [(FOLLOWER, reached(*second) * 1_000)].into_iter());
             pace.is_kept_by(FOLLOWER, now)
         };
         (100..=120).step_by(2).filter(is_kept).collect()

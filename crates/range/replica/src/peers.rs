@@ -1,4 +1,4 @@
-//! The port to other nodes: the messages between a replica and its peers.
+//! The interface through which a replica sends Raft messages to its peers on other nodes.
 //!
 //! `node` implements [`Peers`] and multiplexes everything onto one long-lived stream per node pair,
 //! thread pair and class. The replica itself never connects or resolves an address.
@@ -28,23 +28,23 @@ pub struct PeerAddress {
     pub node: NodeId,
 }
 
-/// A pipelined replication session: requests go out in order, answers come back in order.
+/// A pipelined replication session: requests go out in order, responses come back in order.
 ///
-/// Requests are behind pointers, since they are long, and a channel has room for 32 items from the
-/// start. Most sessions are quiet, and a node has some for each of its ranges.
+/// Requests are boxed, because they are large and a channel preallocates 32 slots. Most sessions
+/// are quiet, and a node has some for each of its ranges.
 #[derive(Debug)]
 pub struct Session {
     /// Appends on their way out; at most [`SESSION_REQUESTS_MAX`] wait here. Dropping the sender
     /// ends the session: the transport then sends an end marker.
     pub requests: mpsc::Sender<Box<peer::AppendRequest>>,
-    /// One answer per request. Ends after the end marker was answered, or with an error.
+    /// One response per request. Ends after the end marker was acknowledged, or with an error.
     pub responses: mpsc::Receiver<Result<peer::AppendResponse, PeerError>>,
 }
 
 /// Access to the peers of a range.
 ///
 /// Implementations keep order within a session, deliver a message only to the replica it is
-/// addressed to, and bound every wait: a missing answer becomes an error in the end.
+/// addressed to, and bound every wait: a missing response becomes an error in the end.
 pub trait Peers: Send + Sync + 'static {
     /// Begins a replication session with `to`.
     ///
@@ -52,10 +52,9 @@ pub trait Peers: Send + Sync + 'static {
     /// [`PeerError::Unreachable`] if there is no connection now; the caller backs off.
     fn open_session(&self, to: &PeerAddress) -> Result<Session, PeerError>;
 
-    /// Sends an append without entries and returns its answer. It waits up to 20 ms to
-    /// travel with those of other ranges, or goes out at once if `urgent`, which means
-    /// that a read waits for it. The caller may give up the answer; then the append need
-    /// not arrive.
+    /// Sends an append without entries and returns its response. It waits up to 20 ms to travel
+    /// with those of other ranges, or goes out at once if `urgent`, which means that a read waits
+    /// for it. The caller may drop the future; then the append need not arrive.
     fn heartbeat(
         &self,
         to: &PeerAddress,
@@ -63,9 +62,9 @@ pub trait Peers: Send + Sync + 'static {
         urgent: bool,
     ) -> BoxFuture<'static, Result<peer::AppendResponse, PeerError>>;
 
-    /// Shows `node` that this node still leads the ranges in `request`, which sleep or want to.
-    /// Returns those that must wake up. A node of an earlier release does not answer. All of the
-    /// ranges must be on one reactor, because the message takes the way of their own heartbeats.
+    /// Sends `node` one heartbeat for all ranges in `request`, which are idle and led by this node.
+    /// Returns those that must wake up. A node of an earlier release does not respond. All of the
+    /// ranges must be on one reactor, because the message uses the stream of their own heartbeats.
     fn shared_heartbeat(
         &self,
         node: NodeId,
@@ -80,7 +79,7 @@ pub trait Peers: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::VoteResponse, PeerError>>;
 
-    /// Informs a peer that leadership is handed to `request.to_replica`.
+    /// Informs a peer that leadership is transferred to `request.to_replica`.
     fn transfer(
         &self,
         to: &PeerAddress,
@@ -90,29 +89,28 @@ pub trait Peers: Send + Sync + 'static {
 
     /// Asks the leader for a read index of a round that starts after the request arrived there.
     /// Requests of many ranges to one node travel together. A replica that does not lead has no
-    /// read index, and answers at once with an error and the range time that it has applied.
+    /// read index, and responds at once with an error and the range time that it has applied.
     fn read_index(
         &self,
         to: &PeerAddress,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::ReadIndexResponse, PeerError>>;
 
-    /// Whether `node` answers now, as far as known. A snapshot for a node that does not
-    /// answer takes no turn.
+    /// Whether `node` is reachable, as far as known. A snapshot for an unreachable node takes no
+    /// permit.
     fn is_connected(&self, _node: NodeId) -> bool {
         true
     }
 
-    /// Waits until a snapshot may be sent: few are sent at a time, in the order of the requests.
-    /// The turn lasts until it is dropped.
+    /// Waits for a permit to send a snapshot. Few are sent at a time, in the order of the requests.
     fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
         Box::pin(async { SnapshotTurn::default() })
     }
 
-    /// Sends a snapshot whose turn it is: offers the header, passes `source` the parts that the
-    /// receiver already has, then sends the header and chunks taken from `source` (on a
-    /// thread that may wait for a disk), rate-limited. Dropping the future cancels the
-    /// transfer; the next one resumes it.
+    /// Sends a snapshot that has its permit: offers the header, passes `source` the parts that the
+    /// receiver already has, then sends the header and chunks taken from `source` (on a thread that
+    /// may wait for a disk), rate-limited. Dropping the future cancels the transfer; the next one
+    /// resumes it.
     fn send_snapshot(
         &self,
         to: &PeerAddress,
@@ -132,7 +130,7 @@ pub struct SnapshotTurn {
 }
 
 impl SnapshotTurn {
-    /// A turn that ends when `permit` is dropped.
+    /// Wraps the transport's own `permit`.
     pub fn new(permit: impl std::fmt::Debug + Send + Sync + 'static) -> Self {
         Self { _permit: Some(Box::new(permit)) }
     }
@@ -152,13 +150,13 @@ pub trait SnapshotSource: Send {
     fn next_chunk(&mut self, bytes_max: usize) -> std::io::Result<Option<peer::SnapshotData>>;
 }
 
-/// A peer did not answer as it should.
+/// A peer did not respond as expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No connection: nothing was delivered. Back off.
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
-    /// No answer in time; the message may or may not have been delivered.
+    /// No response in time; the message may or may not have been delivered.
     #[error("peer did not respond in time")]
     Timeout,
     /// The peer is connected but does not serve the message (unknown replica, stopping, busy).

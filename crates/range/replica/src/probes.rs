@@ -1,8 +1,13 @@
-//! Probes: read rounds in the background, which prove staleness bounds while follower reads arrive.
+//! Probes: background read rounds that keep the staleness bound of follower reads small.
+//!
+//! A follower read is served from local state, and reports a *staleness bound*: the greatest
+//! possible age of that state. A *read round*, in which a quorum confirms the leader's commit
+//! index, proves such a bound. So a range runs rounds periodically while follower reads arrive.
 //!
 //! A single scan reads every range of a keyspace. If each of a thousand ranges then probed at the
-//! full rate, the probes would use up the node. So ranges with few reads share a budget, and their
-//! bounds grow with their number. A read that needs a better bound runs a round of its own.
+//! full rate, the probes would overload the node. Ranges with few reads therefore share a budget,
+//! and their bounds grow with their number. A read that needs a better bound runs a round of its
+//! own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -23,7 +28,7 @@ const RANGES_AT_FULL_RATE: u32 = 64;
 const CROWDED_GAP: Duration = Duration::from_millis(16);
 /// Number of reads since its last probe from which a range does not wait for the budget.
 const FREQUENT_READS: u32 = 16;
-/// Time for which reads are expected after a client of this node has asked the leader.
+/// Time for which reads are expected after a client of this node has sent a request to the leader.
 const EXPECTED_FOR: Duration = Duration::from_secs(10);
 
 /// The probes that the ranges of one node share: the number of ranges that probe.
@@ -61,7 +66,7 @@ pub(crate) async fn probe(inner: Arc<Inner>) {
         reads.begun.notified().await;
         let _probing = inner.admission.probes().join();
         while reads.idle_for(inner.clock.monotonic()) < PROBE_IDLE {
-            await_turn(&inner).await;
+            await_budget(&inner).await;
             reads.count.store(0, Ordering::Relaxed);
             if let Err(error) = inner.rounds.join().await {
                 tracing::trace!(range = %inner.options.range, %error, "probe failed");
@@ -73,11 +78,11 @@ pub(crate) async fn probe(inner: Arc<Inner>) {
 }
 
 /// Waits until the budget allows a probe, or reads have become frequent.
-async fn await_turn(inner: &Inner) {
+async fn await_budget(inner: &Inner) {
     let reads = &inner.follower_reads;
-    let turn = Deadline::after(inner.admission.probes().wait());
-    while !turn.has_passed() && !reads.are_frequent() {
-        sleep(turn.remaining().min(PROBE_EVERY)).await;
+    let allowed_at = Deadline::after(inner.admission.probes().wait());
+    while !allowed_at.has_passed() && !reads.are_frequent() {
+        sleep(allowed_at.remaining().min(PROBE_EVERY)).await;
     }
 }
 
@@ -135,9 +140,9 @@ impl FollowerReads {
 }
 
 impl Replica {
-    /// Notes that a client of this node has the range's leader do something on another node. The
+    /// Notes that a request of this node's client is about to be forwarded to the leader. The
     /// client may look for the result here, so this replica learns of commits at once for a while.
-    /// Call it before the leader is asked.
+    /// Call it before the request is sent.
     pub fn expect_reads(&self) {
         self.inner.follower_reads.expect(self.inner.clock.monotonic());
     }

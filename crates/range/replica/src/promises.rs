@@ -1,7 +1,7 @@
-//! The claims of a replica that something is durable, reported to a simulation that checks them
-//! against the disk.
+//! Reports a replica's *promises* to a simulation, which checks them against the disk. A promise is
+//! a statement that a vote or a log entry is durable.
 //!
-//! A promise is reported where it is made: where a vote or an acknowledgement is handed to the
+//! A promise is reported where it is made: where a vote or an acknowledgement is passed to the
 //! transport, and where the Raft core learns that the replica's own log counts towards a quorum.
 //!
 //! Invariant: outside a simulation a report does nothing, and costs one relaxed load.
@@ -20,7 +20,6 @@ use crate::raft::types::{LogId, Vote};
 pub enum Promise {
     /// It has voted, for another replica or for itself.
     Vote {
-        /// The term of the vote.
         term: u64,
         /// The id of the replica that got it.
         candidate: u64,

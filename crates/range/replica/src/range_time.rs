@@ -1,15 +1,23 @@
-//! Range time: the clock with which a leader stamps its entries.
+//! Range time: the clock with which a leader stamps its entries, and by which data expires.
 //!
-//! It runs on the leader's monotonic clock, so a step of the wall clock changes nothing. Every
-//! message of a leader carries its range time, and a new leader goes on from the time it received
-//! last. It does not start at wall time: if the previous leader's clock was slow, that would be
-//! ahead of what that leader promised. A new leader that has received none since its process began
-//! learns from the voters what they have received. If they have received none either, because most
-//! of the range's nodes were down together, it starts at the last entry of its log, or at the
-//! applied range clock plus the time since, if that is later. It adds the downtime only if that
-//! entry records how far range time was behind the wall time on which the nodes agreed, and they
-//! agree again now. A new range starts at the agreed wall time. After that the clock is slewed
-//! towards wall time by at most a thousandth of the time that passes, unless it is far behind.
+//! Replicas must agree on whether a key has expired, but their clocks differ and can jump. So all
+//! of them decide by the stamps. Range time advances with the leader's monotonic clock, and a step
+//! of the wall clock changes nothing. The leader *slews* it, by at most a thousandth of the elapsed
+//! time, towards the *agreed wall time* (the median of the nodes' clocks), unless it is far behind.
+//! Each entry records its *lag*: how far range time was behind the agreed wall time.
+//!
+//! For example, A stamps a put with a TTL of 10 s at 100 s, and crashes at 104 s. Its messages
+//! carried the range time, which B has advanced with its own clock. B is elected a second later and
+//! continues from 105 s, even if its wall clock is an hour ahead. The key still has 5 s to live.
+//!
+//! A new leader does not start at wall time, which is ahead of what the previous leader promised if
+//! that leader's clock was slow. It starts from the first of these that it has:
+//! 1. The time that it received last or, if it has received none since its process started, the
+//!    time that the voters have received.
+//! 2. The last entry of its log or, if that is later, the applied range clock plus the time since.
+//!    This happens after most of the range's nodes were down together. It adds the downtime only if
+//!    that entry records a lag, and the nodes agree on the wall time again.
+//! 3. The agreed wall time, in a new range.
 //!
 //! Invariants:
 //! * A leader's clock never goes back, and never starts before the range clock it has applied. Nor
@@ -21,7 +29,7 @@
 //!
 //! The second invariant breaks if a clock stands still and messages are delayed by more than half a
 //! second while it does. It also breaks if the agreed wall time jumps ahead while most nodes are
-//! down, or just before: that cannot be told from downtime.
+//! down, or just before: that cannot be distinguished from downtime.
 
 use std::time::Duration;
 
@@ -35,11 +43,10 @@ const SLEW_DIVISOR: i128 = 1_000;
 /// much as is made up during its life, so a larger gap stays, and entries record it as their lag.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
-/// The pace, in multiples of passing time, at which messages may take received time back: a
-/// message after a silence may have been sent before it, while messages in close
-/// succession show a clock that is slow.
+/// The rate, in multiples of elapsed time, at which messages may set the received time back. A
+/// message after a gap may just be delayed, whereas messages in close succession show a slow clock.
 const FALL_FACTOR: u32 = 2;
-/// The most received time that one message takes back, unless drift explains more.
+/// The most that one message sets the received time back, unless drift explains more.
 const FALL_MAX: Duration = Duration::from_millis(500);
 /// The most of its own time that a clock gains on another one, in thousandths: one of them runs
 /// 10 % fast, and the other one 10 % slow.
@@ -58,7 +65,7 @@ pub(crate) struct LeaderTime {
     at: Duration,
     /// The part of `nanos` that the last message did not confirm, and that this node's clock may
     /// have gained on the leader's.
-    doubt: i128,
+    unconfirmed: i128,
     /// The latest range time that a message carried, nanoseconds.
     sent_nanos: i128,
 }
@@ -68,15 +75,15 @@ impl LeaderTime {
     /// little before.
     pub(crate) fn new(term: Term, clock_ms: u64, monotonic: Duration) -> Self {
         let nanos = i128::from(clock_ms) * 1_000_000;
-        Self { term, nanos, at: monotonic, doubt: 0, sent_nanos: nanos }
+        Self { term, nanos, at: monotonic, unconfirmed: 0, sent_nanos: nanos }
     }
 
     /// Returns the range time that is known after `newer` was received as well.
     ///
-    /// The newer message counts, even if its time is earlier than what the older one has
-    /// become: the leader's clock is slow then. But it may also have been sent long ago,
-    /// because the network or this process was stalled. So a message takes back at most the
-    /// greater of two amounts:
+    /// The newer message counts, even if its time is earlier than what the older one has become:
+    /// the leader's clock is slow then. But it may also have been sent long ago, because the
+    /// network or this process was stalled. So a message sets the time back by at most the greater
+    /// of two amounts:
     ///
     /// * The drift that is possible between the sending of the two messages. This cannot wait for
     ///   another message: this one may carry a write with a TTL, and be the leader's last.
@@ -90,31 +97,33 @@ impl LeaderTime {
             return if newer.term > self.term { newer } else { self };
         }
         let passed = newer.at.saturating_sub(self.at);
-        let fall = match passed < silence {
-            true => passed.saturating_mul(FALL_FACTOR).min(FALL_MAX),
-            false => Duration::ZERO,
+        let fall = if passed < silence {
+            passed.saturating_mul(FALL_FACTOR).min(FALL_MAX)
+        } else {
+            Duration::ZERO
         };
         let sent_nanos = self.sent_nanos.max(newer.sent_nanos);
         let drift = (sent_nanos - self.sent_nanos) * LOSS_PERMILLE_MAX / 1_000;
         let kept = newer.nanos.max(self.nanos_at(newer.at) - drift.max(nanos(fall)));
-        let gain_max = self.doubt + nanos(passed) * GAIN_PERMILLE_MAX / 1_000;
-        let doubt = (gain_max - drift).clamp(0, kept - newer.nanos);
-        Self { nanos: kept, doubt, sent_nanos, ..newer }
+        let gain_max = self.unconfirmed + nanos(passed) * GAIN_PERMILLE_MAX / 1_000;
+        let unconfirmed = (gain_max - drift).clamp(0, kept - newer.nanos);
+        Self { nanos: kept, unconfirmed, sent_nanos, ..newer }
     }
 
     /// Returns the safer of two times that voters reported: the newer leader's or, for the same
     /// leader, the earlier one, since expiring late does less harm than expiring early.
     pub(crate) fn or_safer(self, other: Self) -> Self {
         let later = self.at.max(other.at);
-        let is_safer = match other.term == self.term {
-            true => other.nanos_at(later) < self.nanos_at(later),
-            false => other.term > self.term,
+        let is_safer = if other.term == self.term {
+            other.nanos_at(later) < self.nanos_at(later)
+        } else {
+            other.term > self.term
         };
         if is_safer { other } else { self }
     }
 
-    /// Returns the time to go on from: this one, unless the voters know a newer
-    /// leader's time, `reported`.
+    /// Returns the time to continue from: this one, unless the voters know a newer leader's time,
+    /// `reported`.
     ///
     /// Messages that waited for a stalled process cannot show what its clock has gained on the
     /// leader's since they were sent. A voter that knows an earlier time of that leader shows it.
@@ -124,14 +133,18 @@ impl LeaderTime {
             Some(reported) if reported.term == self.term => {
                 let later = self.at.max(reported.at);
                 let ahead = self.nanos_at(later) - reported.nanos_at(later);
-                Self { nanos: self.nanos - ahead.clamp(0, self.doubt), doubt: 0, ..self }
+                Self {
+                    nanos: self.nanos - ahead.clamp(0, self.unconfirmed),
+                    unconfirmed: 0,
+                    ..self
+                }
             }
             _ => self,
         }
     }
 
     /// Returns the same time for the child of a split, whose own terms begin after 0.
-    pub(crate) fn handed_down(self) -> Self {
+    pub(crate) fn for_child(self) -> Self {
         Self { term: Term(0), ..self }
     }
 
@@ -174,7 +187,7 @@ impl Origin {
 pub(crate) struct RangeTime {
     /// Range time at `seen`, nanoseconds.
     nanos: i128,
-    /// Monotonic time when it was last looked at.
+    /// Monotonic time when it was last read.
     seen: Duration,
 }
 
@@ -182,7 +195,7 @@ impl RangeTime {
     /// Creates the clock of a new leader that knows the time of another one, or led before.
     ///
     /// `clock_ms` is the range clock it has applied.
-    pub(crate) fn go_on(clock_ms: u64, known: LeaderTime, monotonic: Duration) -> Self {
+    pub(crate) fn resume(clock_ms: u64, known: LeaderTime, monotonic: Duration) -> Self {
         let applied = i128::from(clock_ms) * 1_000_000;
         Self { nanos: known.nanos_at(monotonic).max(applied), seen: monotonic }
     }
@@ -305,7 +318,7 @@ mod tests {
     fn time_at(then_ms: u64, messages: impl IntoIterator<Item = (u64, u64)>) -> u64 {
         let new = |(at_ms, clock_ms)| LeaderTime::new(Term(1), clock_ms, millis(at_ms));
         let known = messages.into_iter().map(new).reduce(|a, b| a.and_then(b, SILENCE)).unwrap();
-        RangeTime::go_on(0, known, millis(then_ms)).at_ms(millis(then_ms))
+        RangeTime::resume(0, known, millis(then_ms)).at_ms(millis(then_ms))
     }
 
     /// Every quarter of a second from `from_ms` to `upto_ms`.
@@ -380,7 +393,7 @@ mod tests {
     #[test]
     fn a_new_leader_never_starts_before_what_it_has_applied() {
         let known = LeaderTime::new(Term(1), 5_000, millis(0));
-        let mut time = RangeTime::go_on(9_000, known, millis(100));
+        let mut time = RangeTime::resume(9_000, known, millis(100));
         assert_eq!(time.now_ms(millis(200), None), 9_100);
     }
 

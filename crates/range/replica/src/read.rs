@@ -1,4 +1,14 @@
-//! Reads at every level: the waiting they need and the freshness they may claim.
+//! Waits until a replica may serve a read at the requested consistency level.
+//!
+//! * A **linearizable** read joins a *read round*, in which a quorum confirms the leader and its
+//!   commit index (`rounds.rs`). It then waits until this replica has applied that index.
+//! * A **lease** read skips the confirmation while the *leader lease* is valid: a quorum has
+//!   recently promised to elect no other leader.
+//! * A **follower** read uses the local state at once, and reports a *staleness bound*, the
+//!   greatest possible age of that state. Earlier rounds prove the bound.
+//!
+//! At any level, a read can also wait for a *read point*, the revision and range time of an earlier
+//! response, so that a client reads its own writes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,16 +20,16 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use crate::error::ReadError;
-use crate::reads::{ReadIndex, Rounds};
 use crate::replica::Replica;
+use crate::rounds::{ReadIndex, Rounds};
 
 /// Pause before the next round after one that found no leader or no quorum.
 const ROUND_RETRY: Duration = Duration::from_millis(20);
 /// Longest wait of a follower read for a better bound: a failover is over by then, and the
 /// client may do better elsewhere.
 const PROOF_MAX: Duration = Duration::from_millis(1_500);
-/// Margin added to a proven bound, percent: enough for a clock that runs a tenth slow, and so
-/// misses a ninth of the age it shows.
+/// Margin added to a proven bound, percent. It covers a clock that runs 10 % slow, for which the
+/// true age is a ninth more than the measured one.
 const BOUND_MARGIN_PERCENT: u32 = 12;
 
 /// The freshness that a read requires.
@@ -38,11 +48,10 @@ pub enum ReadLevel {
 /// The requirements of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
-    /// The required freshness.
     pub level: ReadLevel,
-    /// The greatest acceptable age of the answer, at [`ReadLevel::Follower`]; `None`: any age.
+    /// The greatest acceptable age of the result, at [`ReadLevel::Follower`]; `None`: any age.
     pub max_staleness: Option<Duration>,
-    /// A read point (revision, range clock) the answer must have reached, at any level.
+    /// A read point (revision, range clock) the result must have reached, at any level.
     pub min_point: Option<(Revision, u64)>,
     /// The time at which the read gives up.
     pub deadline: Deadline,
@@ -55,13 +64,13 @@ impl ReadRequest {
     }
 }
 
-/// The greatest possible age of an answer.
+/// The greatest possible age of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
-    /// Everything acknowledged longer ago than this is in the answer.
+    /// Everything acknowledged longer ago than this is in the result.
     pub bound: Duration,
-    /// Whether the bound rests on wall clocks that agree, not on a round: nothing
-    /// better is known yet. Such a bound never satisfies a `max_staleness`.
+    /// Whether the bound relies on wall clocks that agree, not on a round: nothing better is known
+    /// yet. Such a bound never satisfies a `max_staleness`.
     pub clock_based: bool,
 }
 
@@ -74,16 +83,15 @@ pub struct ReadView {
     pub reader: Reader,
     /// A read point that fulfils the request; what `reader` shows is this or newer.
     pub point: ReadPoint,
-    /// The greatest possible age of the answer, at [`ReadLevel::Follower`].
+    /// The greatest possible age of the result, at [`ReadLevel::Follower`].
     pub staleness: Option<Bound>,
     /// The term this replica was in.
     pub term: Term,
-    /// The range's epoch.
     pub epoch: RangeEpoch,
 }
 
 impl Replica {
-    /// Waits until this replica may answer a read at the requested level.
+    /// Waits until this replica may serve a read at the requested level.
     ///
     /// Cost: at most one quorum round, shared with all reads that wait (linearizable); a message
     /// within the process (lease, while the lease is fresh); nothing (follower). No lock is taken
@@ -153,7 +161,7 @@ impl Replica {
         if self.inner.leadership.is_leader() {
             match self.by_round(&self.inner.lease_rounds, true, request).await {
                 Err(ReadError::NotLeader { .. }) => {}
-                settled => return settled,
+                result => return result,
             }
         }
         self.by_round(&self.inner.rounds, false, request).await
@@ -173,13 +181,13 @@ impl Replica {
             match deadline.limit(rounds.join()).await {
                 Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
                 Ok(Ok(found)) => {
-                    // Also under a lease: while this replica seeds its child, the other
-                    // children may already accept writes.
+                    // Also under a lease: during a split, the new range may already accept writes
+                    // on other nodes.
                     self.applied(found.index, deadline).await?;
                     return Ok(found);
                 }
                 Ok(Err(error)) if is_final(&error, by_lease) => return Err(error),
-                Ok(Err(error)) => last = unsettled(error),
+                Ok(Err(error)) => last = retryable_error(error),
                 Err(_) => return Err(last),
             }
             if deadline.remaining() <= ROUND_RETRY {
@@ -268,7 +276,7 @@ impl Replica {
         let applied = *inner.progress.applied.borrow();
         if let Some(proven) = inner.proofs.proven(applied) {
             let age = inner.clock.monotonic().saturating_sub(proven);
-            return Bound { bound: enlarged(age), clock_based: false };
+            return Bound { bound: with_margin(age), clock_based: false };
         }
         let age = inner.leadership.estimated_age();
         Bound { bound: age + inner.options.timings.clock_offset_max, clock_based: true }
@@ -276,7 +284,7 @@ impl Replica {
 }
 
 /// Returns the greatest true age of something that is `age` old by this node's clock.
-fn enlarged(age: Duration) -> Duration {
+fn with_margin(age: Duration) -> Duration {
     age * (100 + BOUND_MARGIN_PERCENT) / 100
 }
 
@@ -291,7 +299,7 @@ fn is_final(error: &ReadError, by_lease: bool) -> bool {
 
 /// Returns the error that a linearizable read reports if no later round succeeds before
 /// its deadline.
-fn unsettled(error: ReadError) -> ReadError {
+fn retryable_error(error: ReadError) -> ReadError {
     match error {
         ReadError::NotLeader { leader: None } => ReadError::NoQuorum("no leader is known".into()),
         ReadError::NotLeader { leader: Some((_, node)) } => {
@@ -308,6 +316,6 @@ mod tests {
     #[test]
     fn a_bound_holds_where_the_clock_that_shows_it_runs_a_tenth_slow() {
         let shown = Duration::from_secs(9);
-        assert!(enlarged(shown) >= Duration::from_secs(10));
+        assert!(with_margin(shown) >= Duration::from_secs(10));
     }
 }

@@ -1,8 +1,9 @@
-//! Estimates of the keys that commands remove, so that no entry removes more than apply
-//! can take at a time.
+//! Estimates how many keys a command deletes, so that the packing of commands into log entries can
+//! limit the work of applying one entry.
 //!
-//! A few bytes can remove a hundred thousand keys. All commands of the same entry wait for all of
-//! these removals, and so do the readers of the range.
+//! A command of a few bytes, such as the deletion of a key interval or the revocation of a lease,
+//! can delete a hundred thousand keys. All commands of the same entry wait for these deletions, and
+//! so do the readers of the range.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,7 +36,8 @@ impl IntervalKeys {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Takes in the outcomes of `command`. A large removal is remembered for a while.
+    /// Updates the estimate with the outcomes of `command`. A large removal is remembered for a
+    /// while.
     pub(crate) fn learn(&self, command: &Command, outcomes: &[Outcome]) {
         for (item, outcome) in command.items.iter().zip(outcomes) {
             let removed = match (&item.operation, outcome) {

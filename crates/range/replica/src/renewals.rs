@@ -1,17 +1,24 @@
-//! Renewals of leases: collected into entries, or answered from what the log already holds.
+//! Renews the leases of clients (TTLs that several keys share) with as few log entries as possible.
 //!
-//! A lease that was renewed a moment ago is answered at once. Before that moment is over it is
-//! renewed after the answer, so that a client that renews continually never waits.
+//! A lease is *fresh* if the log has renewed it within a tenth of its TTL, and within 500 ms. A
+//! request for a fresh lease gets the remaining time at once, without an entry. Towards the end of
+//! that period, the lease is also renewed in the *background*, after the response, so that a client
+//! that renews continually never waits.
 //!
-//! Any other renewal is proposed at once, with all that arrived during the previous entry. Only a
-//! steady flow from independent clients makes the collector pause between entries ([`Pauses`]).
+//! Any other renewal is proposed at once by the *collector* task, together with all that arrived
+//! during the previous entry. Only a steady flow from independent clients makes the collector pause
+//! between entries ([`Pauses`]).
+//!
+//! For example, the log renews a lease of 10 s at time 0. A request at 100 ms gets 9.9 s. One at
+//! 400 ms gets 9.6 s, and starts a background renewal. Had it come at 600 ms, it would have waited
+//! for an entry.
 //!
 //! Owns: the collector of renewals, and the decision which of them need no entry.
 //! Invariants:
-//! * No answer promises more time than the log holds: a new leader, which knows nothing but the
-//!   log, neither expires a lease early nor starts its time anew.
-//! * An answer without an entry comes from state that a leader confirmed by a quorum has applied: a
-//!   deposed leader answers nothing.
+//! * No response promises more time than the log holds. A new leader knows only the log, and
+//!   neither expires a lease early nor restarts its time.
+//! * A response without an entry comes from the applied state of a leader that a quorum has
+//!   confirmed. A deposed leader renews nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +53,8 @@ const UNPAUSED_MIN: u32 = 2;
 const UNPAUSED_MAX: u32 = 512;
 /// Renewals that may wait, per range.
 const RENEWALS_WAITING_MAX: usize = 10_000;
-/// Time for which a fresh lease waits for committed entries to be applied, before it takes its own.
+/// Time for which a fresh lease waits for committed entries to be applied, before it gets an entry
+/// of its own.
 const APPLY_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Time a proposal of renewals may take.
 const PROPOSAL_MAX: Duration = Duration::from_secs(5);
@@ -56,12 +64,12 @@ const FRESH_TTL_DIVISOR: u64 = 10;
 /// Upper limit of that time, milliseconds, so that a long lease does not lose minutes.
 const FRESH_MS_MAX: u64 = 500;
 
-/// Part of that time, percent, after which a lease is renewed behind its answer, so that the entry
+/// Part of that time, percent, after which a lease is renewed in the background, so that the entry
 /// is there before the time is over.
-const BEHIND_PERCENT: u64 = 70;
+const BACKGROUND_PERCENT: u64 = 70;
 /// The same while an entry is being collected, so that leases renewed at different times come to
 /// share entries.
-const BEHIND_PERCENT_COLLECTING: u64 = 35;
+const BACKGROUND_PERCENT_COLLECTING: u64 = 35;
 
 /// Renewed leases, as recorded in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +77,7 @@ pub struct Renewed {
     /// One for each requested lease, in order. The time it has left is `expires_at_ms`
     /// minus the clock of `point`. One that [is foreign](Renewal::is_foreign) was not renewed.
     pub renewals: Vec<Renewal>,
-    /// The read point of the answer.
+    /// The read point of the response.
     pub point: ReadPoint,
     /// The leader's term.
     pub term: Term,
@@ -78,58 +86,58 @@ pub struct Renewed {
 }
 
 /// Renewals of one caller.
-pub(crate) struct Renewing {
+pub(crate) struct RenewalRequest {
     leases: Vec<LeaseId>,
-    /// `None` if the caller already has its answer.
-    answer: Option<oneshot::Sender<Result<Renewed, ProposeError>>>,
+    /// `None` if the caller already has its response.
+    responder: Option<oneshot::Sender<Result<Renewed, ProposeError>>>,
 }
 
-/// The renewals of a range that are under way.
+/// The renewals of a range that are in flight.
 pub(crate) struct Renewals {
-    /// Holds pointers, since a channel has room for 32 items from the start.
-    waiting: mpsc::Sender<Box<Renewing>>,
+    /// Boxed, because a channel preallocates 32 slots.
+    waiting: mpsc::Sender<Box<RenewalRequest>>,
     /// Whether an entry is being collected.
     is_collecting: AtomicBool,
-    /// Leases that wait to be renewed after their answer, once each. Locked for moments only.
-    behind: Mutex<BTreeSet<LeaseId>>,
+    /// Leases that wait to be renewed after their response, once each. Locked for moments only.
+    background: Mutex<BTreeSet<LeaseId>>,
 }
 
 impl Renewals {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Box<Renewing>>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Box<RenewalRequest>>) {
         let (waiting, received) = request_queue::channel(RENEWALS_WAITING_MAX);
         let is_collecting = AtomicBool::new(false);
-        (Self { waiting, is_collecting, behind: Mutex::default() }, received)
+        (Self { waiting, is_collecting, background: Mutex::default() }, received)
     }
 
-    /// Renews leases whose callers already have their answers. If there is no room, they are
-    /// renewed when they are next asked for.
-    fn renew_behind(&self, reader: &Reader, mut leases: Vec<LeaseId>) {
+    /// Renews leases whose callers already have their responses. If the queue is full, the leases
+    /// are renewed at their next request.
+    fn renew_in_background(&self, reader: &Reader, mut leases: Vec<LeaseId>) {
         if leases.is_empty() {
             return;
         }
-        let mut behind = self.behind.lock();
-        leases.retain(|lease| !behind.contains(lease));
+        let mut background = self.background.lock();
+        leases.retain(|lease| !background.contains(lease));
         if leases.is_empty() {
             return;
         }
-        let renewing = Renewing { leases: leases.clone(), answer: None };
-        if request_queue::try_send(&self.waiting, reader, Box::new(renewing)).is_ok() {
-            behind.extend(leases);
+        let request = RenewalRequest { leases: leases.clone(), responder: None };
+        if request_queue::try_send(&self.waiting, reader, Box::new(request)).is_ok() {
+            background.extend(leases);
         }
     }
 
     /// Records that an attempt to renew the leases of `batch` is over, whatever its result.
-    fn attempted(&self, batch: &[Renewing]) {
-        let mut behind = self.behind.lock();
-        for renewing in batch.iter().filter(|renewing| renewing.answer.is_none()) {
-            for lease in &renewing.leases {
-                behind.remove(lease);
+    fn attempted(&self, batch: &[RenewalRequest]) {
+        let mut background = self.background.lock();
+        for request in batch.iter().filter(|request| request.responder.is_none()) {
+            for lease in &request.leases {
+                background.remove(lease);
             }
         }
     }
 }
 
-/// Leases that can be answered without an entry.
+/// Leases that can be reported without an entry.
 struct Fresh {
     renewals: Vec<Renewal>,
     /// Those among them that an entry should renew soon.
@@ -140,8 +148,8 @@ struct Fresh {
 impl Replica {
     /// Renews leases, together with all that other callers renew at the same time.
     ///
-    /// Leases that an entry has just renewed need no other: while a quorum has answered this leader
-    /// within its lease, the answer is the time that they have left.
+    /// Leases that an entry has just renewed need no other: while a quorum has acknowledged this
+    /// leader within its lease, the response is the time that they have left.
     ///
     /// # Errors
     /// As [`Replica::propose`].
@@ -161,10 +169,10 @@ impl Replica {
             if let Some(fresh) = inner.renewed_lately(&leases, deadline).await {
                 return Ok(fresh);
             }
-            let (answer, renewed) = oneshot::channel();
-            let renewing = Renewing { leases, answer: Some(answer) };
+            let (responder, renewed) = oneshot::channel();
+            let request = RenewalRequest { leases, responder: Some(responder) };
             let queued =
-                request_queue::try_send(&inner.renewals.waiting, &inner.reader, Box::new(renewing));
+                request_queue::try_send(&inner.renewals.waiting, &inner.reader, Box::new(request));
             queued.map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
                     budget: "too many lease renewals are queued for the range",
@@ -199,7 +207,7 @@ impl Inner {
             soon.limit(applied.wait_for(|index| *index >= found.index)).await.ok()?.ok()?;
         }
         let Fresh { renewals, due, point } = self.fresh(leases)?;
-        self.renewals.renew_behind(&self.reader, due);
+        self.renewals.renew_in_background(&self.reader, due);
         let epoch = RangeEpoch(self.progress.epoch.load(Ordering::Acquire));
         Some(Renewed { renewals, point, term: Term(found.term), epoch })
     }
@@ -221,7 +229,10 @@ impl Inner {
             let Ok(Cached::Answer(Some(lease))) = self.reader.lease_cached(*id) else {
                 return None;
             };
-            let age = Age::of(&lease, now_ms).filter(|_| !lease.is_stale)?;
+            if lease.is_stale {
+                return None;
+            }
+            let age = Age::of(&lease, now_ms)?;
             renewals.push(age.renewal(&lease, now_ms, point.clock_ms)?);
             if age.is_due(is_collecting) {
                 due.push(*id);
@@ -252,7 +263,7 @@ impl Age {
     /// `applied_ms` of the read point; `None` if an entry has to come first.
     fn renewal(self, lease: &LeaseInfo, now_ms: u64, applied_ms: u64) -> Option<Renewal> {
         let left_ms = lease.expires_at_ms.saturating_sub(now_ms);
-        // Range time has gone on since the read point: the time left counts from now.
+        // Range time has advanced since the read point: the time left counts from now.
         let left_ms = if defect!(RENEWAL_BEYOND_LOG) { lease.ttl_ms } else { left_ms };
         let expires_at_ms = applied_ms.min(now_ms).saturating_add(left_ms);
         let renewal =
@@ -262,7 +273,8 @@ impl Age {
 
     /// Whether an entry should renew it soon.
     fn is_due(self, is_collecting: bool) -> bool {
-        let percent = if is_collecting { BEHIND_PERCENT_COLLECTING } else { BEHIND_PERCENT };
+        let percent =
+            if is_collecting { BACKGROUND_PERCENT_COLLECTING } else { BACKGROUND_PERCENT };
         self.age_ms > self.fresh_ms * percent / 100
     }
 }
@@ -270,17 +282,17 @@ impl Age {
 /// Decides whether the collector pauses after a small entry.
 ///
 /// Clients that renew on timers would cause an entry each, and share one after a pause. But a
-/// client that waits for each response before its next renewal is only slowed down. A pause tells
-/// them apart, because only the renewals of timers keep arriving throughout it.
+/// client that waits for each response before its next renewal is only slowed down. A pause
+/// distinguishes them, because only the renewals of timers keep arriving throughout it.
 struct Pauses {
     /// The number of entries before the next pause.
     unpaused: u32,
     /// The value of `unpaused` after the next pause, if that gains nothing.
-    backoff: u32,
+    next_unpaused: u32,
 }
 
 impl Pauses {
-    async fn after_entry(&mut self, waiting: &mpsc::Receiver<Box<Renewing>>) {
+    async fn after_entry(&mut self, waiting: &mpsc::Receiver<Box<RenewalRequest>>) {
         if self.unpaused > 0 {
             self.unpaused -= 1;
             return;
@@ -289,37 +301,37 @@ impl Pauses {
             let before = waiting.len();
             sleep(HALF_PAUSE).await;
             if waiting.len() == before {
-                self.unpaused = self.backoff;
-                self.backoff = (self.backoff * 2).min(UNPAUSED_MAX);
+                self.unpaused = self.next_unpaused;
+                self.next_unpaused = (self.next_unpaused * 2).min(UNPAUSED_MAX);
                 return;
             }
         }
-        self.backoff = UNPAUSED_MIN;
+        self.next_unpaused = UNPAUSED_MIN;
     }
 }
 
 /// Collects renewals into entries, one at a time: one task of the replica.
-pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<Renewing>>) {
-    let mut pauses = Pauses { unpaused: UNPAUSED_MAX, backoff: UNPAUSED_MAX };
+pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<RenewalRequest>>) {
+    let mut pauses = Pauses { unpaused: UNPAUSED_MAX, next_unpaused: UNPAUSED_MAX };
     let mut carried = None;
     loop {
         let first = match carried.take() {
-            Some(renewing) => renewing,
+            Some(request) => request,
             None => match waiting.recv().await {
-                Some(renewing) => *renewing,
+                Some(request) => *request,
                 None => return,
             },
         };
         inner.renewals.is_collecting.store(true, Ordering::Relaxed);
         let collected = Deadline::after(COLLECT);
-        let mut is_awaited = first.answer.is_some();
+        let mut is_awaited = first.responder.is_some();
         let mut count = first.leases.len();
         let mut batch = vec![first];
         while let Some(next) = match is_awaited {
             true => waiting.try_recv().ok(),
             false => collected.limit(waiting.recv()).await.ok().flatten(),
         } {
-            is_awaited |= next.answer.is_some();
+            is_awaited |= next.responder.is_some();
             count += next.leases.len();
             if count > RENEW_LEASES_MAX {
                 carried = Some(*next);
@@ -328,7 +340,7 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
             batch.push(*next);
         }
         inner.renewals.is_collecting.store(false, Ordering::Relaxed);
-        // Behind a pointer: most ranges have no leases, and all have this task.
+        // Boxed: most ranges have no leases, and all have this task.
         Box::pin(renew_batch(&inner, batch)).await;
         if is_awaited && count + waiting.len() < LARGE_BATCH {
             pauses.after_entry(&waiting).await;
@@ -336,7 +348,7 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
     }
 }
 
-async fn renew_batch(inner: &Inner, batch: Vec<Renewing>) {
+async fn renew_batch(inner: &Inner, batch: Vec<RenewalRequest>) {
     let leases = batch.iter().flat_map(|r| r.leases.iter().map(|lease| lease.0)).collect();
     let command = Command::single(Operation::Renew(Renew { leases }));
     let proposed = inner.proposer.submit(&command, Deadline::after(PROPOSAL_MAX)).await;
@@ -353,16 +365,16 @@ async fn renew_batch(inner: &Inner, batch: Vec<Renewing>) {
         }
     });
     inner.renewals.attempted(&batch);
-    let mut answered = 0;
-    for Renewing { leases, answer } in batch {
+    let mut offset = 0;
+    for RenewalRequest { leases, responder } in batch {
         let part = renewed.as_ref().map_err(Clone::clone).map(|all| {
-            let renewals = all.renewals.iter().skip(answered).take(leases.len()).copied().collect();
+            let renewals = all.renewals.iter().skip(offset).take(leases.len()).copied().collect();
             Renewed { renewals, ..*all }
         });
-        answered += leases.len();
-        if let Some(answer) = answer {
-            // A caller that has gone no longer wants to know.
-            let _ = answer.send(part);
+        offset += leases.len();
+        if let Some(responder) = responder {
+            // The caller may have given up.
+            let _ = responder.send(part);
         }
     }
 }
@@ -375,7 +387,7 @@ mod tests {
         LeaseInfo { id: LeaseId(1), ttl_ms, expires_at_ms, attached: 0, is_stale: false }
     }
 
-    /// Returns the answer at range time `now_ms` without an entry.
+    /// Returns the response at range time `now_ms` without an entry.
     fn at_once(lease: &LeaseInfo, now_ms: u64, applied_ms: u64) -> Option<Renewal> {
         Age::of(lease, now_ms)?.renewal(lease, now_ms, applied_ms)
     }

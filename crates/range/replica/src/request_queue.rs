@@ -1,4 +1,7 @@
-//! The queues in which the requests of a range wait. Their limits follow its configuration.
+//! The bounded queues in which a range's proposals, reads and lease renewals wait.
+//!
+//! A range's configuration can raise the limits by a factor at run time. Each channel is therefore
+//! created for the largest factor, and the actual limit is checked on every send.
 
 use holdfast_kv::Reader;
 use holdfast_model::limits::SPLITTABLE_FACTOR;
@@ -19,7 +22,7 @@ pub(crate) fn try_send<T>(
 ) -> Result<(), TrySendError<T>> {
     let limit = queue.max_capacity() / SPLITTABLE_FACTOR;
     let queued = queue.max_capacity() - queue.capacity();
-    // The first comparison spares most requests the look at the configuration.
+    // The first comparison spares most requests a read of the configuration.
     if queued >= limit && queued >= limit * reader.limit_factor() {
         return Err(TrySendError::Full(request));
     }

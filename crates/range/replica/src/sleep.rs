@@ -1,23 +1,28 @@
-//! Sleep: a range that has nothing to do costs neither ticks nor heartbeats.
+//! Quiescence: an idle range *sleeps*, and costs neither timer ticks nor heartbeats of its own.
 //!
-//! At every heartbeat interval, each reactor of a node sends every other node a list of the ranges
-//! that it leads and that have nothing to do: one message for all of them. Once every member within
-//! reach has accepted and is known to hold the whole log, the leader stops its ticks, and with them
-//! its heartbeats. The shared message takes their place: it carries range time, keeps followers
-//! from campaigning, and shows the leader that it still has their support.
+//! At every heartbeat interval, each reactor (a thread that runs replicas) sends every other node
+//! one *shared heartbeat*, which lists the idle ranges that it leads. Once every reachable member
+//! has accepted it and is known to hold the whole log, the leader *parks*: it stops openraft's
+//! timers. The shared heartbeat then replaces the range's own. It carries the range's clock, keeps
+//! followers from campaigning, and shows the leader that it still has their support.
 //!
 //! The leader wakes up for a lease read, an entry or a change of members, if a member refuses or
-//! does not answer, and if a node comes back. It runs quorum rounds while it sleeps. Its followers
-//! wake up if they do not hear from it for as long as an ordinary election takes to begin, or at
-//! once if its node is lost.
+//! does not respond, and if a node comes back. It confirms linearizable reads without waking up.
+//! Its followers wake up if they do not hear from it for as long as an ordinary election takes to
+//! begin, or at once if its node is lost.
+//!
+//! For example, A leads range 7, which has had no write for two seconds. A lists it in the shared
+//! heartbeats to B and C. Both accept, and A parks at the next interval. A minute later a put
+//! arrives. A's leader lease has long expired, so A resumes its timers, has a quorum confirm it,
+//! and then proposes the put.
 //!
 //! Invariants:
-//! * Nothing is read or written on the strength of a shared heartbeat. openraft's lease runs out
-//!   while its leader sleeps, and the first read or entry has a quorum renew it.
+//! * No read or write relies on a shared heartbeat. openraft's lease expires while its leader
+//!   sleeps, and a quorum renews it for the first read or entry.
 //! * A follower that has accepted a shared heartbeat neither campaigns nor votes for the length of
-//!   a lease, unless its leader hands over. So a voter that is cut off deposes no leader that
-//!   sleeps.
-//! * A node of an earlier release does not answer, so no leader with a member there sleeps.
+//!   a lease, unless its leader transfers the leadership. So a partitioned voter cannot depose a
+//!   sleeping leader.
+//! * A node of an earlier release does not respond, so no leader with a member there sleeps.
 //!
 //! Source: the quiescence of CockroachDB's ranges, and TiKV's hibernating regions. Here the
 //! agreement to sleep is renewed at every interval, so that no side relies on one that the other
@@ -43,8 +48,8 @@ use crate::raft::network::NetworkShared;
 use crate::raft::timers::Timers;
 use crate::replica::{Inner, Replica};
 
-/// Time without lease reads and entries after which a leader asks whether it may sleep.
-const CALM: Duration = Duration::from_secs(2);
+/// Time without lease reads and entries after which a leader starts to send shared heartbeats.
+const IDLE_MIN: Duration = Duration::from_secs(2);
 
 /// A member other than the leader.
 #[derive(Clone, Copy, Debug)]
@@ -55,16 +60,16 @@ struct Member {
     accepted_at: Option<Duration>,
 }
 
-/// A range with nothing to do, and the answers of its members.
+/// An idle range, and the responses of its members.
 #[derive(Debug)]
-struct Calm {
+struct IdleRange {
     term: Term,
     /// Index of the last entry, which is applied here.
     index: u64,
     members: BTreeMap<ReplicaId, Member>,
 }
 
-impl Calm {
+impl IdleRange {
     /// Returns the time since which a quorum has accepted, the leader being one of it.
     fn quorum_at(&self) -> Option<Duration> {
         let voters = self.members.values().filter(|member| member.votes);
@@ -83,27 +88,27 @@ impl Calm {
     }
 }
 
-/// The sleep of one replica, and the timers of its openraft.
+/// The sleep state of one replica, with openraft's timers.
 pub(crate) struct Sleep {
     raft: Group,
     pub(crate) timers: Timers,
     network: Arc<NetworkShared>,
     clock: Arc<dyn Clock>,
     timings: Timings,
-    calm_min: Duration,
-    /// `None` while the range is busy. A lock, since answers arrive on other threads.
-    calm: Mutex<Option<Calm>>,
+    idle_min: Duration,
+    /// `None` while the range is busy. A lock, since responses arrive on other threads.
+    idle: Mutex<Option<IdleRange>>,
     /// Whether this replica leads and sleeps. Changes under the lock.
     is_asleep: AtomicBool,
-    /// Whether openraft's lease may have run out because the leader slept.
+    /// Whether openraft's lease may have expired because the leader slept.
     has_slept: AtomicBool,
     /// Time of the last lease read or entry, monotonic nanoseconds.
     busy_at_nanos: AtomicU64,
-    /// The latest term of which this leader wanted to hand over. It no longer sends heartbeats
-    /// then, so that another is elected if the successor does not take over.
-    left_term: AtomicU64,
+    /// The latest term in which this leader began a transfer. It then sends no shared heartbeats,
+    /// so that another leader is elected if the successor does not take over.
+    transfer_term: AtomicU64,
     /// Whether the last message of the leader was a shared heartbeat.
-    is_leader_calm: AtomicBool,
+    is_leader_idle: AtomicBool,
 }
 
 impl Sleep {
@@ -113,46 +118,46 @@ impl Sleep {
         clock: &Arc<dyn Clock>,
         timings: &Timings,
     ) -> Arc<Self> {
-        network.answers.follow(raft);
+        network.acks.follow(raft);
         Arc::new(Self {
             raft: raft.clone(),
             timers: Timers::new(raft.clone()),
             network: network.clone(),
             clock: clock.clone(),
             timings: timings.clone(),
-            calm_min: squeezed!("calm before sleep", CALM, Duration::from_millis(200)),
-            calm: Mutex::default(),
+            idle_min: squeezed!("calm before sleep", IDLE_MIN, Duration::from_millis(200)),
+            idle: Mutex::default(),
             is_asleep: AtomicBool::new(false),
             has_slept: AtomicBool::new(false),
             busy_at_nanos: AtomicU64::new(0),
-            left_term: AtomicU64::new(0),
-            is_leader_calm: AtomicBool::new(false),
+            transfer_term: AtomicU64::new(0),
+            is_leader_idle: AtomicBool::new(false),
         })
     }
 
-    /// Notes that the range has something to do, and wakes its leader.
-    pub(crate) fn stir(&self) {
+    /// Notes that the range has work, and wakes its leader.
+    pub(crate) fn note_activity(&self) {
         self.note_busy();
         // If it falls asleep at this moment, it wakes up at the next heartbeat interval, before its
-        // lease has run out.
+        // lease has expired.
         if self.is_asleep() {
-            self.wake(&mut self.calm.lock());
+            self.wake(&mut self.idle.lock());
         }
     }
 
-    /// Wakes the leader for an entry. openraft takes entries only while a quorum has answered
-    /// within the lease, so a leader that has slept asks one first.
-    pub(crate) async fn rouse(&self) {
-        self.stir();
+    /// Wakes the leader for an entry. openraft accepts entries only while a quorum has responded
+    /// within the lease, so a leader that has slept has a quorum confirm it first.
+    pub(crate) async fn wake_for_entry(&self) {
+        self.note_activity();
         if !self.has_slept() {
             return;
         }
         let option = LinearizerOption::new(Some(self.timings.lease_ack_age_max()), true);
         let option = option.with_wait_timeout(self.timings.election_min);
-        let hurry = self.network.hurry();
-        // Behind a pointer: the task that packs entries lives as long as the replica.
+        let expedite_heartbeats = self.network.expedite_heartbeats();
+        // Boxed: the task that packs entries lives as long as the replica.
         let renewed = Box::pin(self.raft.get_read_linearizer(option)).await.is_ok();
-        drop(hurry);
+        drop(expedite_heartbeats);
         // If that failed, openraft refuses the entry.
         if renewed {
             self.has_slept.store(false, Ordering::Release);
@@ -160,17 +165,17 @@ impl Sleep {
     }
 
     /// Returns the latest term in which this replica began a leadership transfer; 0 if none.
-    pub(crate) fn left_term(&self) -> Term {
-        Term(self.left_term.load(Ordering::Acquire))
+    pub(crate) fn transfer_term(&self) -> Term {
+        Term(self.transfer_term.load(Ordering::Acquire))
     }
 
-    /// Notes that this leader hands over: it no longer keeps its followers from campaigning.
-    pub(crate) fn leave(&self) {
-        self.left_term.store(self.network.leadership.info().term.0, Ordering::Release);
-        self.stir();
+    /// Notes that this leader begins a transfer: it no longer keeps its followers from campaigning.
+    pub(crate) fn note_transfer(&self) {
+        self.transfer_term.store(self.network.leadership.info().term.0, Ordering::Release);
+        self.note_activity();
     }
 
-    /// Whether openraft's lease may have run out because the leader slept.
+    /// Whether openraft's lease may have expired because the leader slept.
     pub(crate) fn has_slept(&self) -> bool {
         self.has_slept.load(Ordering::Acquire)
     }
@@ -188,20 +193,20 @@ impl Sleep {
     /// Notes a message of the leader: a shared heartbeat if `is_calm`, or else one of its own.
     pub(crate) fn note_leader(&self, is_calm: bool) {
         // Read first, since every append comes here.
-        if self.is_leader_calm() != is_calm {
-            self.is_leader_calm.store(is_calm, Ordering::Release);
+        if self.is_leader_idle() != is_calm {
+            self.is_leader_idle.store(is_calm, Ordering::Release);
         }
     }
 
     /// Whether the last message of the leader was a shared heartbeat.
-    pub(crate) fn is_leader_calm(&self) -> bool {
-        self.is_leader_calm.load(Ordering::Acquire)
+    pub(crate) fn is_leader_idle(&self) -> bool {
+        self.is_leader_idle.load(Ordering::Acquire)
     }
 
     /// Whether this replica leads and sleeps, or follows a leader that does.
     pub(crate) fn is_calm(&self) -> bool {
         // One that was elected in place of a leader that slept has not heard from another since.
-        self.is_asleep() || self.is_leader_calm() && !self.network.leadership.is_leader()
+        self.is_asleep() || self.is_leader_idle() && !self.network.leadership.is_leader()
     }
 
     /// Returns the time for which a follower needs no election timer after a message of its leader.
@@ -209,9 +214,10 @@ impl Sleep {
     /// openraft does not know of shared heartbeats: after one, it campaigns as soon as its timer
     /// runs. So the timer resumes when the campaign may begin.
     pub(crate) fn silence_max(&self) -> Duration {
-        match self.is_leader_calm() {
-            true => self.timings.election_max + self.timings.election_min,
-            false => self.timings.election_min / 2,
+        if self.is_leader_idle() {
+            self.timings.election_max + self.timings.election_min
+        } else {
+            self.timings.election_min / 2
         }
     }
 
@@ -220,36 +226,36 @@ impl Sleep {
         self.busy_at_nanos.store(now, Ordering::Release);
     }
 
-    /// Whether the range had nothing to do for a while, and its leader means to stay.
+    /// Whether the range has been idle for a while, and its leader has begun no transfer.
     fn wants_sleep(&self, term: Term) -> bool {
         let busy_at = Duration::from_nanos(self.busy_at_nanos.load(Ordering::Acquire));
-        self.clock.monotonic().saturating_sub(busy_at) >= self.calm_min
-            && self.left_term.load(Ordering::Acquire) != term.0
+        self.clock.monotonic().saturating_sub(busy_at) >= self.idle_min
+            && self.transfer_term.load(Ordering::Acquire) != term.0
     }
 
-    fn wake(&self, calm: &mut Option<Calm>) {
-        *calm = None;
+    fn wake(&self, idle: &mut Option<IdleRange>) {
+        *idle = None;
         if self.is_asleep.swap(false, Ordering::AcqRel) {
             self.unpark();
         }
     }
 
     /// Returns the heartbeats to share now. Puts the leader to sleep, or wakes it, depending on the
-    /// answers to earlier ones.
-    fn beat(&self, is_fit: bool) -> Vec<(NodeId, peer::SleepingRange)> {
+    /// responses to earlier ones.
+    fn shared_heartbeats(&self, may_sleep: bool) -> Vec<(NodeId, peer::SleepingRange)> {
         let term = self.network.leadership.info().term;
-        let mut calm = self.calm.lock();
-        if !is_fit || !self.wants_sleep(term) {
-            self.wake(&mut calm);
+        let mut idle = self.idle.lock();
+        if !may_sleep || !self.wants_sleep(term) {
+            self.wake(&mut idle);
             return Vec::new();
         }
         let end = self.network.tail.end();
-        if calm.as_ref().is_none_or(|calm| (calm.term, calm.index) != (term, end)) {
-            self.wake(&mut calm);
-            *calm = self.look(term, end);
+        if idle.as_ref().is_none_or(|idle| (idle.term, idle.index) != (term, end)) {
+            self.wake(&mut idle);
+            *idle = self.idle_range(term, end);
         }
-        let Some(known) = calm.as_ref() else { return Vec::new() };
-        // One answer may be missed.
+        let Some(known) = idle.as_ref() else { return Vec::new() };
+        // One response may be missed.
         let since = self.clock.monotonic().saturating_sub(self.timings.heartbeat * 5 / 2);
         let lets_sleep = known.lets_sleep(since, |node| self.network.peers.is_connected(node))
             && (self.is_asleep() || self.knows_followers(known));
@@ -262,13 +268,13 @@ impl Sleep {
             self.timers.park();
         } else if self.is_asleep() {
             self.note_busy();
-            self.wake(&mut calm);
+            self.wake(&mut idle);
         }
         shared
     }
 
-    /// Returns the members if nothing is under way: everything up to the end of the log is applied.
-    fn look(&self, term: Term, end: u64) -> Option<Calm> {
+    /// Returns the members if the range is idle: everything up to the end of the log is applied.
+    fn idle_range(&self, term: Term, end: u64) -> Option<IdleRange> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -281,52 +287,52 @@ impl Sleep {
         let members = others.map(|(id, host)| {
             (*id, Member { node: host.0, votes: voters.contains(id), accepted_at: None })
         });
-        Some(Calm { term, index: end, members: members.collect() })
+        Some(IdleRange { term, index: end, members: members.collect() })
     }
 
-    /// Whether openraft knows that every member within reach holds the whole log. Otherwise the
-    /// status of a sleeping range would show members that lack entries.
-    fn knows_followers(&self, calm: &Calm) -> bool {
+    /// Whether openraft knows that every reachable member holds the whole log. Otherwise the status
+    /// of a sleeping range would show members that lack entries.
+    fn knows_followers(&self, idle: &IdleRange) -> bool {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let matched = |id: &ReplicaId| metrics.replication.as_ref()?.get(id).copied().flatten();
-        let lacks = |id: &ReplicaId| matched(id).is_none_or(|last| last.index < calm.index);
-        let mut lacking = calm.members.iter().filter(|(id, _)| lacks(id));
+        let lacks = |id: &ReplicaId| matched(id).is_none_or(|last| last.index < idle.index);
+        let mut lacking = idle.members.iter().filter(|(id, _)| lacks(id));
         lacking.all(|(_, member)| !self.network.peers.is_connected(member.node))
     }
 
-    fn shared(&self, calm: &Calm) -> Vec<(NodeId, peer::SleepingRange)> {
+    fn shared(&self, idle: &IdleRange) -> Vec<(NodeId, peer::SleepingRange)> {
         let clock_ms = (self.network.time)();
         let to = |(id, member): (&ReplicaId, &Member)| {
             let range = peer::SleepingRange {
                 range_id: self.network.range.0,
                 from_replica: self.network.replica.0,
                 to_replica: id.0,
-                term: calm.term.0,
-                index: calm.index,
+                term: idle.term.0,
+                index: idle.index,
                 clock_ms,
             };
             (member.node, range)
         };
-        calm.members.iter().map(to).collect()
+        idle.members.iter().map(to).collect()
     }
 
-    /// Notes the answer to a heartbeat that was shared at `sent_at`.
-    fn answered(&self, shared: peer::SleepingRange, sent_at: Duration, is_accepted: bool) {
-        let mut calm = self.calm.lock();
+    /// Notes the response to a heartbeat that was shared at `sent_at`.
+    fn note_response(&self, shared: peer::SleepingRange, sent_at: Duration, is_accepted: bool) {
+        let mut idle = self.idle.lock();
         let is_current =
-            |calm: &&mut Calm| (calm.term.0, calm.index) == (shared.term, shared.index);
-        let Some(known) = calm.as_mut().filter(is_current) else { return };
+            |idle: &&mut IdleRange| (idle.term.0, idle.index) == (shared.term, shared.index);
+        let Some(known) = idle.as_mut().filter(is_current) else { return };
         if is_accepted {
             if let Some(member) = known.members.get_mut(&ReplicaId(shared.to_replica)) {
                 member.accepted_at = member.accepted_at.max(Some(sent_at));
             }
             if let Some(quorum_at) = known.quorum_at() {
-                self.network.answers.note_shared(known.term, quorum_at.min(sent_at));
+                self.network.acks.note_shared(known.term, quorum_at.min(sent_at));
             }
         } else if self.is_asleep() {
             self.note_busy();
-            self.wake(&mut calm);
+            self.wake(&mut idle);
         }
     }
 }
@@ -337,16 +343,16 @@ impl Inner {
     pub(crate) fn supports_sleeper(&self) -> bool {
         let lease = self.options.timings.election_max;
         match self.leadership.info().role {
-            Role::Leader => self.network.answers.shared_ago().is_some_and(|ago| ago < lease),
-            _ => self.sleep.is_leader_calm() && self.unheard_for() < lease,
+            Role::Leader => self.network.acks.shared_ago().is_some_and(|ago| ago < lease),
+            _ => self.sleep.is_leader_idle() && self.unheard_for() < lease,
         }
     }
 }
 
 impl Replica {
     /// Returns this range's part of the heartbeats that its node shares with others, by node; empty
-    /// unless this replica leads and has nothing to do. Must be called at every heartbeat interval,
-    /// and the answers passed to [`Replica::note_shared_heartbeat`]: they decide whether the leader
+    /// unless this replica leads and is idle. Must be called at every heartbeat interval, and the
+    /// responses passed to [`Replica::note_shared_heartbeat`]: they decide whether the leader
     /// sleeps.
     pub fn shared_heartbeats(&self) -> Vec<(NodeId, peer::SleepingRange)> {
         let inner = &self.inner;
@@ -354,9 +360,9 @@ impl Replica {
         if !leads && !inner.sleep.is_asleep() {
             return Vec::new();
         }
-        // A leader without answers is silent, so that its followers elect another.
-        let is_followed = inner.network.answers.is_followed();
-        inner.sleep.beat(leads && is_followed && inner.check_ready().is_ok())
+        // A leader without responses stops sending, so that its followers elect another.
+        let is_followed = inner.network.acks.is_followed();
+        inner.sleep.shared_heartbeats(leads && is_followed && inner.check_ready().is_ok())
     }
 
     /// Notes whether a member has accepted its part of a heartbeat that was shared at `sent_at` by
@@ -367,7 +373,7 @@ impl Replica {
         sent_at: Duration,
         is_accepted: bool,
     ) {
-        self.inner.sleep.answered(shared, sent_at, is_accepted);
+        self.inner.sleep.note_response(shared, sent_at, is_accepted);
     }
 
     /// Serves this replica's part of a heartbeat that `node` shares. Returns whether it accepts:
@@ -379,8 +385,8 @@ impl Replica {
         let leader = Some((ReplicaId(shared.from_replica), node));
         let follows = matches!(info.role, Role::Follower | Role::Learner)
             && (info.leader, info.term.0) == (leader, shared.term);
-        let is_level = *inner.progress.applied.borrow() >= shared.index;
-        if !follows || !is_level || inner.check_ready().is_err() {
+        let is_caught_up = *inner.progress.applied.borrow() >= shared.index;
+        if !follows || !is_caught_up || inner.check_ready().is_err() {
             return false;
         }
         inner.sleep.note_leader(true);
@@ -401,17 +407,17 @@ mod tests {
 
     /// A range whose other members accepted last at these times, in seconds. The first `voters` of
     /// them vote.
-    fn calm(accepted: &[Option<u64>], voters: u64) -> Calm {
+    fn idle(accepted: &[Option<u64>], voters: u64) -> IdleRange {
         let members = (1..).zip(accepted).map(|(id, at)| {
             let accepted_at = at.map(seconds);
             (ReplicaId(id), Member { node: NodeId(id), votes: id <= voters, accepted_at })
         });
-        Calm { term: Term(1), index: 7, members: members.collect() }
+        IdleRange { term: Term(1), index: 7, members: members.collect() }
     }
 
     /// Whether the leader sleeps if all must have accepted since second 6 and `lost` are away.
     fn sleeps(accepted: &[Option<u64>], voters: u64, lost: &[u64]) -> bool {
-        calm(accepted, voters).lets_sleep(seconds(6), |node| !lost.contains(&node.0))
+        idle(accepted, voters).lets_sleep(seconds(6), |node| !lost.contains(&node.0))
     }
 
     #[test]

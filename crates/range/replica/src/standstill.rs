@@ -1,4 +1,5 @@
-//! Notices that a replica applies nothing of what its group has committed.
+//! Measures for how long a replica has applied nothing although entries are waiting, as when its
+//! disk hangs.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The status of a replica.
+//! The status of a replica: its role and log positions, and whether it is in contact with its
+//! leader and making progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +19,9 @@ use crate::replica::Replica;
 /// slightly different moments, each of them true.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its role.
     pub role: Role,
     /// The leader, as far as it knows.
     pub leader: Option<(ReplicaId, NodeId)>,
-    /// Its term.
     pub term: Term,
     /// The last entry it holds.
     pub last_log: Option<LogIndex>,
@@ -41,25 +40,26 @@ pub struct Status {
     pub followers: BTreeMap<ReplicaId, Option<LogIndex>>,
     /// Its read point.
     pub point: ReadPoint,
-    /// Whether its timers are stopped: it follows and hears from its leader, or it leads and
-    /// sleeps.
+    /// Whether its timers are stopped: it follows and hears from its leader, or it leads an idle
+    /// range.
     pub parked: bool,
-    /// Commands under way, bytes.
+    /// Commands in flight, bytes.
     pub in_flight_bytes: u64,
     /// Events that wait for watchers, bytes.
     pub watch_buffered_bytes: u64,
-    /// Members.
     pub membership: MembershipInfo,
 }
 
-/// Longest silence of a leader that still counts, unless two election timeouts are longer.
+/// Longest time without a message for which a leader counts as alive, unless two election timeouts
+/// are longer.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Longest time in which a leader may apply none of the entries in its log.
 pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether the range has a leader that sent a message lately; on the leader: whether a quorum
-    /// has answered it lately. A replica that is cut off from the others only remembers its leader.
+    /// has acknowledged it lately. A replica that is cut off from the others only remembers its
+    /// leader.
     pub fn is_led(&self) -> bool {
         let info = self.inner.leadership.info();
         info.leader.is_some() && self.silence(info.role) <= self.silence_max()
@@ -82,7 +82,7 @@ impl Replica {
         let applied = Some(*inner.progress.applied.borrow());
         let committed = metrics.cluster_committed.map(|id| id.index);
         let lasts = inner.standstill.lasts(applied, committed, inner.clock.monotonic());
-        let is_long = lasts > self.silence_max() || inner.waiting.is_long();
+        let is_long = lasts > self.silence_max() || inner.disk_wait.is_long();
         role != Role::Leader && is_long
     }
 
@@ -90,7 +90,7 @@ impl Replica {
     /// followers may respond to heartbeats and still be unable to append.
     pub fn is_commit_stalled(&self) -> bool {
         let role = self.inner.leadership.info().role;
-        // The time of the backlog starts again with each leader; that of a seed does not.
+        // The time of the backlog starts again with each leader; that of a stalled split does not.
         self.backlog_for(role) > BACKLOG_MAX
             || role == Role::Leader && self.stalled_seed().is_some()
     }
@@ -105,10 +105,10 @@ impl Replica {
         inner.backlog.lasts(applied, last, inner.clock.monotonic())
     }
 
-    /// Whether the core of this replica has waited for the disk for a second or longer. It takes up
-    /// no message meanwhile: a leader that was deposed does not know it yet.
+    /// Whether the core of this replica has waited for the disk for a second or longer. It
+    /// processes no message meanwhile: a leader that was deposed does not know it yet.
     pub fn waits_for_disk(&self) -> bool {
-        self.inner.waiting.is_long()
+        self.inner.disk_wait.is_long()
     }
 
     /// Returns the time since the last command that is applied here, as far as this replica knows;
@@ -118,20 +118,21 @@ impl Replica {
         self.inner.leadership.unwritten_for()
     }
 
-    /// Whether every other member has answered this leader lately. What a member was last known to
-    /// hold does not show that: its node may have started again since, and not have opened it yet.
-    pub(crate) fn is_answered_by_all(&self) -> bool {
+    /// Whether every other member has acknowledged this leader lately. What a member was last known
+    /// to hold does not show that: its node may have started again since, and not have opened it
+    /// yet.
+    pub(crate) fn is_acked_by_all(&self) -> bool {
         let inner = &self.inner;
         if inner.sleep.is_asleep() {
-            // It wakes up if a member that can be reached does not answer.
+            // It wakes up if a member that can be reached does not respond.
             return true;
         }
         let metrics = inner.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let own = inner.options.replica;
         let mut others = metrics.heartbeat.iter().flatten().filter(|(id, _)| **id != own);
-        others.all(|(_, answered)| {
-            let ago = answered.map(|answered| answered.into_inner().elapsed_by(&*inner.clock));
+        others.all(|(_, acked)| {
+            let ago = acked.map(|acked| acked.into_inner().elapsed_by(&*inner.clock));
             ago.is_some_and(|ago| ago <= self.silence_max())
         })
     }
@@ -147,14 +148,14 @@ impl Replica {
     }
 
     /// Returns the time since the last message of the leader or, on the leader, since a quorum last
-    /// answered it.
+    /// acknowledged it.
     fn silence(&self, role: Role) -> Duration {
         let inner = &self.inner;
         match role {
             Role::Leader if inner.is_only_voter() => Duration::ZERO,
-            // No answer yet: it was elected just now, so the time since the last message of the
+            // No response yet: it was elected just now, so the time since the last message of the
             // previous leader counts.
-            Role::Leader => inner.network.answers.last_ago().unwrap_or_else(|| inner.unheard_for()),
+            Role::Leader => inner.network.acks.last_ago().unwrap_or_else(|| inner.unheard_for()),
             _ => inner.unheard_for(),
         }
     }
@@ -162,7 +163,7 @@ impl Replica {
     /// Returns the latest term in which this replica began to transfer its leadership; 0 if it has
     /// not since it was opened.
     pub fn last_transfer_term(&self) -> Term {
-        self.inner.sleep.left_term()
+        self.inner.sleep.transfer_term()
     }
 
     /// Returns the number of terms with a leader that this replica has seen since it was opened.

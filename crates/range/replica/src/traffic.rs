@@ -8,7 +8,7 @@ use holdfast_wire::peer::v1::AppendRequest;
 
 use crate::replica::Replica;
 
-/// Maximum number of present and former members with counts. Beyond it, the oldest is forgotten.
+/// Maximum number of current and previous members with counts. Beyond it, the oldest is forgotten.
 const MEMBERS_MAX: usize = 32;
 
 /// The log entries exchanged with one member since the replica was opened.

@@ -1,8 +1,9 @@
-//! The entries in flight that start a TTL, a lease or a lock.
+//! Tracks the entries in flight that start a TTL, a lease or a lock.
 //!
-//! A lifetime counts from the stamp of its entry. If the leader is paused before the commit, the
-//! data may have expired by the time it is applied, and a read must not see it before the `Expire`
-//! that follows. The state cannot tell, so a read waits for such entries first.
+//! A lifetime counts from the time with which the leader stamped its entry. If the leader is paused
+//! before the commit, the data may have expired by the time it is applied. A read must not see that
+//! data before the following `Expire` removes it. The applied state does not show such entries yet,
+//! so a read waits for them first.
 
 use std::sync::Arc;
 

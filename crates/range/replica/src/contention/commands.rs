@@ -1,4 +1,9 @@
-//! Commands beside claims: they wait outside the log, or give way.
+//! Proposes commands that may conflict with *claims*, the key locks of transactions across ranges.
+//!
+//! An ordinary write waits outside the log until the *holder*, the transaction attempt that has the
+//! claim, finishes. The commit steps of an attempt (`Prepare`, `Decide`) follow wait-die: an older
+//! attempt waits, and a younger one *gives way*, which aborts it. A *part* is the share of a
+//! transaction that `Prepare` has stored in this range.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,8 +21,8 @@ use crate::error::ProposeError;
 use crate::proposer::{Committed, operations, overloaded};
 use crate::replica::Inner;
 
-/// Number of aborted attempts whose late `Prepare` is turned away. Any other one stores a part,
-/// which blocks its keys until it is resolved.
+/// Number of aborted attempts that are remembered, so that a late `Prepare` is rejected. A later
+/// one stores a part, which blocks its keys until it is resolved.
 const ABORTED_MAX: usize = 256;
 
 type Result<T> = std::result::Result<T, ProposeError>;
@@ -94,7 +99,7 @@ impl Inner {
                 stall_point("leader proposes a prepare").await;
                 let step = (operation, prepare.attempt);
                 let voted = self.propose_step(command, step, &mut waiter, deadline, recheck).await;
-                waiter.in_turn(stall_point("leader returns a vote")).await;
+                waiter.in_order(stall_point("leader returns a vote")).await;
                 voted
             }
             Some(operation @ Operation::Decide(decide)) => {
@@ -122,7 +127,8 @@ impl Inner {
         result
     }
 
-    /// Proposes the items of `write` until all have an outcome. Apply has found `holder`.
+    /// Proposes the items of `write` until all have an outcome. `holder` is the attempt for whose
+    /// claim apply has already refused them, if any.
     async fn propose_write(
         &self,
         write: &mut Unfinished<'_>,
@@ -131,7 +137,7 @@ impl Inner {
         deadline: Deadline,
         recheck: &Recheck<'_>,
     ) -> Result<()> {
-        // Only apply knows whether this is a retry, whose result needs no claim to end.
+        // Only apply can recognize a retry, which gets its stored result despite the claim.
         let mut may_be_retry = holder.is_none() && write.rest.session.is_some();
         loop {
             if let Some(holder) = holder.take().or_else(|| self.blocker(&write.rest)) {
@@ -143,7 +149,7 @@ impl Inner {
                     deadline.remaining() > RECHECK
                         && (may_be_retry || self.blocker(&write.rest).is_none())
                 };
-                if self.await_turn(waiter, is_worth_trying).await? {
+                if self.await_head(waiter, is_worth_trying).await? {
                     continue;
                 }
             }
@@ -151,7 +157,7 @@ impl Inner {
             if !recheck(&write.rest).await {
                 return Err(ProposeError::Outdated);
             }
-            let committed = waiter.in_turn(self.proposer.submit(&write.rest, deadline)).await?;
+            let committed = waiter.in_order(self.proposer.submit(&write.rest, deadline)).await?;
             holder = write.add(committed);
             if holder.is_none() {
                 return Ok(());
@@ -174,7 +180,8 @@ impl Inner {
             self.check_leads()?;
             let holder = match self.next_step(operation, attempt, &claims)? {
                 Step::Propose(_ticket) => {
-                    let committed = waiter.in_turn(self.proposer.submit(command, deadline)).await?;
+                    let committed =
+                        waiter.in_order(self.proposer.submit(command, deadline)).await?;
                     match committed.outcomes.first() {
                         Some(&Outcome::Refused(Refusal::Claimed { by, gives_way })) => {
                             (!gives_way).then_some(by).ok_or(ProposeError::GaveWay)?
@@ -187,14 +194,14 @@ impl Inner {
                     let _wait = stages::wait(Stage::Admission);
                     let released =
                         end.limit(contention.until(|state| state.drain_end() != Some(end)));
-                    let released = waiter.in_turn(deadline.limit(released)).await;
+                    let released = waiter.in_order(deadline.limit(released)).await;
                     let _ = released.map_err(|_| ProposeError::Deadline)?;
                     continue;
                 }
             };
             waiter.join(holder, command.weight(), Some((claims.clone(), Some(attempt))))?;
             let is_aborted = || contention.state.lock().aborted.contains(&attempt.id);
-            if !self.await_turn(waiter, is_aborted).await? {
+            if !self.await_head(waiter, is_aborted).await? {
                 return Err(ProposeError::GaveWay);
             }
             if !recheck(command).await {
@@ -213,7 +220,7 @@ impl Inner {
         let contention = &self.progress.contention;
         let mut state = contention.state.lock();
         let is_prepare = matches!(operation, Operation::Prepare(_));
-        if is_prepare && state.turns_away(attempt, claims) {
+        if is_prepare && state.rejects(attempt, claims) {
             return Err(ProposeError::GaveWay);
         }
         let in_flight = state.preparing().filter(|(_, other)| other.conflicts(claims));
@@ -234,17 +241,18 @@ impl Inner {
         Ok(Step::Propose(contention.begin(&mut state, &self.reader, activity)))
     }
 
-    /// Waits for the turn of `waiter` while this replica leads. Returns false if `ends_early`.
-    async fn await_turn(
+    /// Waits for `waiter` to reach the head of its queue while this replica leads. Returns false if
+    /// `ends_early` holds first.
+    async fn await_head(
         &self,
         waiter: &mut Waiter<'_>,
         ends_early: impl Fn() -> bool,
     ) -> Result<bool> {
         loop {
             self.check_leads()?;
-            let has_turn = waiter.wait().await?;
-            if has_turn || ends_early() {
-                return Ok(has_turn);
+            let is_at_head = waiter.wait().await?;
+            if is_at_head || ends_early() {
+                return Ok(is_at_head);
             }
         }
     }
@@ -253,7 +261,8 @@ impl Inner {
     fn blocker(&self, command: &Command) -> Option<u64> {
         let parts = self.reader.has_parts().then(|| self.reader.parts())?;
         let mut holders = operations(command).map(|operation| holder(parts.refusal(operation)?));
-        holders.next()?.filter(|_| holders.all(|holder| holder.is_some()))
+        let first = holders.next()??;
+        holders.all(|holder| holder.is_some()).then_some(first)
     }
 
     fn note_aborts(&self, command: &Command) {
@@ -270,16 +279,17 @@ impl Inner {
     }
 
     fn check_leads(&self) -> Result<()> {
-        match self.leadership.is_leader() {
-            true => Ok(()),
-            false => Err(ProposeError::NotLeader { leader: self.leadership.leader() }),
+        if self.leadership.is_leader() {
+            Ok(())
+        } else {
+            Err(ProposeError::NotLeader { leader: self.leadership.leader() })
         }
     }
 }
 
 impl State {
     /// Whether a `Prepare` gives way to a split or to a queued request, or comes after its abort.
-    fn turns_away(&self, attempt: Attempt, claims: &Claims) -> bool {
+    fn rejects(&self, attempt: Attempt, claims: &Claims) -> bool {
         let precedes = |queued: &Queued| {
             queued.starving_until.is_some_and(|until| !until.has_passed())
                 || queued.attempt < Some(attempt) && claims.conflicts(&queued.claims)

@@ -1,4 +1,9 @@
-//! The holds by which cuts and splits get a moment without unfinished transactions.
+//! Pauses transactions across ranges, so that a consistent cut or a split finds none unfinished.
+//!
+//! * A *cut* (the consistent point of a backup) holds back `Decide`s, which commit transactions,
+//!   and waits until the committed ones have finished in all their ranges.
+//! * A split rejects `Prepare`s, and waits until the range stores no *part* (prepared share) of a
+//!   transaction.
 
 use std::time::Duration;
 
@@ -11,11 +16,12 @@ use crate::error::Result;
 use crate::membership::refused;
 use crate::replica::{Inner, Replica};
 
-/// Time for which `Prepare`s give way to a split at first. It doubles with each failure.
+/// Time for which a split first rejects `Prepare`s. It doubles with each failed attempt to split.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
-/// The most that it grows to. A part needs three commits in a row, which may be on slow disks.
+/// The limit of that time. A part needs three commits in a row, which may be on slow disks.
 const SPLIT_HOLD_MAX: Duration = Duration::from_secs(15);
-/// The most while a part is older than that. It is stuck, so a long hold would gain nothing.
+/// The limit while a part is older than [`SPLIT_HOLD_MAX`]. That part is stuck, so a long hold
+/// would gain nothing.
 const STUCK_SPLIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Holds back the `Decide`s of a range until it is dropped, or its time is up.
@@ -60,7 +66,7 @@ impl Replica {
 }
 
 impl Inner {
-    /// Makes `Prepare`s give way while the result lives, and waits until no part is stored or in
+    /// Rejects `Prepare`s until the result is dropped, and waits until no part is stored or in
     /// flight.
     pub(crate) async fn exclude_parts(&self) -> Result<Ticket> {
         let contention = &self.progress.contention;

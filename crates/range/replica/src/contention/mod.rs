@@ -1,7 +1,19 @@
-//! Requests that wait for the claims of transactions across ranges, and holds on such transactions.
+//! Queues the requests that conflict with unfinished transactions across ranges.
 //!
-//! Apply decides which commands conflict. This module keeps them out of the log until they can
-//! succeed, and orders them. Its state is in memory, and a new leader starts without it.
+//! Such a transaction uses two-phase commit. Its terms:
+//! * An *attempt* is one try to commit it. Attempts are ordered by age.
+//! * `Prepare` stores a *part*, the transaction's share of one range. The part has *claims*, or
+//!   locks, on its keys until `Finish` applies or discards it.
+//! * `Decide` commits the attempt in its *home* range, and stores the *decision* there.
+//! * An attempt that *gives way* is aborted in favour of another request.
+//!
+//! For example, attempt 9 has a claim on key `k` when two puts of `k` arrive. Apply would refuse
+//! them, so they wait in the queue of attempt 9, outside the log. Once `Finish` is applied, they
+//! are proposed in order. A `Prepare` of `k` waits there too if it is older than attempt 9, and
+//! otherwise gives way.
+//!
+//! Apply decides which commands conflict; this module only keeps them out of the log until they can
+//! succeed. Its state is in memory, and a new leader starts without it.
 //!
 //! Invariants:
 //! * The requests that wait for one attempt continue one by one, in their order of arrival.
@@ -45,13 +57,14 @@ struct State {
     queued: BTreeMap<u64, Queued>,
     /// The size of all waiting requests.
     waiting_bytes: usize,
-    /// The requests that wait for each attempt. Its end adds one permit, which they pass on.
-    lines: BTreeMap<u64, Arc<Semaphore>>,
+    /// The queue of requests for each attempt. When the attempt ends, its semaphore gets one
+    /// permit, which each request passes to the next.
+    queues: BTreeMap<u64, Arc<Semaphore>>,
     /// The latest attempts that were aborted before they had a part here.
     aborted: VecDeque<u64>,
     /// The stored decisions whose parts have all finished.
     finished: BTreeSet<u64>,
-    /// The hold that was too short for the last attempt to split.
+    /// The time limit with which the last split failed to wait for all parts to finish.
     failed_split_hold: Duration,
 }
 
@@ -61,7 +74,7 @@ enum Activity {
     Prepare(Attempt, Arc<Claims>),
     /// A `Decide` is in flight.
     Decide,
-    /// A cut holds back `Decide`s, at most until then.
+    /// A consistent cut (of a backup) holds back `Decide`s, at most until then.
     Drain(Deadline),
     /// A split makes `Prepare`s give way.
     Split,
@@ -86,13 +99,13 @@ impl Contention {
     /// Wakes the requests that wait for attempts which have ended.
     pub(crate) fn release(&self, reader: &Reader) {
         let mut state = self.state.lock();
-        let mut lines = std::mem::take(&mut state.lines);
-        lines.retain(|attempt, line| {
+        let mut queues = std::mem::take(&mut state.queues);
+        queues.retain(|attempt, queue| {
             let has_claims = state.has_claims(*attempt, reader);
-            line.add_permits(usize::from(!has_claims));
+            queue.add_permits(usize::from(!has_claims));
             has_claims
         });
-        state.lines = lines;
+        state.queues = queues;
         drop(state);
         self.changed.notify_waiters();
     }
@@ -103,10 +116,10 @@ impl Contention {
         Ticket { contention: self.clone(), reader: reader.clone(), number: state.last_ticket }
     }
 
-    async fn until(&self, holds: impl Fn(&State) -> bool) {
+    async fn until(&self, condition: impl Fn(&State) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if holds(&self.state.lock()) {
+            if condition(&self.state.lock()) {
                 return;
             }
             changed.await;

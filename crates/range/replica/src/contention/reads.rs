@@ -1,7 +1,8 @@
-//! Linearizable reads of keys that a transaction may already have changed.
+//! Makes linearizable reads wait for transactions across ranges that may have changed their keys.
 //!
-//! A transaction happens when its home decides, but a part stores its writes only at `Finish`. In
-//! between, the keys with exclusive claims are outdated.
+//! A transaction takes effect when its *home* range commits the decision. Every other range has a
+//! prepared *part*, and stores that part's writes only at `Finish`. In between, the keys on which
+//! the part has exclusive *claims* (locks) have outdated values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::waiter::{Interruption, Waiter};
 use crate::error::ReadError;
 use crate::replica::Replica;
 
-/// Number of waits after which a read queues at the leader, where `Prepare`s give way to it.
+/// Number of waits after which a read queues at the leader, where it has priority over `Prepare`s.
 const UNQUEUED_WAITS_MAX: usize = 2;
 
 /// The claims for which a read waits.
@@ -24,8 +25,9 @@ const UNQUEUED_WAITS_MAX: usize = 2;
 pub enum ClaimWait {
     /// All of them, so that its keys show one moment.
     All,
-    /// Those that it finds first, so that it misses no transaction that happened before it began.
-    /// Also later ones on an overdue key, which it would miss although the transaction has it.
+    /// Those that exist at first, so that it misses no transaction that committed before it began.
+    /// It also waits for later claims on a key that has expired while claimed: the read would miss
+    /// that key, although the transaction still has it.
     FoundFirst,
 }
 
@@ -52,7 +54,7 @@ impl Replica {
             let (point, duration) = match poll_immediate(&mut wait).await {
                 Some(done) => done,
                 // A forwarded read is not polled while its stream is congested. Without a task of
-                // its own, it would keep its turn and block the writes behind it.
+                // its own, it would stay at the head of the queue and block the writes behind it.
                 None => {
                     AbortOnDropHandle::new(spawn(wait)).await.map_err(|_| ReadError::Stopped)?
                 }
@@ -99,7 +101,7 @@ impl Replica {
             }
             rounds += 1;
             sometimes!(READ_WAITED_FOR_CLAIM);
-            waiter.in_turn(stall_point("read has waited for claims")).await;
+            waiter.in_order(stall_point("read has waited for claims")).await;
         }
     }
 }

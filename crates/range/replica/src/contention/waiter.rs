@@ -1,4 +1,8 @@
-//! The place of one request among those that wait for claims.
+//! One request that waits for a *claim*, the key lock of a transaction across ranges.
+//!
+//! Each transaction attempt with claims has a FIFO queue, which is a semaphore without permits.
+//! When the attempt ends, the semaphore gets one permit. The request at the head takes it, proposes
+//! its command, and then releases it to the next, which preserves their order.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,24 +24,24 @@ use crate::replica::Inner;
 pub(super) const RECHECK: Duration = Duration::from_millis(100);
 /// Maximum size of the requests that wait for the claims of one replica, bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The least that a request counts as, which bounds their number.
+/// The smallest size that a request is counted with, which bounds the number of requests.
 const REQUEST_BYTES_MIN: usize = WAITING_BYTES_MAX / READS_WAITING_MAX;
-/// Number of waits after which all `Prepare`s briefly give way to a read or a write. Only apply
-/// finds the claims that follow from the TTLs and leases of keys, and those could starve it.
+/// Number of waits after which a read or a write briefly has priority over all `Prepare`s. Only
+/// apply finds the claims that follow from the TTLs and leases of keys, and those could starve it.
 const STARVING_WAITS: usize = 4;
 
-type Place = BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>;
+type Acquire = BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>;
 
-/// A request that may have to wait. Dropping it gives up its place.
+/// A request that may have to wait. Dropping it leaves the queue.
 pub(super) struct Waiter<'a> {
     inner: &'a Inner,
     deadline: Deadline,
     /// Its ticket and its size, from the first wait on.
     admitted: Option<(u64, usize)>,
-    /// The attempt for which it waits, and its place in that line.
-    place: Option<(u64, Place)>,
-    /// Keeps the rest of its last line waiting.
-    turn: Option<OwnedSemaphorePermit>,
+    /// The attempt for which it waits, and the pending acquisition of that queue's permit.
+    acquire: Option<(u64, Acquire)>,
+    /// The permit of its last queue. The requests behind it wait until this is dropped.
+    permit: Option<OwnedSemaphorePermit>,
     /// The number of attempts that have ended while it waited for them.
     pub(super) waits: usize,
     pub(super) waited: Duration,
@@ -55,18 +59,19 @@ pub(super) enum Interruption {
 impl<'a> Waiter<'a> {
     pub(super) fn new(inner: &'a Inner, deadline: Deadline) -> Self {
         let waited = Duration::ZERO;
-        Self { inner, deadline, admitted: None, place: None, turn: None, waits: 0, waited }
+        Self { inner, deadline, admitted: None, acquire: None, permit: None, waits: 0, waited }
     }
 
-    /// Joins the line of `holder`, unless it is there already. With `priority`, conflicting
-    /// `Prepare`s give way to it; if it is an attempt itself, only the younger ones do.
+    /// Joins the queue of the attempt `holder`, unless it is there already. With `priority`,
+    /// conflicting `Prepare`s are rejected in its favour; if it is an attempt itself, only the
+    /// younger ones are.
     pub(super) fn join(
         &mut self,
         holder: u64,
         bytes: usize,
         priority: Option<(Arc<Claims>, Option<Attempt>)>,
     ) -> Result<(), Interruption> {
-        if self.place.as_ref().is_some_and(|(awaited, _)| *awaited == holder) {
+        if self.acquire.as_ref().is_some_and(|(awaited, _)| *awaited == holder) {
             return Ok(());
         }
         let mut state = self.inner.progress.contention.state.lock();
@@ -84,31 +89,33 @@ impl<'a> Waiter<'a> {
             let starving_until = is_starving.then(|| Deadline::after(RECHECK));
             state.queued.insert(ticket, Queued { claims, attempt, starving_until });
         }
-        let line = match state.has_claims(holder, &self.inner.reader) {
-            true => state.lines.entry(holder).or_insert_with(|| Semaphore::new(0).into()).clone(),
-            false => Arc::new(Semaphore::new(1)),
+        let queue = if state.has_claims(holder, &self.inner.reader) {
+            state.queues.entry(holder).or_insert_with(|| Semaphore::new(0).into()).clone()
+        } else {
+            Arc::new(Semaphore::new(1))
         };
-        self.place = Some((holder, Box::pin(line.acquire_owned())));
+        self.acquire = Some((holder, Box::pin(queue.acquire_owned())));
         Ok(())
     }
 
-    /// Waits for its turn. Returns false after [`RECHECK`], and keeps its place then.
+    /// Waits to reach the head of the queue. Returns false after [`RECHECK`], and stays queued
+    /// then.
     pub(super) async fn wait(&mut self) -> Result<bool, Interruption> {
-        let Some((holder, mut place)) = self.place.take() else { return Ok(true) };
+        let Some((holder, mut acquire)) = self.acquire.take() else { return Ok(true) };
         let _wait = stages::wait(Stage::Claim);
         let began = self.inner.clock.monotonic();
         let limit = RECHECK.min(self.deadline.remaining());
-        let turn = self.in_turn(timeout(limit, &mut place)).await;
+        let permit = self.in_order(timeout(limit, &mut acquire)).await;
         self.waited += self.inner.clock.monotonic().saturating_sub(began);
         if self.deadline.has_passed() {
             return Err(Interruption::Deadline);
         }
-        if let Ok(turn) = turn {
-            self.turn = turn.ok();
+        if let Ok(permit) = permit {
+            self.permit = permit.ok();
             self.waits += 1;
             return Ok(true);
         }
-        self.place = Some((holder, place));
+        self.acquire = Some((holder, acquire));
         match self.inner.leadership.replication_state() {
             _ if !self.inner.health.is_good() => Err(Interruption::Stopped),
             ReplicationState::Current => Ok(false),
@@ -116,11 +123,12 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Runs `next`, and passes the turn on once that has taken a place in its own queue.
-    pub(super) async fn in_turn<T>(&mut self, next: impl Future<Output = T>) -> T {
+    /// Runs `next`, and releases the permit after its first poll, in which `next` joins its own
+    /// queue.
+    pub(super) async fn in_order<T>(&mut self, next: impl Future<Output = T>) -> T {
         let mut next = pin!(next);
         let polls = poll_fn(|context| {
-            let _turn = self.turn.take();
+            let _permit = self.permit.take();
             next.as_mut().poll(context)
         });
         polls.await

@@ -1,8 +1,14 @@
-//! Range time as this replica knows it, and the clock of its own leadership.
+//! Tracks range time across changes of leader, and starts the clock of a new leader.
 //!
-//! A new leader whose process was stalled may have gained on the old leader's clock, so it accepts
-//! an earlier time from a voter. While the range holds anything that can expire, an idle leader
-//! writes an entry within five seconds if the lag behind the agreed wall time has grown.
+//! *Range time* is the clock by which a range's data expires. The leader *stamps* each entry with
+//! it, and sends it in every message. The *agreed wall time* is the median of the nodes' wall
+//! clocks. The *lag* is how far range time is behind it, and every entry records that too.
+//!
+//! A new leader continues from the last time that it received. If its process was stalled, its
+//! clock may have gained on the old leader's, so it accepts an earlier time from a voter. If it
+//! knows no time, it starts from its last entry and adds the downtime, which the lag lets it
+//! calculate. So while the range holds anything that can expire, an idle leader writes an entry
+//! within five seconds if the lag has grown.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,13 +19,13 @@ use holdfast_model::{ReplicaId, Term};
 use super::Leadership;
 use crate::range_time::{LeaderTime, Origin, RangeTime};
 
-/// Number of times that a leader whose clock has not started asks for the agreed wall time.
+/// Number of times that a leader whose clock has not started polls for the agreed wall time.
 const AGREEMENT_POLLS: u32 = 50;
 /// Longest time that a request waits for the agreed wall time; the clock then starts without it.
-pub(crate) const REQUEST_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const REQUEST_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The same while no request needs the clock. The only voter of a range leads as soon as it is
 /// open, long before its node is connected.
-pub(crate) const IDLE_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const IDLE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the wall time on which the nodes of the cluster agree, if they do.
 pub(crate) type AgreedWall = dyn Fn() -> Option<Duration> + Send + Sync;
@@ -60,14 +66,14 @@ pub(crate) type LookUpStamp = dyn Fn() -> LastStamp + Send + Sync;
 
 impl Leadership {
     /// Waits until the clock of this leadership runs, or the leadership is over. The clock starts
-    /// at once unless it needs the agreed wall time, for which it waits at most for `patience`.
-    pub(crate) async fn start_clock(&self, patience: Duration) {
+    /// at once unless it needs the agreed wall time, for which it waits at most for `wait_max`.
+    pub(crate) async fn start_clock(&self, wait_max: Duration) {
         for poll in 0..=AGREEMENT_POLLS {
             let started = self.started.notified();
             if self.try_start(&mut self.times.lock(), poll == AGREEMENT_POLLS) {
                 return;
             }
-            let _ = holdfast_runtime::timeout(patience / AGREEMENT_POLLS, started).await;
+            let _ = holdfast_runtime::timeout(wait_max / AGREEMENT_POLLS, started).await;
         }
     }
 
@@ -112,7 +118,7 @@ impl Leadership {
         if defect!(BOUND_FROM_WALL_CLOCK) {
             return self.clock.wall().saturating_sub(stamped);
         }
-        // An entry from the future shows that the clocks cannot tell its age.
+        // An entry from the future shows that the clocks cannot determine its age.
         let by_wall = (wall + self.timings.clock_offset_max).checked_sub(stamped);
         let by_wall = by_wall.map_or(wall, |_| wall.saturating_sub(stamped));
         by_wall.max(self.unwritten_for().min(wall))
@@ -149,9 +155,9 @@ impl Leadership {
         *received = Some(received.map_or(new, |before| before.and_then(new, silence)));
     }
 
-    /// Returns the range time that this replica reports to a candidate: the term of the
-    /// leader it is from, and the time as it has gone on since, milliseconds. `None` if
-    /// it has received none.
+    /// Returns the range time that this replica reports to a candidate: the term of the leader it
+    /// is from, and the time as it has advanced since, milliseconds. `None` if it has received
+    /// none.
     pub(crate) fn known(&self) -> Option<(Term, u64)> {
         let term = self.info().term;
         let now = self.clock.monotonic();
@@ -168,10 +174,10 @@ impl Leadership {
         let (own, now) = (self.info().term, self.clock.monotonic());
         let times = self.times.lock();
         let led = times.running.as_ref().map(|time| LeaderTime::new(own, time.at_ms(now), now));
-        led.or(times.received).filter(|time| time.term() >= term).map(LeaderTime::handed_down)
+        led.or(times.received).filter(|time| time.term() >= term).map(LeaderTime::for_child)
     }
 
-    /// Takes over the result of [`Leadership::time_for_child`], as if a leader had sent it.
+    /// Adopts the result of [`Leadership::time_for_child`], as if a leader had sent it.
     pub(crate) fn inherit(&self, time: Option<LeaderTime>) {
         self.times.lock().received = time;
     }
@@ -233,7 +239,9 @@ impl Leadership {
         let mut times = self.times.lock();
         times.starting = None;
         let is_replaced = std::mem::take(&mut times.is_replaced);
-        if let Some(ended) = times.running.take().filter(|_| !is_replaced) {
+        if let Some(ended) = times.running.take()
+            && !is_replaced
+        {
             // The next leader may have sent its time already, which takes precedence.
             let known = LeaderTime::new(before, ended.at_ms(now).max(clock_ms), now);
             times.received.get_or_insert(known);
@@ -249,7 +257,7 @@ impl Leadership {
                 known.term().0 + 1 >= led.0 || known.term() >= (self.last_stamp)().term
             };
             match known.filter(is_current) {
-                Some(known) => times.running = Some(RangeTime::go_on(clock_ms, known, now)),
+                Some(known) => times.running = Some(RangeTime::resume(clock_ms, known, now)),
                 None => times.starting = Some(self.origin(clock_ms, times.applied_lag_ms, now)),
             }
             self.try_start(&mut times, defect!(RANGE_TIME_STARTS_AT_ZERO));
@@ -442,7 +450,7 @@ mod tests {
         let rig = Rig::of(Walls::Disagree, LastStamp::default());
         rig.is(Role::Leader, 1);
         assert_eq!((rig.leadership.stamp(), rig.leadership.leader_time_ms()), (None, 0));
-        rig.leadership.start_clock(REQUEST_PATIENCE).await;
+        rig.leadership.start_clock(REQUEST_WAIT_MAX).await;
         assert_eq!(rig.leadership.stamp(), Some((rig.wall_ms() - 500, None)));
     }
 

@@ -1,4 +1,7 @@
-//! This replica's view of the leader, and of its own standing in the group.
+//! This replica's view of the leader and of its own role, shared with other tasks and threads.
+//!
+//! It mirrors openraft's metrics in a form that is cheap to read, and owns *range time*, the clock
+//! with which a leader stamps its entries and by which data expires (`clock.rs`).
 
 mod clock;
 
@@ -11,7 +14,7 @@ use holdfast_model::{NodeId, ReplicaId, Term};
 use tokio::sync::{Notify, watch};
 
 use self::clock::{AgreedWall, LookUpStamp, Times};
-pub(crate) use self::clock::{IDLE_PATIENCE, LastStamp, REQUEST_PATIENCE};
+pub(crate) use self::clock::{IDLE_WAIT_MAX, LastStamp, REQUEST_WAIT_MAX};
 use crate::options::Timings;
 use crate::raft::types::Membership;
 
@@ -23,7 +26,7 @@ pub enum Role {
     Learner,
     /// It votes.
     Follower,
-    /// It asks for votes.
+    /// It requests votes.
     Candidate,
     /// It leads.
     Leader,
@@ -31,12 +34,11 @@ pub enum Role {
     Stopped,
 }
 
-/// The state of a replica within its group, by which callers judge whether it can answer for its
-/// range.
+/// The state of a replica within its group, by which callers judge whether it can serve its range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicationState {
-    /// It does not vote: it may lack most of the data, or the range may have gone on without it. Or
-    /// its content is known to differ from that of the others.
+    /// It does not vote: it may lack most of the data, or the range may have continued without it.
+    /// Or its content is known to differ from that of the others.
     Outside,
     /// It votes as far as it knows, but has not heard from a leader for seconds, so its view may be
     /// outdated.
@@ -68,7 +70,7 @@ pub(crate) struct Leadership {
     led_terms: AtomicU64,
     /// Whether this replica votes by the last membership that it knows to be committed.
     is_voter: AtomicBool,
-    /// Whether this replica heard from the leader lately, as of the last time that the node looked.
+    /// Whether this replica heard from the leader lately, as of the node's last check.
     is_heard: AtomicBool,
     /// Whether this replica has stopped applying what its group commits.
     is_stalled: AtomicBool,
@@ -91,7 +93,8 @@ pub(crate) struct Leadership {
     /// received no other leader's range time.
     applied_clock_ms: AtomicU64,
     applied_at_nanos: AtomicU64,
-    /// The latest term led by this replica in which the range clock has caught up (see `settle`).
+    /// The latest term of this leader that is *settled*: it has applied the earlier terms and
+    /// expired what was due, so it may serve reads.
     settled: watch::Sender<Term>,
 }
 
@@ -189,8 +192,8 @@ impl Leadership {
         self.info.subscribe()
     }
 
-    /// Takes over openraft's current view. A term of our own begins with the range time received
-    /// last.
+    /// Adopts openraft's current view. If this replica has become the leader, its clock starts from
+    /// the range time that it received last.
     pub(crate) fn update(&self, info: LeaderInfo, membership: &Membership) {
         let voters: Vec<_> = membership.voter_ids().collect();
         let host = |id: &ReplicaId| membership.get_node(id).map(|host| host.0);

@@ -1,8 +1,13 @@
-//! The gate of a consistent cut, which holds back a range's commands until the range is marked.
+//! Holds back the commands of a range during a consistent cut.
 //!
-//! Closing a gate queues the cut's `Mark` like any other command. The packer waits at that command
-//! until the gate opens. The order of the queue is therefore the only synchronization between the
-//! thread that closes a gate and the reactors, and writes share no flag between cuts.
+//! A *cut* is one read point in each range, which together form a consistent state for a backup. A
+//! `Mark` command records the point in the range's log. A *gate* keeps the mark, and all commands
+//! behind it, from being appended until every range of the cut has been stopped in this way.
+//!
+//! Closing a gate queues the mark like any other command. The packer, which turns queued commands
+//! into log entries, waits at that command until the gate opens. The order of the queue is
+//! therefore the only synchronization between the thread that closes a gate and the reactors, and
+//! writes share no flag between cuts.
 //!
 //! Invariants:
 //! * The mark follows every command that was queued before the close, and precedes all later ones.
@@ -20,7 +25,7 @@ use holdfast_model::{Revision, Span, Term};
 use holdfast_runtime::Deadline;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Answer, Claim, Committed, Proposal};
+use super::{Committed, Proposal, ProposalState, Responder};
 use crate::error::ProposeError;
 use crate::leadership::Role;
 use crate::replica::Replica;
@@ -38,7 +43,7 @@ pub struct Gate {
 #[derive(Debug)]
 pub struct PendingMark {
     term: Term,
-    claim: Arc<Claim>,
+    state: Arc<ProposalState>,
     outcome: oneshot::Receiver<Result<Committed, ProposeError>>,
     /// Closes when all earlier commands are applied, or the mark has failed.
     settled: oneshot::Receiver<()>,
@@ -46,7 +51,7 @@ pub struct PendingMark {
     settled_ms: Option<u64>,
 }
 
-/// The place of a cut in one range.
+/// The position of a cut in one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marked {
     /// The revision of the range at the mark.
@@ -110,7 +115,7 @@ impl Replica {
         if leader.role != Role::Leader || !self.inner.health.is_good() {
             return Err(MarkError::LeaderChanged);
         }
-        let claim = Arc::new(Claim::default());
+        let state = Arc::new(ProposalState::default());
         let (sender, outcome) = oneshot::channel();
         let (unsettled, settled) = oneshot::channel();
         let is_open = gate.is_open.subscribe();
@@ -121,13 +126,13 @@ impl Replica {
             lifetime_ms: None,
             gate: Some(Box::new(closed)),
             split: None,
-            claim: claim.clone(),
+            state: state.clone(),
             // A range that is overloaded or short of disk space must still be backed up.
-            answer: Answer { sender, _permits: None },
+            responder: Responder { sender, _permits: None },
         };
         let queued = self.inner.proposer.queue.send(Box::new(proposal)).await;
         queued.map_err(|_| MarkError::LeaderChanged)?;
-        Ok(PendingMark { term: leader.term, claim, outcome, settled, settled_ms: None })
+        Ok(PendingMark { term: leader.term, state, outcome, settled, settled_ms: None })
     }
 }
 
@@ -169,7 +174,7 @@ impl PendingMark {
 
 impl Drop for PendingMark {
     fn drop(&mut self) {
-        self.claim.withdraw();
+        self.state.withdraw();
     }
 }
 

@@ -1,4 +1,9 @@
-//! Decides whether commands that add data are accepted, delayed or refused.
+//! Write backpressure: decides whether commands that add data (*growth*) are accepted, delayed or
+//! refused.
+//!
+//! They are delayed while the storage engine's flushes and compactions fall behind, and refused if
+//! those are far behind, or if the disk or the journal (the node's shared log) is full. Commands
+//! that free space are always accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -8,26 +13,27 @@ use holdfast_kv::{Command, Operation};
 
 use super::operations;
 
-/// The overload at which commands that make data grow are refused.
+/// The overload at which commands that add data are refused.
 const OVERLOAD_MILLI: u32 = 1_000;
 /// Longest delay of a command while flushes and compactions are behind, short of a refusal.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// The reason why commands that make data grow are refused.
+/// The reason why commands that add data are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoGrowth {
     /// Flushes and compactions are far behind; this is temporary.
     Overrun,
-    /// Too much waits to be written to the journal; this ends when the disk has caught up.
+    /// Too much data is waiting to be written to the journal; this ends when the disk has caught
+    /// up.
     Unwritten,
-    /// The disk or the journal has no room.
+    /// The disk or the journal has no space.
     Full,
 }
 
-/// Whether commands that make data grow are accepted. While they are, this is looked up only once
-/// per entry, because the journal answers under a lock that all ranges share.
+/// Whether commands that add data are accepted. While they are, this is sampled only once per
+/// entry, because the journal has one lock for all ranges.
 pub(crate) struct Growth {
-    look: Box<Look>,
+    sample: Box<Sample>,
     refused: AtomicBool,
     /// The overload found last: the lag of flushes and compactions, in thousandths.
     overload_milli: AtomicU32,
@@ -35,44 +41,45 @@ pub(crate) struct Growth {
     pub(super) is_system: bool,
 }
 
-type Look = dyn Fn() -> Result<u32, NoGrowth> + Send + Sync;
+type Sample = dyn Fn() -> Result<u32, NoGrowth> + Send + Sync;
 
 impl Growth {
-    /// `look` returns how far flushes and compactions are behind, in thousandths; from
+    /// `sample` returns how far flushes and compactions are behind, in thousandths; from
     /// 1,000 on, growth is refused.
     pub(crate) fn new(
-        look: impl Fn() -> Result<u32, NoGrowth> + Send + Sync + 'static,
+        sample: impl Fn() -> Result<u32, NoGrowth> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self::with_look(Box::new(look), false))
+        Arc::new(Self::with_sample(Box::new(sample), false))
     }
 
-    /// Returns the growth of range 0. It accepts the few writes that are needed to free space, such
-    /// as dropping a keyspace.
+    /// Returns the policy of range 0, the system range. It accepts the few writes that are needed
+    /// to free space, such as dropping a keyspace.
     pub(crate) fn of_system() -> Arc<Self> {
-        Arc::new(Self::with_look(Box::new(|| Ok(0)), true))
+        Arc::new(Self::with_sample(Box::new(|| Ok(0)), true))
     }
 
-    fn with_look(look: Box<Look>, is_system: bool) -> Self {
+    fn with_sample(sample: Box<Sample>, is_system: bool) -> Self {
         let refused = AtomicBool::new(false);
         let overload_milli = AtomicU32::new(0);
-        Self { look, refused, overload_milli, is_system }
+        Self { sample, refused, overload_milli, is_system }
     }
 
-    /// Returns the last result; if that was a refusal, looks again.
+    /// Returns the last result; if that was a refusal, samples again.
     pub(super) fn check(&self) -> Result<u32, NoGrowth> {
-        match self.refused.load(Ordering::Relaxed) {
-            true => self.look_again(),
-            false => Ok(self.overload_milli.load(Ordering::Relaxed)),
+        if self.refused.load(Ordering::Relaxed) {
+            self.resample()
+        } else {
+            Ok(self.overload_milli.load(Ordering::Relaxed))
         }
     }
 
     /// Whether the disk or the journal has no space now.
     pub(super) fn is_full(&self) -> bool {
-        (self.look)() == Err(NoGrowth::Full)
+        (self.sample)() == Err(NoGrowth::Full)
     }
 
-    pub(super) fn look_again(&self) -> Result<u32, NoGrowth> {
-        let found = (self.look)().and_then(|overload| match overload {
+    pub(super) fn resample(&self) -> Result<u32, NoGrowth> {
+        let found = (self.sample)().and_then(|overload| match overload {
             OVERLOAD_MILLI.. => Err(NoGrowth::Overrun),
             less => Ok(less),
         });
@@ -83,14 +90,13 @@ impl Growth {
 }
 
 /// Returns the delay of a command at this overload. It grows with the square of the overload, so
-/// that a small one is hardly felt.
+/// that a small one is barely noticeable.
 pub(super) fn pause(overload_milli: u32) -> Duration {
     let milli = overload_milli.min(OVERLOAD_MILLI);
     PAUSE_MAX * milli * milli / (OVERLOAD_MILLI * OVERLOAD_MILLI)
 }
 
-/// Whether a command may make data grow. Commands that free space are accepted even if
-/// the disk is full.
+/// Whether a command may add data. Commands that free space are accepted even if the disk is full.
 pub fn grows(command: &Command) -> bool {
     let operation_grows = |operation: &Operation| match operation {
         Operation::Put(_)
@@ -136,8 +142,8 @@ pub fn grows(command: &Command) -> bool {
     operations(command).any(operation_grows)
 }
 
-/// Whether a command only brings transactions across ranges to their end. No limit refuses it,
-/// since keys stay claimed until then.
+/// Whether a command only finishes transactions across ranges. No limit refuses it, since keys stay
+/// locked until then.
 pub fn ends_transactions(command: &Command) -> bool {
     use Operation::{Finish, Forget, Resolve};
     !command.items.is_empty()
@@ -152,14 +158,14 @@ mod tests {
     fn growth_is_refused_from_the_next_entry_on_and_accepted_as_soon_as_there_is_space() {
         let full = Arc::new(AtomicBool::new(false));
         let disk = full.clone();
-        let look = move || match disk.load(Ordering::Relaxed) {
+        let sample = move || match disk.load(Ordering::Relaxed) {
             true => Err(NoGrowth::Full),
             false => Ok(0),
         };
-        let growth = Growth::new(look);
+        let growth = Growth::new(sample);
         full.store(true, Ordering::Relaxed);
         assert_eq!(growth.check(), Ok(0), "it was not looked up since");
-        assert_eq!(growth.look_again(), Err(NoGrowth::Full));
+        assert_eq!(growth.resample(), Err(NoGrowth::Full));
         assert_eq!(growth.check(), Err(NoGrowth::Full));
         full.store(false, Ordering::Relaxed);
         assert_eq!(growth.check(), Ok(0));
@@ -173,7 +179,7 @@ mod tests {
         let mut pauses = Vec::new();
         for milli in (0..1_000).step_by(100) {
             overload.store(milli, Ordering::Relaxed);
-            let _ = growth.look_again();
+            let _ = growth.resample();
             pauses.push(pause(growth.check().unwrap()));
         }
         assert_eq!(pauses[0], Duration::ZERO);
@@ -181,7 +187,7 @@ mod tests {
         let steps = pauses.windows(2).map(|pair| pair[1] - pair[0]);
         assert!(steps.max().unwrap() <= PAUSE_MAX / 5, "no step is a cliff: {pauses:?}");
         overload.store(1_000, Ordering::Relaxed);
-        assert_eq!(growth.look_again(), Err(NoGrowth::Overrun));
+        assert_eq!(growth.resample(), Err(NoGrowth::Overrun));
         assert_eq!(growth.check(), Err(NoGrowth::Overrun));
         overload.store(500, Ordering::Relaxed);
         assert_eq!(growth.check(), Ok(500), "a refusal is looked at again");

@@ -1,4 +1,18 @@
-//! Admits commands, queues them for the [`Packer`], and returns their outcomes to the callers.
+//! The write path of a leader: admits commands, batches them into log entries, and returns their
+//! outcomes.
+//!
+//! A *command* is one write request. A log entry has a fixed cost however little it carries, so
+//! many commands share one. The [`Proposer`] runs in the caller's task: it applies backpressure,
+//! and queues the command as a [`Proposal`]. The [`Packer`], one task per replica, turns the queue
+//! into entries.
+//!
+//! For example, three puts arrive together. Each takes its size from the byte budgets of the range
+//! and the node, and is queued. The packer appends them as one entry. Five more puts arrive while
+//! that is in flight, and wait for the next. When the first entry is applied, its three callers get
+//! their outcomes and the budgets get their bytes back.
+//!
+//! A deadline can pass at any point. If the packer has not taken the command yet, the caller
+//! withdraws it, and knows that it was not executed. Otherwise the outcome is unknown.
 
 mod gate;
 mod growth;
@@ -32,7 +46,7 @@ use crate::raft::tail::Tail;
 use crate::raft::types::TypeConfig;
 use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
 use crate::request_queue;
-use crate::split::holds::Turn;
+use crate::split::holds::ChangePermit;
 use crate::unapplied::{Unapplied, shortest_lifetime_ms};
 
 /// Time that an overloaded client is asked to wait.
@@ -57,12 +71,12 @@ const WAITING: u8 = 0;
 const PROPOSED: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-/// Settles the race between a deadline and the packer: a command is either proposed or
-/// withdrawn, never both.
+/// Resolves the race between a deadline and the packer: a command is either proposed or withdrawn,
+/// never both.
 #[derive(Debug, Default)]
-struct Claim(AtomicU8);
+struct ProposalState(AtomicU8);
 
-impl Claim {
+impl ProposalState {
     fn mark_proposed(&self) -> bool {
         self.take(PROPOSED)
     }
@@ -73,17 +87,19 @@ impl Claim {
 
     /// Withdraws the command of a replica that has stopped, and returns the caller's error.
     fn stopped(&self) -> ProposeError {
-        match self.withdraw() {
-            true => ProposeError::Stopped,
-            false => ProposeError::Unknown("the replica stopped"),
+        if self.withdraw() {
+            ProposeError::Stopped
+        } else {
+            ProposeError::Unknown("the replica stopped")
         }
     }
 
     /// Does the same for a command whose deadline has passed.
     fn expired(&self) -> ProposeError {
-        match self.withdraw() {
-            true => ProposeError::Deadline,
-            false => ProposeError::Unknown("the deadline expired while the request was in flight"),
+        if self.withdraw() {
+            ProposeError::Deadline
+        } else {
+            ProposeError::Unknown("the deadline expired while the request was in flight")
         }
     }
 
@@ -92,31 +108,31 @@ impl Claim {
     }
 }
 
-/// A command on its way into an entry. Queues hold pointers to it: they have room for 32 items from
-/// the start, and most ranges write nothing for long.
+/// A queued command. Proposals are boxed, because a channel preallocates 32 slots and most ranges
+/// are idle.
 pub(crate) struct Proposal {
     command: Bytes,
     /// About how many keys it removes.
     keys_removed: u64,
-    /// The shortest lifetime that it may start.
+    /// The shortest TTL of a key, lease or lock that it may create.
     lifetime_ms: Option<u64>,
-    /// Set for the mark of a cut, until its gate has opened.
+    /// Set for the `Mark` of a consistent cut, which waits in the queue until its gate has opened.
     gate: Option<Box<ClosedGate>>,
     /// Set instead of `command` for a split, which has an entry of its own.
     split: Option<Box<ProposedSplit>>,
-    claim: Arc<Claim>,
-    answer: Answer,
+    state: Arc<ProposalState>,
+    responder: Responder,
 }
 
-/// A split on its way into the log. It keeps its turn until it is applied or discarded, even if its
-/// caller has given up.
+/// A split on its way into the log. It keeps its permit until it is applied or discarded, even if
+/// its caller has given up.
 struct ProposedSplit {
     split: Split,
-    _turn: Turn,
+    _permit: ChangePermit,
 }
 
 /// The receiver of the outcome, and the command's share of the budgets until then.
-struct Answer {
+struct Responder {
     sender: oneshot::Sender<Result<Committed, ProposeError>>,
     _permits: Option<[Permit; 2]>,
 }
@@ -173,10 +189,8 @@ impl Proposer {
             return Err(ProposeError::NotLeader { leader: self.leadership.leader() });
         }
         // The last result is as old as the range's last entry, and the disk may have filled since.
-        let growth = match self.node_budget.refuses_growth() {
-            true => self.growth.look_again(),
-            false => self.growth.check(),
-        };
+        let is_full = self.node_budget.refuses_growth();
+        let growth = if is_full { self.growth.resample() } else { self.growth.check() };
         match growth {
             Ok(0) => {}
             found if grows(command) => self.slow_down(found, deadline).await?,
@@ -186,9 +200,9 @@ impl Proposer {
             Err(_) if ends_transactions(command) => None,
             permits => Some(permits?),
         };
-        let claim = Arc::new(Claim::default());
+        let state = Arc::new(ProposalState::default());
         let (sender, mut outcome) = oneshot::channel();
-        let answer = Answer { sender, _permits: permits };
+        let responder = Responder { sender, _permits: permits };
         let keys_removed = match keys_removed(command, &self.reader, &self.intervals) {
             Some(keys) => keys,
             None => {
@@ -203,8 +217,8 @@ impl Proposer {
             lifetime_ms: shortest_lifetime_ms(command),
             gate: None,
             split: None,
-            claim: claim.clone(),
-            answer,
+            state: state.clone(),
+            responder,
         };
         let _wait = self.tail.wait();
         match request_queue::try_send(&self.queue, &self.reader, Box::new(proposal)) {
@@ -225,8 +239,8 @@ impl Proposer {
                 }
                 outcome
             }
-            Ok(Err(_)) => Err(claim.stopped()),
-            Err(_) => match (claim.expired(), operations(command).next()) {
+            Ok(Err(_)) => Err(state.stopped()),
+            Err(_) => match (state.expired(), operations(command).next()) {
                 (ProposeError::Unknown(_), Some(Operation::Decide(decide))) => {
                     Box::pin(self.await_decision(outcome, Term(decide.attempt.term))).await
                 }
@@ -255,40 +269,39 @@ impl Proposer {
     pub(crate) async fn submit_split(
         &self,
         split: Split,
-        turn: Turn,
+        permit: ChangePermit,
         deadline: Deadline,
     ) -> Result<Committed, ProposeError> {
-        let claim = Arc::new(Claim::default());
+        let state = Arc::new(ProposalState::default());
         let (sender, outcome) = oneshot::channel();
         let proposal = Proposal {
             command: Bytes::new(),
             keys_removed: 0,
             lifetime_ms: None,
             gate: None,
-            split: Some(Box::new(ProposedSplit { split, _turn: turn })),
-            claim: claim.clone(),
-            answer: Answer { sender, _permits: None },
+            split: Some(Box::new(ProposedSplit { split, _permit: permit })),
+            state: state.clone(),
+            responder: Responder { sender, _permits: None },
         };
-        let answered = async {
+        let responded = async {
             self.queue.send(Box::new(proposal)).await.ok()?;
             outcome.await.ok()
         };
-        match deadline.limit(answered).await {
+        match deadline.limit(responded).await {
             Ok(Some(outcome)) => outcome,
-            Ok(None) => Err(claim.stopped()),
-            Err(_) => Err(claim.expired()),
+            Ok(None) => Err(state.stopped()),
+            Err(_) => Err(state.expired()),
         }
     }
 
-    /// Delays a command that makes data grow while flushes and compactions are behind,
-    /// the longer the further behind they are: writers slow down to the pace of the
-    /// disk before they are refused.
+    /// Delays a command that adds data while flushes and compactions are behind, the longer the
+    /// further behind they are: writers slow down to the speed of the disk before they are refused.
     async fn slow_down(
         &self,
         found: Result<u32, NoGrowth>,
         deadline: Deadline,
     ) -> Result<(), ProposeError> {
-        let overload = found.map_err(|why| match why {
+        let overload = found.map_err(|reason| match reason {
             NoGrowth::Overrun => {
                 overloaded("flushes and compactions of the range are falling behind")
             }
@@ -300,22 +313,22 @@ impl Proposer {
         deadline.limit(sleep(pause(overload))).await.map_err(|_| ProposeError::Deadline)
     }
 
-    /// Refuses (or admits again) commands that make the range grow, independently of
-    /// the node's refusal.
+    /// Refuses (or admits again) commands that add data to the range, independently of the node's
+    /// refusal.
     pub(crate) fn refuse_growth(&self, refuse: bool) {
         if self.range_budget.refuses_growth() != refuse {
             self.range_budget.refuse_growth(refuse);
-            // While nothing is refused, growth is looked up only once per entry.
-            let _ = self.growth.look_again();
+            // While nothing is refused, growth is sampled only once per entry.
+            let _ = self.growth.resample();
         }
     }
 
-    /// Whether the disk or the journal has no room for commands that make the range grow.
+    /// Whether the disk or the journal has no space for commands that add data to the range.
     pub(crate) fn refuses_growth(&self) -> bool {
         self.growth.is_full()
     }
 
-    /// Bytes of the range's commands under way.
+    /// Bytes of the range's commands in flight.
     pub(crate) fn in_flight_bytes(&self) -> u64 {
         self.range_budget.used_bytes()
     }
@@ -353,11 +366,11 @@ mod tests {
 
     #[test]
     fn a_command_is_proposed_or_withdrawn_but_never_both() {
-        let claim = Claim::default();
-        assert!(claim.mark_proposed());
-        assert!(!claim.withdraw());
-        let claim = Claim::default();
-        assert!(claim.withdraw());
-        assert!(!claim.mark_proposed());
+        let state = ProposalState::default();
+        assert!(state.mark_proposed());
+        assert!(!state.withdraw());
+        let state = ProposalState::default();
+        assert!(state.withdraw());
+        assert!(!state.mark_proposed());
     }
 }

@@ -1,8 +1,9 @@
-//! Packs waiting commands into Raft entries and distributes their outcomes.
+//! Packs queued commands into Raft entries, and returns each command's outcome to its caller.
 //!
-//! All commands that wait once the reactor has nothing else to do, or after a moment, go into one
-//! entry, and only a few entries are in flight at once. So batches grow with the load by
-//! themselves, and a single client never waits for others: there is no timer here.
+//! The packer is one task of the replica. It waits until its reactor thread has nothing else to do,
+//! or at most a moment, and then puts all queued commands into one entry. Only a few entries are in
+//! flight at once, and commands that arrive meanwhile wait for the next. Batches thus grow with the
+//! load, and a single client never waits for a timer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,11 +21,11 @@ use openraft::errors::ClientWriteError;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::{Answer, Committed, Growth, Proposal, ProposedSplit, Proposer, leader_of};
-use crate::admission::room_left;
+use super::{Committed, Growth, Proposal, ProposedSplit, Proposer, Responder, leader_of};
+use crate::admission::journal_reserve;
 use crate::error::ProposeError;
 use crate::gather::gather;
-use crate::leadership::{Leadership, REQUEST_PATIENCE};
+use crate::leadership::{Leadership, REQUEST_WAIT_MAX};
 use crate::options::{BYTES_WORTH, COMMANDS_WORTH, ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::types::{Callback, Encoded, TypeConfig, WriteResult};
@@ -32,51 +33,51 @@ use crate::removals::KEYS_PER_ENTRY_MAX;
 use crate::sleep::Sleep;
 use crate::unapplied::Unapplied;
 
-/// Maximum number of commands of one entry; bounds the work of packing and apply in one turn of the
-/// reactor.
+/// Maximum number of commands of one entry; bounds the work of packing and apply between two
+/// yields.
 const COMMANDS_PER_ENTRY_MAX: usize = 1_024;
-/// Bytes of an entry besides its commands, and more than they can become.
+/// An upper bound on the bytes of an entry besides its commands.
 const ENTRY_HEAD_BYTES: usize = 1_024;
-/// Entries in a row with a single command, after which a command no longer waits for others that
-/// may be about to arrive. The first entry that carries more ends that.
-const LONE_MIN: u32 = 8;
-/// Interval at which the packer, while it waits for room, checks that this leader has its lease.
-const LEASE_LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Number of consecutive entries with a single command after which the packer stops yielding for
+/// more commands. It starts again after an entry with several.
+const SINGLES_MIN: u32 = 8;
+/// Interval at which a blocked packer checks that this leader still has its lease.
+const LEASE_POLL: Duration = Duration::from_millis(50);
 
-/// The answers to the commands of one entry.
-type Answers = SmallVec<[Answer; 1]>;
+/// The responders of the commands of one entry.
+type Responders = SmallVec<[Responder; 1]>;
 
-/// The number of entries under way, and a signal for the packer that one has ended.
+/// The number of entries in flight, and a signal for the packer that one has ended.
 #[derive(Debug, Default)]
-struct Flight {
+struct InFlight {
     entries: AtomicUsize,
-    landed: Notify,
+    completed: Notify,
 }
 
-impl Flight {
+impl InFlight {
     fn has(&self, entries: usize) -> bool {
         self.entries.load(Ordering::Acquire) >= entries
     }
 
     async fn until_empty(&self) {
         while self.has(1) {
-            self.landed.notified().await;
+            self.completed.notified().await;
         }
     }
 
-    fn take_off(self: &Arc<Self>) -> Airborne {
+    fn begin(self: &Arc<Self>) -> InFlightGuard {
         self.entries.fetch_add(1, Ordering::AcqRel);
-        Airborne(self.clone())
+        InFlightGuard(self.clone())
     }
 }
 
-/// One entry under way; it ends when this is dropped, even if openraft drops the callback.
-struct Airborne(Arc<Flight>);
+/// Counts one entry as in flight until it is dropped, even if openraft drops the callback.
+struct InFlightGuard(Arc<InFlight>);
 
-impl Drop for Airborne {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.entries.fetch_sub(1, Ordering::AcqRel);
-        self.0.landed.notify_one();
+        self.0.completed.notify_one();
     }
 }
 
@@ -85,19 +86,19 @@ impl Drop for Airborne {
 /// The next entry reuses the list. The commands themselves are gone once they are packed: a range
 /// may write nothing for long, and must not keep megabytes in memory until then.
 #[derive(Default)]
-struct Load {
+struct Batch {
     commands: Vec<Bytes>,
     /// Number of commands, even after they were packed.
     count: usize,
     /// Their bytes, likewise.
     bytes: usize,
-    /// The shortest lifetime that one of them may start.
+    /// The shortest TTL that one of them may set.
     lifetime_ms: Option<u64>,
     /// Set if the only command is a split.
     split: Option<Box<ProposedSplit>>,
 }
 
-impl Load {
+impl Batch {
     fn clear(&mut self) {
         self.commands.clear();
         (self.count, self.bytes, self.lifetime_ms, self.split) = (0, 0, None, None);
@@ -118,7 +119,7 @@ impl Load {
         Encoded(envelope)
     }
 
-    /// Returns the number of entries that may be under way after this one.
+    /// Returns the number of entries that may be in flight after this one.
     fn entries_max(&self) -> usize {
         let is_worth_it = self.count >= COMMANDS_WORTH || self.bytes >= BYTES_WORTH;
         if is_worth_it { ENTRIES_IN_FLIGHT_MAX } else { 1 }
@@ -133,16 +134,16 @@ pub(crate) struct Packer {
     raft: Group,
     leadership: Arc<Leadership>,
     growth: Arc<Growth>,
-    flight: Arc<Flight>,
+    in_flight: Arc<InFlight>,
     unapplied: Arc<Unapplied>,
-    /// Time for which openraft accepts a leader's writes although no quorum answers it.
+    /// Time for which openraft accepts a leader's writes although no quorum acknowledges it.
     lease: Duration,
     clock: Arc<dyn Clock>,
     journal: Arc<Journal>,
     sleep: Arc<Sleep>,
-    load: Load,
+    batch: Batch,
     /// Number of the last entries in a row that carried a single command.
-    lone: u32,
+    singles: u32,
 }
 
 impl Packer {
@@ -157,22 +158,22 @@ impl Packer {
     ) -> Self {
         let leadership = proposer.leadership.clone();
         let growth = proposer.growth.clone();
-        let (flight, load) = (Arc::default(), Load::default());
-        let (carried, lone) = (None, 0);
+        let (in_flight, batch) = (Arc::default(), Batch::default());
+        let (carried, singles) = (None, 0);
         Self {
             proposals,
             carried,
             raft,
             leadership,
             growth,
-            flight,
+            in_flight,
             unapplied: proposer.unapplied.clone(),
             lease,
             clock,
             journal,
             sleep,
-            load,
-            lone,
+            batch,
+            singles,
         }
     }
 
@@ -188,56 +189,59 @@ impl Packer {
             };
             if let Some(gate) = first.gate.take()
                 && let Err(next) =
-                    Box::pin(gate.pass(self.flight.until_empty(), &mut self.proposals)).await
+                    Box::pin(gate.pass(self.in_flight.until_empty(), &mut self.proposals)).await
             {
                 self.carried = next;
-                answer_all([first.answer], &ProposeError::Deadline);
+                fail_all([first.responder], &ProposeError::Deadline);
                 continue;
             }
-            self.sleep.rouse().await;
+            self.sleep.wake_for_entry().await;
             // Before every entry: a range that wrote nothing for a while does not know that the
             // journal is full by now.
-            let _ = self.growth.look_again();
+            let _ = self.growth.resample();
             if !self.has_room(first.command.len()).await {
-                let leader = self.leadership.leader().filter(|_| !self.leadership.is_leader());
-                answer_all([first.answer], &ProposeError::NotLeader { leader });
+                let leader = self.leadership.leader();
+                let leader = if self.leadership.is_leader() { None } else { leader };
+                fail_all([first.responder], &ProposeError::NotLeader { leader });
                 continue;
             }
-            if self.lone < LONE_MIN {
+            if self.singles < SINGLES_MIN {
                 gather(&*self.clock).await;
             }
-            let answers = self.pack(first);
-            self.lone = if answers.len() == 1 { self.lone.saturating_add(1) } else { 0 };
-            if !answers.is_empty() {
-                self.write_entry(answers).await;
+            let responders = self.pack(first);
+            self.singles = if responders.len() == 1 { self.singles.saturating_add(1) } else { 0 };
+            if !responders.is_empty() {
+                self.write_entry(responders).await;
             }
         }
     }
 
-    /// Waits for room for another entry, whose first command has `bytes`. Returns false if there
-    /// may never be any: entries of a leader that is cut off stay under way until it is connected
-    /// again, and commands must not wait behind them, because another leader would accept them.
+    /// Waits until another entry, whose first command has `bytes`, may be proposed. Returns false
+    /// if that may never happen. The entries of a partitioned leader stay in flight until it
+    /// reconnects, and commands must not wait behind them, because another leader would accept
+    /// them.
     async fn has_room(&self, bytes: usize) -> bool {
-        while self.flight.has(self.load.entries_max()) || self.is_log_full(bytes) {
+        while self.in_flight.has(self.batch.entries_max()) || self.is_log_full(bytes) {
             if !self.may_commit() {
                 return false;
             }
-            // What waits here may free the room: the leader must not fall asleep over it.
-            self.sleep.stir();
+            // The waiting commands may free space, so the range must not count as idle.
+            self.sleep.note_activity();
             // Notified or timed out, the loop checks again.
-            let _ = timeout(LEASE_LOOK_EVERY, self.flight.landed.notified()).await;
+            let _ = timeout(LEASE_POLL, self.in_flight.completed.notified()).await;
         }
         true
     }
 
-    /// Whether the journal has no room for an entry, not even for one that frees space: openraft's
+    /// Whether the journal has no space for an entry, not even for one that frees space: openraft's
     /// core would wait for it, and could not purge meanwhile. Range 0, which refuses nothing, may
-    /// also use what others leave. `bytes` is the length of the first command.
+    /// also use the reserve that others leave. `bytes` is the length of the first command.
     fn is_log_full(&self, bytes: usize) -> bool {
         let has_room = || {
-            let entry_bytes = match self.growth.is_system {
-                true => bytes as u64 + room_left(&self.journal, true),
-                false => ENTRY_BYTES_MAX.min(self.journal.entry_bytes_max()) as u64,
+            let entry_bytes = if self.growth.is_system {
+                bytes as u64 + journal_reserve(&self.journal, true)
+            } else {
+                ENTRY_BYTES_MAX.min(self.journal.entry_bytes_max()) as u64
             };
             self.journal.has_room(entry_bytes)
         };
@@ -255,98 +259,99 @@ impl Packer {
     }
 
     /// Packs `first` and the proposals that wait behind it, as many as one entry holds.
-    fn pack(&mut self, first: Box<Proposal>) -> Answers {
+    fn pack(&mut self, first: Box<Proposal>) -> Responders {
         let entry_bytes_max = self.journal.entry_bytes_max();
         let bytes_max = entry_bytes_max.saturating_sub(ENTRY_HEAD_BYTES);
-        // Half of the largest entry leaves room for the headers of many small commands.
+        // Half of the largest entry leaves space for the headers of many small commands.
         let together_max = ENTRY_BYTES_MAX.min(entry_bytes_max / 2);
-        let mut answers = Answers::new();
+        let mut responders = Responders::new();
         let mut keys_removed = 0u64;
         let mut next = Some(first);
-        self.load.clear();
+        self.batch.clear();
         while let Some(proposal) = next {
-            // An entry that the journal refuses would end the replica.
+            // An entry that the journal refuses would stop the replica.
             if proposal.command.len() > bytes_max {
                 let bytes = proposal.command.len();
                 let max = bytes_max;
-                answer_all([proposal.answer], &ProposeError::TooLarge { bytes, max });
+                fail_all([proposal.responder], &ProposeError::TooLarge { bytes, max });
                 next = self.proposals.try_recv().ok();
                 continue;
             }
             let removed = keys_removed.saturating_add(proposal.keys_removed);
-            let is_too_much = self.load.bytes + proposal.command.len() > together_max
+            let is_too_much = self.batch.bytes + proposal.command.len() > together_max
                 || proposal.keys_removed > 0 && removed > KEYS_PER_ENTRY_MAX;
-            // A mark has to wait for its gate, and so begins the next entry. So does a split.
-            let is_apart =
-                proposal.gate.is_some() || proposal.split.is_some() && self.load.count > 0;
-            if self.load.bytes > 0 && is_too_much || is_apart {
+            // The mark of a consistent cut has to wait for its gate, and so begins the next entry.
+            // So does a split.
+            let needs_new_entry =
+                proposal.gate.is_some() || proposal.split.is_some() && self.batch.count > 0;
+            if self.batch.bytes > 0 && is_too_much || needs_new_entry {
                 self.carried = Some(proposal);
                 break;
             }
-            if proposal.claim.mark_proposed() {
+            if proposal.state.mark_proposed() {
                 keys_removed = removed;
-                let lifetimes = self.load.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
-                self.load.lifetime_ms = lifetimes.min();
-                self.load.add(proposal.command);
-                self.load.split = proposal.split;
-                answers.push(proposal.answer);
+                let lifetimes = self.batch.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
+                self.batch.lifetime_ms = lifetimes.min();
+                self.batch.add(proposal.command);
+                self.batch.split = proposal.split;
+                responders.push(proposal.responder);
             }
-            if answers.len() >= COMMANDS_PER_ENTRY_MAX || self.load.split.is_some() {
+            if responders.len() >= COMMANDS_PER_ENTRY_MAX || self.batch.split.is_some() {
                 break;
             }
             next = self.proposals.try_recv().ok();
         }
-        answers
+        responders
     }
 
-    async fn write_entry(&mut self, answers: Answers) {
+    async fn write_entry(&mut self, responders: Responders) {
         let mut stamp = self.leadership.stamp();
         if stamp.is_none() {
-            Box::pin(self.leadership.start_clock(REQUEST_PATIENCE)).await;
+            Box::pin(self.leadership.start_clock(REQUEST_WAIT_MAX)).await;
             stamp = self.leadership.stamp();
         }
         let Some((stamp_ms, lag_ms)) = stamp else {
-            self.load.clear();
+            self.batch.clear();
             let leader = self.leadership.leader();
-            return answer_all(answers, &ProposeError::NotLeader { leader });
+            return fail_all(responders, &ProposeError::NotLeader { leader });
         };
-        let envelope = self.load.pack(stamp_ms, lag_ms);
-        let airborne = self.flight.take_off();
+        let envelope = self.batch.pack(stamp_ms, lag_ms);
+        let guard = self.in_flight.begin();
         let pending =
-            self.load.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
-        let split = self.load.split.take();
+            self.batch.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
+        let split = self.batch.split.take();
         let callback = Callback::new(move |result: WriteResult| {
-            drop((airborne, pending, split));
-            distribute(answers, result);
+            drop((guard, pending, split));
+            distribute(responders, result);
         });
-        // If openraft has stopped, it drops the callback and the answers with it:
-        // callers get `Unknown`. Behind a pointer: most ranges write nothing for long.
+        // If openraft has stopped, it drops the callback with its responders, and callers get
+        // `Unknown`. Boxed to keep this task small, since most ranges are idle.
         let _ = Box::pin(self.raft.client_write_ff(envelope, Some(callback))).await;
     }
 }
 
-/// Hands the outcomes of an entry to the callers that wait for them.
-fn distribute(answers: Answers, result: WriteResult) {
+/// Sends the outcomes of an entry to the callers that wait for them.
+fn distribute(responders: Responders, result: WriteResult) {
     let response = match result {
         Ok(response) => response,
-        Err(error) => return answer_all(answers, &error_of_write(&error)),
+        Err(error) => return fail_all(responders, &error_of_write(&error)),
     };
     let applied = response.data;
     let term = Term(response.log_id.leader_id.term);
-    assert_eq!(answers.len(), applied.outcomes.len(), "one outcome per command");
+    assert_eq!(responders.len(), applied.outcomes.len(), "one outcome per command");
     let epoch = RangeEpoch(applied.epoch);
     let results = applied.outcomes.into_iter().zip(applied.revisions);
-    for (answer, (outcomes, revision)) in answers.into_iter().zip(results) {
+    for (responder, (outcomes, revision)) in responders.into_iter().zip(results) {
         let point = ReadPoint { revision, ..applied.point };
         let committed = Committed { outcomes, point, term, epoch };
-        // A caller that has gone no longer wants to know.
-        let _ = answer.sender.send(Ok(committed));
+        // The caller may have given up.
+        let _ = responder.sender.send(Ok(committed));
     }
 }
 
-fn answer_all(answers: impl IntoIterator<Item = Answer>, error: &ProposeError) {
-    for answer in answers {
-        let _ = answer.sender.send(Err(error.clone()));
+fn fail_all(responders: impl IntoIterator<Item = Responder>, error: &ProposeError) {
+    for responder in responders {
+        let _ = responder.sender.send(Err(error.clone()));
     }
 }
 
@@ -370,13 +375,13 @@ mod tests {
 
     #[test]
     fn a_range_that_writes_nothing_more_keeps_no_command_in_memory() {
-        let (command, mut load) = (Bytes::from(vec![7; BYTES_WORTH]), Load::default());
-        assert_eq!(load.entries_max(), 1);
-        load.add(command.clone());
-        assert!(load.pack(1, None).0.len() > BYTES_WORTH);
+        let (command, mut batch) = (Bytes::from(vec![7; BYTES_WORTH]), Batch::default());
+        assert_eq!(batch.entries_max(), 1);
+        batch.add(command.clone());
+        assert!(batch.pack(1, None).0.len() > BYTES_WORTH);
         assert!(command.is_unique());
-        assert_eq!(load.entries_max(), ENTRIES_IN_FLIGHT_MAX, "it was worth its cost");
-        load.clear();
-        assert_eq!(load.entries_max(), 1);
+        assert_eq!(batch.entries_max(), ENTRIES_IN_FLIGHT_MAX, "it was worth its cost");
+        batch.clear();
+        assert_eq!(batch.entries_max(), 1);
     }
 }

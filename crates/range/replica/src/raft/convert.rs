@@ -1,6 +1,6 @@
 //! Conversions between openraft's messages and the peer protocol.
 //!
-//! Messages of peers are checked here; one that lacks a part is refused, never completed.
+//! Messages of peers are checked here; one that lacks a field is refused, never given a default.
 
 use holdfast_model::{ReplicaId, Term};
 use holdfast_wire::peer::v1 as peer;
@@ -85,7 +85,7 @@ pub(crate) fn append_result_to_wire(result: &AppendResult) -> peer::AppendRespon
     peer::AppendResponse { kind: kind.into(), log_id, vote, ..Default::default() }
 }
 
-/// Returns the answer to an append if the Raft group has stopped.
+/// Returns the response to an append if the Raft group has stopped.
 pub(crate) fn append_fatal_to_wire(detail: String) -> peer::AppendResponse {
     let kind = peer::append_response::Kind::Fatal.into();
     peer::AppendResponse { kind, detail, ..Default::default() }

@@ -1,24 +1,24 @@
-//! Commits that a follower takes up together.
+//! Delays commit notifications on a follower, so that it applies entries in batches.
 //!
 //! Each entry that a follower receives also shows that the one before it is committed. Applying
-//! that at once costs a turn of the state machine, a batch of the engine and a record in the
-//! journal, however little the entry carries. Only reads and watches wait for the result on a
-//! follower, and few have any. So openraft learns of a commit together with the next ones, unless
-//! something here waits for it.
+//! that entry at once costs a run of the state machine, a batch of the storage engine and a record
+//! in the journal, however little it carries. On a follower, only reads and watches wait for the
+//! result, and few followers have any. So the commit index is removed from the request, and
+//! openraft learns of it with a later one, unless something here waits for it.
 //!
-//! Invariant: a commit is held back only if the log goes on behind it. The leader sends the commit
-//! of the last entry in a request without entries, and heartbeats carry it as well; neither is ever
-//! held back. So nothing that is committed stays unapplied.
+//! Invariant: a commit is held back only if the log has entries after it. The leader sends the
+//! commit of the last entry in a request without entries, and heartbeats carry it as well; neither
+//! is ever held back. So nothing that is committed stays unapplied.
 
 use std::time::Duration;
 
 use crate::raft::codec;
 use crate::raft::types::{AppendEntries, Entry, Payload};
 
-/// Age of a held back commit at which the next request takes it along.
+/// Age of a held-back commit at which the next request delivers it.
 const HELD_MAX: Duration = Duration::from_millis(50);
-/// Bytes of entries with which applying them is worth its fixed cost. The journal still has so few
-/// in memory, and other ranges hardly wait for them.
+/// Bytes of entries that justify the fixed cost of an apply. This few are still in the journal's
+/// cache, and applying them hardly delays other ranges.
 const BYTES_WORTH: usize = 16 << 10;
 
 /// The commits of one replication session that openraft does not know of yet.
@@ -55,7 +55,8 @@ fn commits_last(request: &AppendEntries) -> bool {
     request.entries.last().is_none_or(|last| last.log_id.index <= committed)
 }
 
-/// Returns the bytes of an entry. A change of the members, or a split, is worth its cost alone.
+/// Returns the bytes of an entry. A change of the members, or a split, justifies an apply by
+/// itself.
 fn weight(entry: &Entry) -> usize {
     match &entry.payload {
         _ if codec::has_split(entry) => BYTES_WORTH,

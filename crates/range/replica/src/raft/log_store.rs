@@ -1,4 +1,4 @@
-//! openraft's log, stored in the node's journal.
+//! openraft's log storage, on the *journal*: the write-ahead log that all replicas of a node share.
 //!
 //! Appends return at once and are completed by the journal's writer; votes and truncations are
 //! durable before they return. One FIFO queue under all of them keeps openraft's rule that votes
@@ -28,9 +28,9 @@ use crate::leadership::LastStamp;
 use crate::options::ENTRY_BYTES_MAX;
 use crate::promises::{self, Promise};
 use crate::raft::codec;
+use crate::raft::disk_wait::DiskWait;
 use crate::raft::tail::Tail;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
-use crate::raft::waiting::Waiting;
 
 /// Bytes read from the journal at a time if a whole range of entries is requested.
 const READ_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
@@ -39,8 +39,9 @@ const STAMPED_ENTRIES_MAX: u64 = 64;
 /// Time an append waits before it tries a full journal again.
 const FULL_RETRY: Duration = Duration::from_millis(20);
 
-/// Entries of the journal that need no allocation. With many ranges, most entries come alone.
-type Few = [holdfast_journal::Entry; 1];
+/// Inline storage for one entry, which avoids an allocation. With many ranges, most entries come
+/// alone.
+type InlineEntries = [holdfast_journal::Entry; 1];
 
 /// The log of one replica. Clones read and write the same log.
 #[derive(Clone)]
@@ -49,7 +50,7 @@ pub(crate) struct LogStore {
     pub(crate) group: GroupId,
     pub(crate) tail: Arc<Tail>,
     pub(crate) health: Arc<Health>,
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) disk_wait: Arc<DiskWait>,
     pub(crate) landing: Landing,
     /// Threads that read entries which are no longer in memory.
     pub(crate) reads: Pool,
@@ -58,10 +59,10 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Converts an error for openraft. One that makes the disk untrustworthy ends the process, one
-    /// that shows damage ends the replica.
+    /// Converts an error for openraft. One that makes the disk untrustworthy exits the process, and
+    /// one that shows corruption stops the replica.
     fn failed(&self, error: holdfast_journal::Error) -> io::Error {
-        self.health.judge_journal(&error);
+        self.health.handle_journal_error(&error);
         io::Error::other(error)
     }
 
@@ -77,7 +78,12 @@ impl LogStore {
     }
 
     /// Reads like [`LogStore::read`], and leaves the entries as the journal has them.
-    fn read_encoded(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<SmallVec<Few>> {
+    fn read_encoded(
+        &self,
+        start: u64,
+        end: u64,
+        bytes_max: u64,
+    ) -> io::Result<SmallVec<InlineEntries>> {
         let read = match self.journal.read_inline(self.group, start..end, bytes_max) {
             Err(holdfast_journal::Error::Purged { first, .. }) if first < end => {
                 self.journal.read_inline(self.group, first..end, bytes_max)
@@ -88,7 +94,7 @@ impl LogStore {
         read.map_err(|e| self.failed(e))
     }
 
-    /// Waits until the record handed to `submit` is durable.
+    /// Waits until the record passed to `submit` is durable.
     async fn durably<F>(&self, submit: F) -> io::Result<()>
     where
         F: FnOnce(&Journal, Done) -> holdfast_journal::Result<()>,
@@ -97,7 +103,7 @@ impl LogStore {
         // The receiver is gone only if openraft stops; then no caller waits.
         let done = Box::new(move |result| drop(done.send(result)));
         submit(&self.journal, done).map_err(|e| self.failed(e))?;
-        let waits = self.waiting.begin();
+        let waits = self.disk_wait.begin();
         let result = durable.await.map_err(|_| io::Error::other("the journal has stopped"))?;
         drop(waits);
         if let Err(error) = &result {
@@ -106,11 +112,12 @@ impl LogStore {
         result
     }
 
-    /// Fails if the journal has retired the log: it then answers as for an empty one.
+    /// Fails if the journal has retired the log: the journal then treats it as empty.
     fn check(&self) -> io::Result<()> {
-        match self.journal.is_retired(self.group) {
-            true => Err(self.failed(holdfast_journal::Error::GroupRetired(self.group))),
-            false => Ok(()),
+        if self.journal.is_retired(self.group) {
+            Err(self.failed(holdfast_journal::Error::GroupRetired(self.group)))
+        } else {
+            Ok(())
         }
     }
 }
@@ -120,15 +127,16 @@ fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
     Ok(Entry { log_id: codec::from_journal(entry.position), payload })
 }
 
-/// Returns the stamp of the newest entry that has one. The lag of an older entry does not count:
-/// range time may have lost an outage since. Waits for the disk if they are not in memory.
+/// Returns the range time stamped on the newest entry that has one. The lag of an older entry does
+/// not count: range time may have lost an outage since. Waits for the disk if they are not in
+/// memory.
 pub(crate) fn last_stamp(journal: &Journal, group: GroupId, health: &Health) -> LastStamp {
     let state = journal.log_state(group);
     let Some(last) = state.last else { return LastStamp::default() };
     let term = state.purged.map_or(0, |purged| purged.term);
     for index in (last.index.saturating_sub(STAMPED_ENTRIES_MAX) + 1..=last.index).rev() {
         let read = journal.read(group, index..index + 1, 1);
-        let read = read.inspect_err(|error| health.judge_journal(error));
+        let read = read.inspect_err(|error| health.handle_journal_error(error));
         let Some(entry) = read.ok().and_then(|mut entries| entries.pop()) else { break };
         let Ok(Payload::Normal(encoded)) = codec::decode_payload(entry.payload) else { continue };
         let Ok(Envelope { stamp_ms, lag_ms, .. }) = Envelope::decode(encoded.0) else { continue };
@@ -166,7 +174,7 @@ impl LogStore {
         let tail = Arc::downgrade(&self.tail);
         let group = self.group;
         let landing = self.landing.clone();
-        let note_durable = self.waiting.time_write();
+        let note_durable = self.disk_wait.time_write();
         Box::new(move |result: io::Result<()>| {
             if let Err(error) = &result
                 && let Some(health) = health.upgrade()
@@ -233,13 +241,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        // The follower admits them together, so its journal must have room for all of them. Half of
-        // the largest entry leaves room for the headers of many small ones.
+        // The follower admits them together, so its journal must have space for all of them. Half
+        // of the largest entry leaves space for the headers of many small ones.
         let bytes_max = ENTRY_BYTES_MAX.min(self.journal.entry_bytes_max() / 2) as u64;
         if self.journal.is_in_memory(self.group, start) {
             return self.read(start, end, bytes_max);
         }
-        // The disk may be slow, and this reactor serves other ranges. The log may be cut off
+        // The disk may be slow, and this reactor serves other ranges. The log may be truncated
         // meanwhile: openraft sends nothing that it has read if there is another leader afterwards.
         let log = self.clone();
         let read = self.reads.run(move || log.read(start, end, bytes_max)).await;
@@ -275,9 +283,10 @@ fn key_log_ids(
         let mut other = last.index;
         while current.index + 1 < other {
             let middle = position(current.index + (other - current.index) / 2)?;
-            match middle.leader_id == current.leader_id {
-                true => current = middle,
-                false => other = middle.index,
+            if middle.leader_id == current.leader_id {
+                current = middle
+            } else {
+                other = middle.index
             }
         }
         keys.push(current);
@@ -292,7 +301,7 @@ struct Chunks<'a> {
     log: &'a LogStore,
     next: u64,
     end: u64,
-    chunk: smallvec::IntoIter<Few>,
+    chunk: smallvec::IntoIter<InlineEntries>,
 }
 
 impl Stream for Chunks<'_> {
@@ -348,7 +357,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let saved = self.journal.save_vote(self.group, bytes, self.completion(None, None));
             return saved.map_err(|e| self.failed(e));
         }
-        let note_durable = self.waiting.time_write();
+        let note_durable = self.disk_wait.time_write();
         self.durably(|journal, done| journal.save_vote(self.group, bytes, done)).await?;
         note_durable();
         self.durable_vote = Some(*vote);
@@ -377,7 +386,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             position: codec::to_journal(&entry.log_id),
             payload: codec::encode_payload(&entry.payload),
         };
-        let entries: SmallVec<Few> = entries.into_iter().map(entry).collect();
+        let entries: SmallVec<InlineEntries> = entries.into_iter().map(entry).collect();
         if let Some(split) = entries.iter().rfind(|entry| codec::is_split(&entry.payload)) {
             self.tail.split_at(split.position.index);
         }
@@ -396,7 +405,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 Err(error @ holdfast_journal::Error::Full { .. }) => {
                     holdfast_env::sometimes!(APPEND_WAITED);
                     // Entries that are not accepted are not acknowledged either: the leader waits,
-                    // and the replica goes on by itself once there is space. Entries wait before
+                    // and the replica continues by itself once there is space. Entries wait before
                     // they come here (`admission.rs`), so this is rare and short.
                     if waits.is_none() {
                         let group = self.group;
@@ -405,7 +414,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                             %error,
                             "log entries are waiting for space in the journal"
                         );
-                        waits = Some(self.waiting.begin());
+                        waits = Some(self.disk_wait.begin());
                     }
                     sleep(FULL_RETRY).await;
                     count = rest.len();
@@ -425,7 +434,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         holdfast_env::sometimes!(CONFLICT_TRUNCATED);
         let last = last.map(|log_id| log_id.index);
-        // openraft looks for conflicts only behind what is committed, also before it installs a
+        // openraft looks for conflicts only after what is committed, also before it installs a
         // snapshot.
         let committed = self.journal.committed(self.group).map(|position| position.index);
         assert!(last >= committed, "committed entries are never cut from the log");

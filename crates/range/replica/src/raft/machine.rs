@@ -1,12 +1,19 @@
-//! openraft's state machine on `kv` and the engine.
+//! Applies committed entries: openraft's state machine, on `kv` and the storage engine.
 //!
-//! Apply only works in memory: keys that a batch needs and that are not in memory are read ahead by
-//! other threads, and its result becomes durable later, gated on the journal. So it never waits for
-//! a disk. A batch that touches many keys is applied on a thread of its own, since the reactor has
-//! heartbeats and writes of other ranges to serve, and entry by entry if it touches very many. If
-//! apply fails with an error that is not the client's, the replica stops.
+//! Entries are applied in batches on the replica's *reactor*, a thread that other ranges share, so
+//! apply never waits for a disk. Other threads first read the keys that the batch needs and that
+//! are not in memory. The engine flushes the result later, and only once the journal (the node's
+//! log) is durable up to the batch's *gate* position.
 //!
-//! The exception is a `Split`: it is a batch of its own, and waits until its child is seeded.
+//! A *long* batch touches many keys, and is applied on another thread, so that it delays no
+//! heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry by
+//! entry. If apply fails with an error that is not the client's, the replica stops.
+//!
+//! A `Split` is the one entry that waits: it is a batch of its own, and is applied only after the
+//! new range has been *seeded* with this one's data.
+//!
+//! [`Progress`] publishes the results to the rest of the replica. They include when data is next
+//! *due* to expire, in *range time*, the clock with which leaders stamp their entries.
 
 use std::io;
 use std::sync::Arc;
@@ -52,17 +59,17 @@ const COLD_READS_MAX: usize = 8;
 /// Pause before a batch is prepared again if the queue of the thread for long batches is full.
 const LONG_QUEUE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Interval at which a flush checks whether the journal lets it go on.
+/// Interval at which a flush checks whether the journal lets it continue.
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
-/// Time for which expired data may still be shown, milliseconds of the leader's clock.
+/// Time for which reads may still see expired data, milliseconds of the leader's clock.
 const SHOWN_LATE_MAX_MS: u64 = 100;
 
-/// Range time until the next look at the expiry index after one that has failed, milliseconds.
-const LOOK_AGAIN_MS: u64 = 1_000;
+/// Range time after which a failed lookup in the expiry index is retried, milliseconds.
+const LOOKUP_RETRY_MS: u64 = 1_000;
 
 /// Maximum number of batches for which a read waits until expired data is removed. An `Expire` is
-/// under way all that time, so expired data is shown after that only if more than a thousand leases
+/// in flight all that time, so expired data is shown after that only if more than a thousand leases
 /// expire at once, or if the range refuses all commands.
 const BATCHES_AWAITED_MAX: usize = 64;
 
@@ -92,12 +99,12 @@ impl Due {
 
     /// Must be called before the state is read. The known time stays valid meanwhile: a read that
     /// waits for the removal of overdue data must not pass.
-    fn begin_look(&self) {
+    fn begin_lookup(&self) {
         self.fresh_ms.store(u64::MAX, Ordering::Release);
     }
 
     /// Stores the time that the lookup found, `at_ms`, or an earlier one that was noted meanwhile.
-    fn end_look(&self, at_ms: u64) {
+    fn end_lookup(&self, at_ms: u64) {
         self.at_ms.store(at_ms, Ordering::Release);
         self.at_ms.fetch_min(self.fresh_ms.load(Ordering::Acquire), Ordering::AcqRel);
     }
@@ -119,7 +126,7 @@ pub(crate) struct Progress {
     pub(crate) due_earlier: Notify,
     /// Changed whenever the due times were looked up.
     looked_up: watch::Sender<()>,
-    /// Notified when a read waits for the range clock to go on.
+    /// Notified when a read waits for the range clock to advance.
     pub(crate) clock_wanted: Notify,
     pub(crate) captures: Captures,
     pub(crate) contention: Arc<Contention>,
@@ -151,7 +158,7 @@ impl Progress {
         }
     }
 
-    /// Takes over the current state after it was opened, or after a snapshot was installed.
+    /// Adopts the current state after it was opened, or after a snapshot was installed.
     pub(crate) fn reset(&self, reader: &Reader) {
         let point = reader.point();
         // The reader reports an error to the replica's health; without a lag no downtime counts.
@@ -159,7 +166,7 @@ impl Progress {
         let epoch = reader.range_config().map_or(0, |config| config.epoch.0);
         let before = self.epoch.swap(epoch, Ordering::AcqRel);
         self.published(point);
-        self.look_for_due(reader);
+        self.refresh_due(reader);
         self.contention.release(reader);
         self.contention.forget(reader);
         match before != 0 && before < epoch {
@@ -169,7 +176,7 @@ impl Progress {
         }
     }
 
-    /// Takes over the membership of a state that was opened or installed.
+    /// Adopts the membership of a state that was opened or installed.
     pub(crate) fn note_membership(&self, applied: &holdfast_kv::Applied) {
         let index = applied.membership.as_ref().map_or(u64::MAX, |(at, _)| at.index.0);
         self.membership_index.store(index, Ordering::Release);
@@ -202,10 +209,10 @@ impl Progress {
 
     /// Waits until no data is shown that expired longer than [`SHOWN_LATE_MAX_MS`] before now by
     /// this leader's clock. An `Expire` follows at once if something is due, so there is nothing to
-    /// wait for, unless the process stood still or commits take long.
+    /// wait for, unless the process was paused or commits take long.
     ///
     /// Ends after [`BATCHES_AWAITED_MAX`], whatever is shown then, but not while nothing can be
-    /// committed. Cost: one comparison if nothing is ever due, a look at the clock otherwise.
+    /// committed. Cost: one comparison if nothing is ever due, a read of the clock otherwise.
     pub(crate) async fn nothing_shown_late(&self) {
         if self.due_ms() == u64::MAX {
             return;
@@ -241,19 +248,19 @@ impl Progress {
     }
 
     /// Looks up when something is due next. Cost: two lookups in the expiry index.
-    pub(crate) fn look_for_due(&self, reader: &Reader) {
-        self.due.begin_look();
-        self.urgent_due.begin_look();
+    pub(crate) fn refresh_due(&self, reader: &Reader) {
+        self.due.begin_lookup();
+        self.urgent_due.begin_lookup();
         let found = reader.next_urgent_due_ms().and_then(|u| Ok((u, reader.next_due_ms()?)));
         let (urgent, first) = found.unwrap_or_else(|error| {
             let range = reader.range_config().map(|config| tracing::field::display(config.range));
             tracing::error!(range, %error, "cannot read the range's expiry index; will retry");
-            // An `Expire` finds what is due, and another look follows it.
-            let again = Some(reader.point().clock_ms + LOOK_AGAIN_MS);
+            // An `Expire` finds what is due, and another lookup follows it.
+            let again = Some(reader.point().clock_ms + LOOKUP_RETRY_MS);
             (again, again)
         });
-        self.urgent_due.end_look(urgent.unwrap_or(u64::MAX));
-        self.due.end_look(first.unwrap_or(u64::MAX));
+        self.urgent_due.end_lookup(urgent.unwrap_or(u64::MAX));
+        self.due.end_lookup(first.unwrap_or(u64::MAX));
         if first.is_some() {
             self.due_earlier.notify_one();
         }
@@ -311,34 +318,34 @@ pub(crate) struct Machine {
 impl Machine {
     /// Reports an error to the replica's health, and converts it for openraft.
     pub(crate) fn failed(&self, error: holdfast_kv::Error) -> io::Error {
-        self.health.judge(&error);
+        self.health.handle_error(&error);
         io::Error::other(error)
     }
 
     /// Decodes the collected entries, and reads the keys that they need and that are not in memory:
-    /// on other threads, many at once, while this reactor goes on.
+    /// on other threads, many at once, while this reactor continues.
     ///
-    /// Only the leader answers callers. Without `is_answered`, long values that are only part of
-    /// the answers are not held in memory; otherwise every replica would hold what the leader
+    /// Only the leader responds to callers. Without `has_callers`, large values that only the
+    /// responses need are not held in memory. Otherwise every replica would hold what the leader
     /// returns.
-    async fn prepare(&self, entries: &[LogEntry], is_answered: bool) -> io::Result<Box<Prepared>> {
-        let prepared = self.state.with(|state| match is_answered {
+    async fn prepare(&self, entries: &[LogEntry], has_callers: bool) -> io::Result<Box<Prepared>> {
+        let prepared = self.state.with(|state| match has_callers {
             true => state.prepare(entries),
             false => state.prepare_unanswered(entries),
         })?;
-        // Behind a pointer, since each future that it passes would have room for a copy.
+        // Boxed, or each future that it passes through would grow by its size.
         let mut prepared = Box::new(prepared.map_err(|e| self.failed(e))?);
         let cold = prepared.take_cold(COLD_READS_MAX);
         let reads = cold.into_iter().map(|part| {
-            // If it failed, the replica would end.
+            // If it failed, the replica would stop.
             let read = move || with_patience(|| part.read());
             self.apply_pools.reads.run_if_room(read)
         });
         for read in join_all(reads).await {
             match read {
                 Ok(read) => prepared.warm(read.map_err(|e| self.failed(e))?),
-                // The pool has no room: apply reads the keys itself, on a thread that
-                // may wait for the disk.
+                // The pool's queue is full: apply reads the keys itself, on a thread that may wait
+                // for the disk.
                 Err(error) => {
                     holdfast_env::sometimes!(POOL_REFUSED);
                     tracing::debug!(%error, "cold keys are not read ahead");
@@ -354,7 +361,7 @@ impl Machine {
         &self,
         entries: &[LogEntry],
         mut prepared: Box<Prepared>,
-        is_answered: bool,
+        has_callers: bool,
     ) -> io::Result<(ApplyResult, bool)> {
         let pools = &self.apply_pools;
         let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
@@ -372,7 +379,7 @@ impl Machine {
                     // Nothing was applied.
                     Err(PoolError::Full) if !defect!(POOL_REFUSAL_ENDS_REPLICA) => {
                         holdfast_runtime::sleep(LONG_QUEUE_PAUSE).await;
-                        prepared = self.prepare(entries, is_answered).await?;
+                        prepared = self.prepare(entries, has_callers).await?;
                         continue;
                     }
                     Err(error) => return Err(io::Error::other(error)),
@@ -387,28 +394,28 @@ impl Machine {
         if batch.entries.is_empty() {
             return Ok(());
         }
-        let is_answered = batch.is_answered();
-        let prepared = self.prepare(&batch.entries, is_answered).await?;
+        let has_callers = batch.has_callers();
+        let prepared = self.prepare(&batch.entries, has_callers).await?;
         if !prepared.is_heavy() || batch.entries.len() == 1 {
             return self.apply_prepared(batch, prepared).await;
         }
         drop(prepared);
         for mut single in batch.take_singles() {
-            let is_answered = single.is_answered();
-            let prepared = self.prepare(&single.entries, is_answered).await?;
+            let has_callers = single.has_callers();
+            let prepared = self.prepare(&single.entries, has_callers).await?;
             self.apply_prepared(&mut single, prepared).await?;
         }
         Ok(())
     }
 
-    /// Applies a batch, publishes its results and answers the callers.
+    /// Applies a batch, publishes its results and responds to the callers.
     async fn apply_prepared(
         &mut self,
         batch: &mut ApplyBatch,
         prepared: Box<Prepared>,
     ) -> io::Result<()> {
-        let is_answered = batch.is_answered();
-        let (result, is_long) = self.apply_entries(&batch.entries, prepared, is_answered).await?;
+        let has_callers = batch.has_callers();
+        let (result, is_long) = self.apply_entries(&batch.entries, prepared, has_callers).await?;
         let ApplyResult { outcomes, revisions, events, grants, config, point, .. } = result;
         if let Some(config) = config {
             self.progress.epoch.store(config.epoch.0, Ordering::Release);
@@ -441,10 +448,10 @@ impl Machine {
             let _ = self.apply_pools.long.execute(move || drop(events));
         }
         let epoch = self.progress.epoch.load(Ordering::Acquire);
-        let is_each_answered = [outcomes.len(), revisions.len()] == [batch.responders.len(); 2];
-        assert!(is_each_answered, "every entry has one outcome for its responder");
-        let answers = outcomes.into_iter().zip(revisions);
-        for (responder, (outcomes, revisions)) in batch.responders.drain(..).zip(answers) {
+        let has_all_outcomes = [outcomes.len(), revisions.len()] == [batch.responders.len(); 2];
+        assert!(has_all_outcomes, "every entry has one outcome for its responder");
+        let results = outcomes.into_iter().zip(revisions);
+        for (responder, (outcomes, revisions)) in batch.responders.drain(..).zip(results) {
             if let Some(responder) = responder {
                 responder.send(Applied { outcomes, revisions, point, epoch });
             }
@@ -500,9 +507,10 @@ impl Machine {
 
     /// Returns the metadata of the state that would survive a crash.
     fn durable_meta(&self) -> io::Result<SnapshotMeta> {
-        match defect!(PURGE_BEFORE_DURABLE) {
-            true => meta_of(&self.state.with(|state| state.applied())?),
-            false => meta_of(&self.state.with(|state| state.durable_applied())?),
+        if defect!(PURGE_BEFORE_DURABLE) {
+            meta_of(&self.state.with(|state| state.applied())?)
+        } else {
+            meta_of(&self.state.with(|state| state.durable_applied())?)
         }
     }
 }
@@ -549,7 +557,7 @@ impl ApplyBatch {
     }
 
     /// Whether callers at this replica wait for the outcome of any entry.
-    fn is_answered(&self) -> bool {
+    fn has_callers(&self) -> bool {
         self.responders.iter().any(Option::is_some)
     }
 
@@ -597,7 +605,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         while let Some(entry) = entries.next().await {
             let entry = entry?;
             if codec::has_split(&entry.0) {
-                // Behind a pointer: every apply would have space for it.
+                // Boxed, or the future of every apply would grow by its size.
                 Box::pin(self.apply_split(&mut batch, entry)).await?;
                 continue;
             }
@@ -732,10 +740,10 @@ mod tests {
         let is_table = |path: &Path| path.extension().is_some_and(|extension| extension == "tbl");
         let fault = disk.inject(Fault::new(Operation::Read, Effect::Emfile).on(is_table));
         let due_ms = || {
-            machine.progress.look_for_due(&machine.reader);
+            machine.progress.refresh_due(&machine.reader);
             machine.progress.due_ms()
         };
-        let soon_ms = machine.reader.point().clock_ms + LOOK_AGAIN_MS;
+        let soon_ms = machine.reader.point().clock_ms + LOOKUP_RETRY_MS;
         assert_eq!((due_ms(), disk.fault_struck(fault)), (soon_ms, 1));
         assert!((60_000..u64::MAX).contains(&due_ms()));
     }

@@ -19,9 +19,10 @@
 //! * It skips the joint membership if the old and new quorums intersect. This crate always uses
 //!   one.
 
-pub(crate) mod answers;
+pub(crate) mod acks;
 pub(crate) mod codec;
 pub(crate) mod convert;
+pub(crate) mod disk_wait;
 #[cfg(test)]
 mod lanes;
 pub(crate) mod late_commits;
@@ -43,7 +44,6 @@ pub(crate) mod transfers;
 pub(crate) mod types;
 pub(crate) mod values;
 mod votes;
-pub(crate) mod waiting;
 
 /// openraft's handle of one range.
 pub(crate) type Group = openraft::Raft<types::TypeConfig, machine::Machine>;

@@ -1,7 +1,10 @@
-//! openraft's network on the [`Peers`] port.
+//! openraft's network, implemented on the node's transport ([`Peers`]).
 //!
-//! openraft asks for one network object per peer and purpose, so each knows what it carries:
-//! replication sessions, single heartbeats, or snapshots.
+//! openraft creates one [`Network`] per peer and purpose, so each knows what it carries: a
+//! replication *session* (a pipelined stream of appends), single heartbeats, or snapshots.
+//!
+//! This module also decides how long the log is kept for a follower that lags or receives a
+//! snapshot. All ranges of the node share one log, the *journal*, so one range must not fill it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,12 +34,13 @@ use crate::fork::Forks;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::options::Timings;
-use crate::pace::Pace;
+use crate::pace::PaceTracker;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
-use crate::raft::answers::Answers;
+use crate::raft::acks::QuorumAcks;
 use crate::raft::convert;
+use crate::raft::disk_wait::DiskWait;
 use crate::raft::restored::{Restored, STANDSTILL_MAX};
-use crate::raft::session::{Claim, SessionStream};
+use crate::raft::session::{RetentionCheck, SessionStream};
 use crate::raft::snapshot::{self, Outgoing, SnapshotPayload};
 use crate::raft::tail::Tail;
 use crate::raft::transfers::{self, Transfers};
@@ -44,18 +48,18 @@ use crate::raft::types::{
     AppendEntries, AppendResult, RaftNode, RpcError, Snapshot, Transfer, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
-use crate::raft::waiting::Waiting;
 use crate::split::holds::SplitHolds;
 use crate::traffic::Traffic;
 
 /// Pauses after failed attempts to reach a peer; the last one repeats.
 const BACKOFF_MS: [u64; 6] = [50, 100, 200, 400, 800, 1_000];
 
-/// Log that is kept even for a follower that does not answer, bytes: two of the largest entries.
+/// Log that is kept even for a follower that does not respond, bytes: two of the largest entries.
 const HELD_BYTES_MIN: u64 = 2 * PEER_MESSAGE_BYTES_MAX as u64;
 
-/// Interval at which a snapshot under way checks whether the journal can still afford it.
-const AFFORD_POLL: Duration = Duration::from_secs(1);
+/// Interval at which a snapshot in progress checks that the journal can still retain the log for
+/// it.
+const LOG_SPACE_POLL: Duration = Duration::from_secs(1);
 
 /// Pause before an interrupted snapshot continues.
 const RESUME_PAUSE: Duration = Duration::from_millis(500);
@@ -73,21 +77,21 @@ pub(crate) struct NetworkShared {
     pub(crate) journal: Arc<Journal>,
     pub(crate) engine: Arc<Engine>,
     pub(crate) timings: Timings,
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) disk_wait: Arc<DiskWait>,
     /// The last term whose leader began a transfer, and until when the successor is awaited. A
     /// lock, since transfers begin on any thread.
     pub(crate) successor_due: Mutex<Option<(Term, Deadline)>>,
-    /// Read rounds under way: heartbeats go out at once while there are any. openraft does not
-    /// distinguish a probe for a read from a periodic heartbeat.
+    /// Number of read rounds in flight: heartbeats go out at once while there are any. openraft
+    /// does not distinguish a probe for a read from a periodic heartbeat.
     pub(crate) rounds: AtomicUsize,
     /// Notified when a read is about to have openraft send a heartbeat to every member.
     pub(crate) probed: Notify,
-    /// Log indexes at which snapshots under way end: no entry after them may be purged.
+    /// Log indexes at which snapshots in progress end: no entry after them may be purged.
     pub(crate) holds: Holds,
     pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
-    pub(crate) pace: Pace,
+    pub(crate) pace: PaceTracker,
     pub(crate) transfers: Transfers,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) health: Arc<Health>,
@@ -96,21 +100,21 @@ pub(crate) struct NetworkShared {
     pub(crate) tail: Arc<Tail>,
     pub(crate) time: LeaderClock,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) answers: Answers,
+    pub(crate) acks: QuorumAcks,
 }
 
 impl NetworkShared {
-    /// Returns a function that decides whether the log may be kept for `follower`. A follower has a
-    /// claim to the log that the journal retains. It has a claim to more only until the journal is
-    /// half full, and while it answers or the log is short; or while it catches up after a
-    /// snapshot; or if giving the log up would free nothing.
-    fn claim(self: &Arc<Self>, follower: ReplicaId) -> Claim {
+    /// Returns a function that decides whether the log may be kept for `follower`. It may if:
+    /// * The journal retains that part of the log anyway, or purging it would free nothing.
+    /// * The follower is catching up after a snapshot.
+    /// * The journal is at most half full, and the follower responds or the log is short.
+    fn retention_check(self: &Arc<Self>, follower: ReplicaId) -> RetentionCheck {
         let shared = self.clone();
         let group = self.group();
-        Arc::new(move |matched, is_quiet| {
+        Arc::new(move |matched, is_unresponsive| {
             let journal = &shared.journal;
             let is_long = || journal.group_bytes(group) > HELD_BYTES_MIN;
-            let is_costly = journal.usage() > journal.limit() / 2 || is_quiet && is_long();
+            let is_costly = journal.usage() > journal.limit() / 2 || is_unresponsive && is_long();
             !is_costly
                 || matched >= shared.purgeable()
                 || matched + 1 >= journal.retained_from(group)
@@ -118,7 +122,7 @@ impl NetworkShared {
         })
     }
 
-    /// The last index that could be purged if no follower had a claim.
+    /// The last index that could be purged if no follower needed the log.
     fn purgeable(&self) -> u64 {
         let held = self.holds.lowest().unwrap_or(u64::MAX);
         self.engine.durable_point().index.0.min(held)
@@ -128,9 +132,9 @@ impl NetworkShared {
         GroupId { range: self.range, replica: self.replica }
     }
 
-    /// Whether a snapshot, under way or just installed, may hold the log back. Once the
-    /// journal is three quarters full, a snapshot may not keep its oldest segment:
-    /// clients are refused at nine tenths.
+    /// Whether a snapshot, in progress or just installed, may hold the log back. Once the journal
+    /// is three quarters full, a snapshot may not keep its oldest segment: clients are refused at
+    /// nine tenths.
     pub(crate) fn may_hold_log(&self) -> bool {
         let is_filling = self.journal.usage() > self.journal.limit() / 4 * 3;
         let is_pin = || self.journal.pins().iter().any(|(group, _)| *group == self.group());
@@ -138,9 +142,9 @@ impl NetworkShared {
     }
 
     /// Lets heartbeats go out at once until the result is dropped, because a round waits for them.
-    pub(crate) fn hurry(&self) -> impl Drop + '_ {
+    pub(crate) fn expedite_heartbeats(&self) -> impl Drop + '_ {
         self.rounds.fetch_add(1, Ordering::AcqRel);
-        Hurry(&self.rounds)
+        ActiveRound(&self.rounds)
     }
 
     /// Returns the address of replica `to` on `node`.
@@ -149,10 +153,10 @@ impl NetworkShared {
     }
 }
 
-/// A round under way. Ends when it is dropped, even if the caller of the round gives up.
-struct Hurry<'a>(&'a AtomicUsize);
+/// A read round in flight. It ends when this is dropped, even if the round's caller gives up.
+struct ActiveRound<'a>(&'a AtomicUsize);
 
-impl Drop for Hurry<'_> {
+impl Drop for ActiveRound<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -214,9 +218,9 @@ impl Factory {
     fn client(&self, target: ReplicaId, host: RaftNode, purpose: Purpose) -> Network {
         let address = self.0.address(target, host.0);
         let shared = self.0.clone();
-        let known_at = shared.answers.now();
-        let answer_took = Duration::ZERO;
-        Network { address, shared, purpose, known_at, turn: None, answer_took, is_compared: false }
+        let known_at = shared.acks.now();
+        let round_trip = Duration::ZERO;
+        Network { address, shared, purpose, known_at, permit: None, round_trip, is_compared: false }
     }
 }
 
@@ -243,10 +247,10 @@ pub(crate) struct Network {
     purpose: Purpose,
     /// Monotonic time at which it was made: when the replica began to lead, or the peer was added.
     known_at: Duration,
-    /// The turn for the next snapshot, if it has come.
-    turn: Option<SnapshotTurn>,
-    /// Time that the answer to the last heartbeat took.
-    answer_took: Duration,
+    /// The permit for the next snapshot, if it was acquired already.
+    permit: Option<SnapshotTurn>,
+    /// Time that the response to the last heartbeat took.
+    round_trip: Duration,
     /// Whether the peer has accepted the last heartbeat, and so has compared its log with this one.
     is_compared: bool,
 }
@@ -291,7 +295,7 @@ impl NetStreamAppend<TypeConfig> for Network {
             let ttl = option.hard_ttl();
             let action = RPCTypes::AppendEntries;
             let mut obsolete = (self.purpose != Purpose::Heartbeat)
-                .then(|| Box::pin(self.shared.answers.session_obsolete(self.address.to)));
+                .then(|| Box::pin(self.shared.acks.session_obsolete(self.address.to)));
             // The first request may wait for the disk.
             let first = match &mut obsolete {
                 Some(obsolete) => input.by_ref().take_until(obsolete).next().await,
@@ -307,15 +311,19 @@ impl NetStreamAppend<TypeConfig> for Network {
                 let session = opened.map_err(|e| self.failed(&e, action, idle_max))?;
                 let to = self.address;
                 let shared = &self.shared;
-                let claim = shared.claim(to.to);
-                let shared =
-                    (shared.tail.clone(), shared.time.clone(), claim, shared.traffic.clone());
+                let retention_check = shared.retention_check(to.to);
+                let shared = (
+                    shared.tail.clone(),
+                    shared.time.clone(),
+                    retention_check,
+                    shared.traffic.clone(),
+                );
                 let session = SessionStream::new(to, request, input, session, idle_max, shared);
                 let session = session.with_runs(self.shared.forks.runs());
-                let answers: BoxStream<'s, _> = Box::pin(session.take_until(obsolete));
-                return Ok(answers);
+                let responses: BoxStream<'s, _> = Box::pin(session.take_until(obsolete));
+                return Ok(responses);
             }
-            if !self.shared.answers.may_speak(self.known_at) {
+            if !self.shared.acks.may_send(self.known_at) {
                 let error = PeerError::Refused(
                     "the leader has stopped sending because it receives no responses".into(),
                 );
@@ -325,57 +333,57 @@ impl NetStreamAppend<TypeConfig> for Network {
             if !self.is_compared {
                 request.runs = self.shared.forks.runs();
             }
-            let Some(answer) = self.heartbeat(request).await else {
+            let Some(response) = self.heartbeat(request).await else {
                 let nothing: BoxStream<'s, _> = Box::pin(stream::empty());
                 return Ok(nothing);
             };
-            let answer = answer.map_err(|e| self.failed(&e, action, ttl))?;
-            let result = convert::append_result_from_wire(&answer);
+            let response = response.map_err(|e| self.failed(&e, action, ttl))?;
+            let result = convert::append_result_from_wire(&response);
             let result = result.map_err(|e| Unreachable::new(&e).into());
-            // Exactly one answer, then the end: openraft waits for both.
-            let answers: BoxStream<'s, _> = Box::pin(stream::iter([result]));
-            Ok(answers)
+            // Exactly one response, then the end: openraft waits for both.
+            let responses: BoxStream<'s, _> = Box::pin(stream::iter([result]));
+            Ok(responses)
         })
     }
 }
 
 impl Network {
-    /// Sends a heartbeat and returns its answer; `None` if a read gave it up, since that waits for
-    /// the next one, which openraft sends once this one has ended.
+    /// Sends a heartbeat and returns its response. Returns `None` if it is abandoned for a read:
+    /// the read needs the next heartbeat, which openraft sends only after this one has finished.
     async fn heartbeat(
         &mut self,
         request: peer::AppendRequest,
     ) -> Option<Result<peer::AppendResponse, PeerError>> {
         let shared = &self.shared;
-        let began = self.shared.answers.now();
-        // Listens before it looks at the rounds, so that it misses none.
+        let began = self.shared.acks.now();
+        // Subscribes before it checks for rounds, so that it misses none.
         let probed = shared.probed.notified();
         let urgent = shared.rounds.load(Ordering::Acquire) > 0;
         // openraft sends a member one heartbeat at a time, and waits for the response without a
         // limit.
         let sent =
-            timeout(shared.answers.lease(), shared.peers.heartbeat(&self.address, request, urgent));
-        let mut answer =
-            std::pin::pin!(sent.map(|answer| answer.unwrap_or(Err(PeerError::Timeout))));
-        let answered = tokio::select! {
+            timeout(shared.acks.lease(), shared.peers.heartbeat(&self.address, request, urgent));
+        let mut response =
+            std::pin::pin!(sent.map(|response| response.unwrap_or(Err(PeerError::Timeout))));
+        let result = tokio::select! {
             biased;
-            answered = &mut answer => answered,
+            result = &mut response => result,
             () = probed, if !urgent => {
-                let waited = shared.answers.now().saturating_sub(began);
-                // Over a long distance the lease may need this answer: the next one comes later.
-                if shared.answers.can_spare_one(self.answer_took.max(waited)) {
+                let waited = shared.acks.now().saturating_sub(began);
+                // Over a long distance the lease may need this response: the next one comes later.
+                if shared.acks.can_spare_one(self.round_trip.max(waited)) {
                     return None;
                 }
-                answer.await
+                response.await
             }
         };
-        self.is_compared = answered.is_ok();
-        if answered.is_ok() {
-            self.answer_took = shared.answers.now().saturating_sub(began);
-            shared.answers.note_round_trip(self.answer_took);
-            shared.answers.refresh_next_heartbeat(self.answer_took).await;
+        self.is_compared = result.is_ok();
+        if result.is_ok() {
+            self.round_trip = shared.acks.now().saturating_sub(began);
+            shared.acks.note_round_trip(self.round_trip);
+            shared.acks.refresh_next_heartbeat(self.round_trip).await;
         }
-        Some(answered)
+        Some(result)
     }
 
     /// Converts a voter's response for openraft, and notes the range time in it.
@@ -422,8 +430,8 @@ impl NetTransferLeader<TypeConfig> for Network {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let ttl = option.hard_ttl();
         let request = convert::transfer_to_wire(&request);
-        let answer = self.shared.peers.transfer(&self.address, request, ttl).await;
-        answer.map_err(|e| self.failed(&e, RPCTypes::TransferLeader, ttl))?;
+        let response = self.shared.peers.transfer(&self.address, request, ttl).await;
+        response.map_err(|e| self.failed(&e, RPCTypes::TransferLeader, ttl))?;
         Ok(Ok(()))
     }
 }
@@ -442,8 +450,8 @@ impl NetSnapshot<TypeConfig> for Network {
         let action = RPCTypes::InstallSnapshot;
         let ttl = option.hard_ttl();
         if !self.shared.peers.is_connected(self.address.node) {
-            // Other snapshots can use the turn while openraft pauses.
-            self.turn = None;
+            // Other snapshots can use the permit while openraft pauses.
+            self.permit = None;
             let error = PeerError::Unreachable(format!("{} is not connected", self.address.node));
             return Err(self.failed(&error, action, ttl).into());
         }
@@ -452,21 +460,21 @@ impl NetSnapshot<TypeConfig> for Network {
             return Err(self.failed(&error, action, ttl).into());
         }
         if !self.shared.split_holds.allows_snapshot(&self.shared.tail) {
-            self.turn = None;
+            self.permit = None;
             let error = PeerError::Refused("the last split is not published yet".into());
             return Err(self.failed(&error, action, ttl).into());
         }
-        let mut next_turn = self.shared.peers.snapshot_turn();
-        let Some(turn) = self.turn.take().or_else(|| (&mut next_turn).now_or_never()) else {
+        let mut next_permit = self.shared.peers.snapshot_turn();
+        let Some(permit) = self.permit.take().or_else(|| (&mut next_permit).now_or_never()) else {
             // A waiting snapshot must hold back neither log nor files. So it is dropped, and a
-            // fresh one is taken when its turn has come.
+            // fresh one is taken once it has a permit.
             drop(snapshot);
             tokio::select! {
                 closed = &mut cancel => return Err(StreamingError::Closed(closed)),
-                turn = next_turn => self.turn = Some(turn),
+                permit = next_permit => self.permit = Some(permit),
             }
-            // The turn has come. After this error openraft tries again at once, however often it
-            // occurs; after any other it would pause, and the turn would be wasted meanwhile.
+            // The permit is acquired. After a timeout openraft always retries at once. After any
+            // other error it would pause, and the permit would be wasted meanwhile.
             return Err(self.failed(&PeerError::Timeout, action, ttl).into());
         };
         let hold = snapshot.meta.last_log_id.map(|last| Hold::new(&self.shared, last.index));
@@ -474,10 +482,10 @@ impl NetSnapshot<TypeConfig> for Network {
         let node = self.shared.node;
         let outgoing = snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
             .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
-        let sending = deliver(shared, &self.address, &outgoing, turn);
+        let sending = deliver(shared, &self.address, &outgoing, permit);
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),
-            () = unaffordable(shared) => {
+            () = log_space_exhausted(shared) => {
                 Err(NetworkError::from_string("no log space is left for a slow snapshot").into())
             }
             sent = sending => {
@@ -500,12 +508,12 @@ async fn deliver(
     shared: &NetworkShared,
     to: &PeerAddress,
     outgoing: &Outgoing,
-    turn: SnapshotTurn,
+    permit: SnapshotTurn,
 ) -> Result<peer::SnapshotResult, PeerError> {
-    let mut turn = Some(turn);
+    let mut permit = Some(permit);
     let mut furthest_bytes = 0;
     // An attempt that sends nothing leaves nothing to resume.
-    let mut standstill = Deadline::after(Duration::ZERO);
+    let mut stall_deadline = Deadline::after(Duration::ZERO);
     loop {
         let transfer = shared.transfers.begin(to.to, outgoing.header.total_bytes);
         let source = transfers::counted(outgoing.source(), &transfer);
@@ -516,42 +524,42 @@ async fn deliver(
         };
         if transfer.reached_bytes() > furthest_bytes {
             furthest_bytes = transfer.reached_bytes();
-            standstill = Deadline::after(STANDSTILL_MAX);
+            stall_deadline = Deadline::after(STANDSTILL_MAX);
         }
         drop(transfer);
         if matches!(error, PeerError::Refused(_)) {
-            turn = None;
+            permit = None;
         }
-        let resumed = standstill.limit(turn_to_resume(shared, to.node, turn)).await;
+        let resumed = stall_deadline.limit(permit_to_resume(shared, to.node, permit)).await;
         match resumed {
-            Ok(next) if !shared.leadership.is_distrusted() => turn = Some(next),
+            Ok(next) if !shared.leadership.is_distrusted() => permit = Some(next),
             _ => return Err(error),
         }
     }
 }
 
-/// Waits until `node` is connected and it is this snapshot's turn. Other snapshots can use `turn`
-/// while the node is away.
-async fn turn_to_resume(
+/// Waits until `node` is connected and this snapshot has a permit. `permit` is released for other
+/// snapshots while the node is unreachable.
+async fn permit_to_resume(
     shared: &NetworkShared,
     node: NodeId,
-    mut turn: Option<SnapshotTurn>,
+    mut permit: Option<SnapshotTurn>,
 ) -> SnapshotTurn {
     sleep(RESUME_PAUSE).await;
     while !shared.peers.is_connected(node) {
-        turn = None;
+        permit = None;
         sleep(RESUME_PAUSE).await;
     }
-    match turn {
-        Some(turn) => turn,
+    match permit {
+        Some(permit) => permit,
         None => shared.peers.snapshot_turn().await,
     }
 }
 
-/// Returns once the journal is so full that a snapshot under way may no longer hold the log back.
-async fn unaffordable(shared: &NetworkShared) {
+/// Returns once the journal is so full that a snapshot in progress may no longer hold the log back.
+async fn log_space_exhausted(shared: &NetworkShared) {
     while shared.may_hold_log() {
-        sleep(AFFORD_POLL).await;
+        sleep(LOG_SPACE_POLL).await;
     }
 }
 

@@ -1,6 +1,7 @@
-//! The queues between openraft's tasks.
+//! The bounded MPSC channels between openraft's tasks.
 //!
-//! They do what tokio's do, but use memory only for the messages that are in them.
+//! They behave like tokio's, but allocate only for the messages that are queued. A node has several
+//! for each of its ranges, and most are empty.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -13,7 +14,7 @@ use openraft::async_runtime::{
     Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError,
 };
 
-/// Messages for which an empty queue keeps room.
+/// Messages for which an empty queue keeps its allocation.
 const KEPT_MAX: usize = 64;
 
 /// The kind of queue that openraft uses.
@@ -51,13 +52,13 @@ struct State<T> {
     is_closed: bool,
     /// The task that waits for a message.
     receiver: Option<Waker>,
-    /// Tasks that wait for room.
+    /// Tasks that wait for capacity.
     blocked: Vec<Waker>,
 }
 
 impl<T> State<T> {
-    /// Takes out the oldest message. Also returns the tasks that wait for its room, to be woken
-    /// once the lock is released.
+    /// Removes the oldest message. Also returns the tasks that wait for capacity, to be woken once
+    /// the lock is released.
     fn pop(&mut self) -> Result<(T, Vec<Waker>), TryRecvError> {
         let Some(message) = self.messages.pop_front() else {
             return Err(match self.senders {
@@ -73,7 +74,7 @@ impl<T> State<T> {
 }
 
 impl<T> Queue<T> {
-    /// Queues the message, unless there is no room or no receiver.
+    /// Queues the message, unless there is no capacity or no receiver.
     fn poll_send(
         &self,
         message: &mut Option<T>,
@@ -181,7 +182,7 @@ impl<T: OptionalSend> MpscWeakSender<Queues, T> for WeakSender<T> {
 pub struct Receiver<T>(Arc<Queue<T>>);
 
 impl<T> Drop for Receiver<T> {
-    /// Drops the messages, since callers may wait for the answer to one.
+    /// Drops the messages, since callers may wait for the response to one.
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;

@@ -1,8 +1,9 @@
-//! Reuse of staged files that were complete before.
+//! Reopens the received files of a snapshot that was complete but not installed, so that the next
+//! transfer can reuse them.
 //!
-//! The engine begins a staging area in an empty directory and reserves every file. Here the files
-//! exist already. So the engine gets a disk on which their directory counts as empty, and on which
-//! reserved files keep their content.
+//! The storage engine can only start *staging* (receiving) a snapshot in an empty directory, where
+//! it creates every file. So it is given a wrapper of the disk on which emptying a directory does
+//! nothing, and creating a file keeps its content.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use crate::error::{Error, Result};
 /// # Errors
 /// [`Error::Engine`], [`Error::Stopped`]: the files can no longer be used.
 pub(crate) fn reopen(disk: &Arc<dyn Disk>, dir: &Path, manifest: &Bytes) -> Result<Staging> {
-    let kept = Arc::new(Kept(disk.clone()));
+    let kept = Arc::new(KeepingDisk(disk.clone()));
     let staging = Staging::create(kept, dir, manifest.clone()).map_err(Error::Engine)?;
     let is_named = |path: &PathBuf| staging.files().any(|file| path.ends_with(&file.name));
     let others = disk.list(dir).and_then(|mut paths| {
@@ -35,9 +36,9 @@ pub(crate) fn reopen(disk: &Arc<dyn Disk>, dir: &Path, manifest: &Bytes) -> Resu
 
 /// A disk whose files survive when their directory is emptied and when they are created again.
 #[derive(Debug)]
-struct Kept(Arc<dyn Disk>);
+struct KeepingDisk(Arc<dyn Disk>);
 
-impl Disk for Kept {
+impl Disk for KeepingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match mode {
             OpenMode::CreateNew => self.0.open(path, OpenMode::CreateOrOpen),

@@ -1,8 +1,8 @@
-//! Followers that have just been restored by a snapshot.
+//! Retains the log for followers that have just installed a snapshot.
 //!
-//! While the snapshot was under way the log after it was kept, and may have grown far beyond what
-//! is retained for followers that lag. It is kept until the follower has it: if it were purged
-//! before, the follower would need another snapshot, and so on forever.
+//! While the snapshot was sent, the log after it was kept, and may have grown far beyond what is
+//! retained for followers that lag. It is kept until the follower has received it. If it were
+//! purged earlier, the follower would need another snapshot, and so on forever.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::ReplicaId;
 
 /// Time without progress after which a follower that receives a snapshot, or catches up after one,
-/// loses its claim to the log.
+/// no longer has the log retained.
 pub(crate) const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
 /// The followers for which more log is kept than for others.
 #[derive(Debug, Default)]
-pub(crate) struct Restored(Mutex<BTreeMap<ReplicaId, Option<Place>>>);
+pub(crate) struct Restored(Mutex<BTreeMap<ReplicaId, Option<Position>>>);
 
 /// The last index that a follower has matched, and the time (monotonic) at which it got there.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Position {
     matched: u64,
     since: Duration,
 }
@@ -36,15 +36,15 @@ impl Restored {
         self.0.lock().contains_key(&follower)
     }
 
-    /// Looks at the followers at time `now`. `behind` returns the index that a follower has
-    /// matched, or `None` if it needs no claim any more. Such a follower is forgotten, and so is
+    /// Updates the followers at time `now`. `behind` returns the index that a follower has matched,
+    /// or `None` if it no longer needs the log retained. Such a follower is forgotten, and so is
     /// one that has made no progress for [`STANDSTILL_MAX`].
-    pub(crate) fn look(&self, now: Duration, behind: impl Fn(ReplicaId) -> Option<u64>) {
-        self.0.lock().retain(|follower, place| {
+    pub(crate) fn update(&self, now: Duration, behind: impl Fn(ReplicaId) -> Option<u64>) {
+        self.0.lock().retain(|follower, position| {
             let Some(matched) = behind(*follower) else { return false };
-            let before = place.filter(|place| place.matched == matched);
-            let since = before.map_or(now, |place| place.since);
-            *place = Some(Place { matched, since });
+            let before = position.filter(|position| position.matched == matched);
+            let since = before.map_or(now, |position| position.since);
+            *position = Some(Position { matched, since });
             now.saturating_sub(since) < STANDSTILL_MAX
         });
     }
@@ -61,10 +61,10 @@ mod tests {
         let restored = Restored::default();
         restored.add(FOLLOWER);
         for step in 0..10 {
-            restored.look(STANDSTILL_MAX / 2 * step, |_| Some(u64::from(step)));
+            restored.update(STANDSTILL_MAX / 2 * step, |_| Some(u64::from(step)));
             assert!(restored.contains(FOLLOWER));
         }
-        restored.look(STANDSTILL_MAX * 5, |_| None);
+        restored.update(STANDSTILL_MAX * 5, |_| None);
         assert!(!restored.contains(FOLLOWER), "it has caught up");
     }
 
@@ -73,10 +73,10 @@ mod tests {
         let restored = Restored::default();
         restored.add(FOLLOWER);
         let start = Duration::from_secs(1_000);
-        restored.look(start, |_| Some(7));
-        restored.look(start + STANDSTILL_MAX / 2, |_| Some(7));
+        restored.update(start, |_| Some(7));
+        restored.update(start + STANDSTILL_MAX / 2, |_| Some(7));
         assert!(restored.contains(FOLLOWER));
-        restored.look(start + STANDSTILL_MAX, |_| Some(7));
+        restored.update(start + STANDSTILL_MAX, |_| Some(7));
         assert!(!restored.contains(FOLLOWER));
     }
 }

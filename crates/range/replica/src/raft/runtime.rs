@@ -178,9 +178,10 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        match duration <= SKIPPED_SLEEP_MAX {
-            true => Either::Left(ready(())),
-            false => Either::Right(tokio::time::sleep(duration)),
+        if duration <= SKIPPED_SLEEP_MAX {
+            Either::Left(ready(()))
+        } else {
+            Either::Right(tokio::time::sleep(duration))
         }
     }
 

@@ -1,7 +1,9 @@
-//! A replication session: sends openraft's requests and returns the answers in order.
+//! The leader's side of a replication *session*: a pipelined stream of appends to one follower.
 //!
-//! openraft is asked for a request only if there may be something worth sending, see
-//! [`super::tail`].
+//! The session polls openraft for a request only if there are entries to send, or a commit that the
+//! follower must learn of now. A commit alone is otherwise held back for 50 to 100 ms, in the hope
+//! that the next entry carries it. The session also gives up on a follower that does not respond,
+//! because openraft purges no log that a session has yet to send.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -20,59 +22,59 @@ use tokio_util::sync::PollSender;
 use crate::peers::{PeerAddress, PeerError, Session};
 use crate::raft::convert;
 use crate::raft::network::{LeaderClock, rpc_error};
-use crate::raft::tail::{Follow, Tail};
+use crate::raft::tail::{Subscription, Tail};
 use crate::raft::types::{AppendEntries, AppendResult, RpcError};
 use crate::traffic::Traffic;
 
-/// Longest time until a follower learns of a commit, even while entries are under way that cannot
-/// be committed, and if nothing there waits for it. It may apply what was committed a little later.
+/// Longest time until a follower learns of a commit, even if nothing there waits for it, or if
+/// entries are in flight that cannot be committed. It may apply the commit a little later.
 const COMMIT_HELD_MAX: Duration = Duration::from_millis(100);
 /// Interval between the moments at which commits are sent that have waited for half as long.
 const COMMITS_EVERY_MS: u64 = 50;
-/// Interval at which a session that waits for answers checks whether it should go on.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Checks without an answer after which a follower counts as silent.
-const LOOKS_QUIET: u32 = 3;
+/// Interval at which a session that waits for responses checks whether it should continue.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Checks without a response after which a follower counts as unresponsive.
+const CHECKS_UNRESPONSIVE: u32 = 3;
 
 /// Decides whether the log after an index may be kept for a follower that has matched that index;
-/// the flag is `true` if the follower does not answer.
-pub(crate) type Claim = Arc<dyn Fn(u64, bool) -> bool + Send + Sync>;
+/// the flag is `true` if the follower does not respond.
+pub(crate) type RetentionCheck = Arc<dyn Fn(u64, bool) -> bool + Send + Sync>;
 
-/// A pipelined session: sends openraft's requests and returns the answers in order.
+/// A pipelined session: sends openraft's requests and returns the responses in order.
 ///
-/// Both directions are driven from the one task that waits for answers, so that a session costs
+/// Both directions are driven from the one task that waits for responses, so that a session costs
 /// no task of its own.
 pub(crate) struct SessionStream<S> {
     address: PeerAddress,
     /// The request taken from the input before the session was opened.
     first: Option<AppendEntries>,
-    /// The runs of the leader's log, until the first request takes them along.
+    /// A summary of the leader's log for the follower's fork detection. The first request takes it.
     runs: Vec<peer::LogRun>,
     /// `None` once openraft has nothing more to send; the session then ends by itself.
     input: Option<S>,
     requests: PollSender<Box<peer::AppendRequest>>,
-    answers: mpsc::Receiver<Result<peer::AppendResponse, PeerError>>,
-    /// Last index of every request that waits for its answer, oldest first.
+    responses: mpsc::Receiver<Result<peer::AppendResponse, PeerError>>,
+    /// Last index of every request that waits for its response, oldest first.
     in_flight: VecDeque<u64>,
     /// Index of the last entry sent.
     sent: u64,
-    follow: Follow,
+    subscription: Subscription,
     time: LeaderClock,
     traffic: Arc<Traffic>,
-    /// Runs while openraft is not asked for requests.
+    /// Runs while openraft is not polled for requests.
     held: Alarm,
-    /// Commit that has waited long enough: openraft is asked for it without entries.
+    /// A commit that has waited long enough, and is sent without entries.
     due: u64,
-    /// openraft purges no log that a session has yet to send, so the session is given up if the
-    /// follower has no claim to that log.
-    claim: Claim,
+    /// openraft purges no log that a session has yet to send, so the session is closed once that
+    /// log may no longer be kept.
+    may_retain: RetentionCheck,
     /// Index that the follower is known to have matched.
     matched: u64,
     idle_max: Duration,
-    /// Runs while answers are due.
-    look: Alarm,
-    /// Checks since the last answer.
-    looks: u32,
+    /// Runs while responses are outstanding.
+    check_timer: Alarm,
+    /// Checks since the last response.
+    checks: u32,
     ended: bool,
 }
 
@@ -84,7 +86,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         input: S,
         session: Session,
         idle_max: Duration,
-        (tail, time, claim, traffic): (Arc<Tail>, LeaderClock, Claim, Arc<Traffic>),
+        (tail, time, may_retain, traffic): (Arc<Tail>, LeaderClock, RetentionCheck, Arc<Traffic>),
     ) -> Self {
         let matched = first.prev_log_id.map_or(0, |id| id.index);
         Self {
@@ -93,19 +95,19 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
             runs: Vec::new(),
             input: Some(input),
             requests: PollSender::new(session.requests),
-            answers: session.responses,
+            responses: session.responses,
             in_flight: VecDeque::new(),
             sent: 0,
-            follow: Follow::new(tail),
+            subscription: Subscription::new(tail),
             time,
             traffic,
             held: Alarm::default(),
             due: 0,
-            claim,
+            may_retain,
             matched,
             idle_max,
-            look: Alarm::default(),
-            looks: 0,
+            check_timer: Alarm::default(),
+            checks: 0,
             ended: false,
         }
     }
@@ -116,12 +118,13 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
     }
 
     /// Whether openraft may have a request that is worth sending.
-    fn has_news(&mut self, context: &mut Context<'_>) -> bool {
-        if self.first.is_some() || self.follow.has_entries(self.sent, context.waker()) {
+    fn has_request(&mut self, context: &mut Context<'_>) -> bool {
+        if self.first.is_some() || self.subscription.has_entries(self.sent, context.waker()) {
             return true;
         }
-        let committed = self.follow.settled();
-        if committed.is_some_and(|committed| !self.follow.can_wait() || committed <= self.due) {
+        let committed = self.subscription.settled();
+        if committed.is_some_and(|committed| !self.subscription.can_wait() || committed <= self.due)
+        {
             return true;
         }
         let is_due = self.held.poll(context, || held_for((self.time)())).is_ready();
@@ -131,9 +134,9 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         is_due
     }
 
-    /// Sends the requests that openraft has ready, as far as there is room.
-    fn pump(&mut self, context: &mut Context<'_>) {
-        while self.input.is_some() && self.has_news(context) {
+    /// Sends the requests that openraft has ready, as far as the channel has capacity.
+    fn send_requests(&mut self, context: &mut Context<'_>) {
+        while self.input.is_some() && self.has_request(context) {
             let Some(input) = &mut self.input else { return };
             match self.requests.poll_reserve(context) {
                 Poll::Pending => return,
@@ -177,53 +180,53 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         Poll::Ready(Some(Err(error)))
     }
 
-    /// Returns what openraft learns of an answer.
-    fn answered(
+    /// Converts a response for openraft.
+    fn on_response(
         &mut self,
-        answer: Result<peer::AppendResponse, PeerError>,
+        response: Result<peer::AppendResponse, PeerError>,
     ) -> Poll<Option<Result<AppendResult, RpcError>>> {
         let last = self.in_flight.pop_front();
-        self.looks = 0;
-        let answer = match answer {
-            Ok(answer) => answer,
+        self.checks = 0;
+        let response = match response {
+            Ok(response) => response,
             Err(error) => {
                 let action = RPCTypes::AppendEntries;
                 return self.fail(rpc_error(&self.address, &error, action, self.idle_max));
             }
         };
-        self.follow.set_can_wait(answer.commit_can_wait);
-        let result = match convert::append_result_from_wire(&answer) {
+        self.subscription.set_can_wait(response.commit_can_wait);
+        let result = match convert::append_result_from_wire(&response) {
             Ok(result) => result,
             Err(error) => return self.fail(Unreachable::new(&error).into()),
         };
         if result.is_ok() {
             self.matched = self.matched.max(last.unwrap_or(0));
-            self.follow.set_matched(self.matched);
+            self.subscription.set_matched(self.matched);
         }
         self.ended = result.is_err();
         Poll::Ready(Some(Ok(result)))
     }
 
-    /// Whether answers have been overdue for too long, or the log that the follower needs
-    /// next may no longer be kept for it.
+    /// Whether responses have been overdue for too long, or the log that the follower needs next
+    /// may no longer be kept for it.
     fn is_given_up(&mut self, context: &mut Context<'_>) -> bool {
         while !self.in_flight.is_empty() {
-            if self.look.poll(context, || LOOK_EVERY).is_pending() {
+            if self.check_timer.poll(context, || CHECK_EVERY).is_pending() {
                 return false;
             }
-            self.looks += 1;
-            let has_claim = (self.claim)(self.matched, self.looks >= LOOKS_QUIET);
-            if !has_claim || LOOK_EVERY * self.looks >= self.idle_max {
+            self.checks += 1;
+            let is_retained = (self.may_retain)(self.matched, self.checks >= CHECKS_UNRESPONSIVE);
+            if !is_retained || CHECK_EVERY * self.checks >= self.idle_max {
                 return true;
             }
         }
-        self.look.cancel();
-        self.looks = 0;
+        self.check_timer.cancel();
+        self.checks = 0;
         false
     }
 
-    /// Handles the lack of an answer; if `is_over`, no more will come.
-    fn unanswered(
+    /// Handles the lack of a response; if `is_over`, no more will come.
+    fn on_no_response(
         &mut self,
         is_over: bool,
         context: &mut Context<'_>,
@@ -246,8 +249,9 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
 
 /// Returns the time until a follower learns of a commit without entries, at range time `now_ms`.
 ///
-/// Such a request alone costs both nodes more than one with an entry beside others. Range time is
-/// the same for most ranges of a node, so their requests leave at the same moments, and together.
+/// A request that travels alone costs both nodes more than one that is sent with others. Range time
+/// is the same for most ranges of a node, so their requests leave at the same moments, and
+/// together.
 fn held_for(now_ms: u64) -> Duration {
     COMMIT_HELD_MAX - Duration::from_millis(now_ms % COMMITS_EVERY_MS)
 }
@@ -267,10 +271,10 @@ impl<S: Stream<Item = AppendEntries> + Unpin> Stream for SessionStream<S> {
         if this.ended {
             return Poll::Ready(None);
         }
-        this.pump(context);
-        match this.answers.poll_recv(context) {
-            Poll::Ready(Some(answer)) => this.answered(answer),
-            end => this.unanswered(end.is_ready(), context),
+        this.send_requests(context);
+        match this.responses.poll_recv(context) {
+            Poll::Ready(Some(response)) => this.on_response(response),
+            end => this.on_no_response(end.is_ready(), context),
         }
     }
 }
@@ -299,12 +303,12 @@ mod tests {
     }
 
     /// A session between openraft, played by `input`, and a follower, played by
-    /// `requests` and `answers`.
+    /// `requests` and `responses`.
     struct Rig {
         tail: Arc<Tail>,
         input: mpsc::Sender<AppendEntries>,
         requests: mpsc::Receiver<Box<peer::AppendRequest>>,
-        answers: mpsc::Sender<Result<peer::AppendResponse, PeerError>>,
+        responses: mpsc::Sender<Result<peer::AppendResponse, PeerError>>,
         session: SessionStream<stream::BoxStream<'static, AppendEntries>>,
     }
 
@@ -325,7 +329,7 @@ mod tests {
     fn rig() -> Rig {
         let (input, requests_in) = mpsc::channel(8);
         let (sender, requests) = mpsc::channel(SESSION_REQUESTS_MAX);
-        let (answers, responses) = mpsc::channel(8);
+        let (responses, received) = mpsc::channel(8);
         let address = PeerAddress {
             cluster: ClusterId(7),
             range: RangeId(1),
@@ -336,14 +340,14 @@ mod tests {
         let stream = stream::unfold(requests_in, async |mut requests: mpsc::Receiver<_>| {
             requests.recv().await.map(|request| (request, requests))
         });
-        let (tail, session) = (Tail::new(0), Session { requests: sender, responses });
+        let (tail, session) = (Tail::new(0), Session { requests: sender, responses: received });
         let (first, hour) = (request(0, 0), Duration::from_secs(3_600));
         let (stream, ending) = (stream.boxed(), tail.clone());
         let time: LeaderClock = Arc::new(|| 0);
-        let claim: Claim = Arc::new(|matched, _| matched != LOST_AT);
-        let shared = (ending, time, claim, Arc::default());
+        let may_retain: RetentionCheck = Arc::new(|matched, _| matched != LOST_AT);
+        let shared = (ending, time, may_retain, Arc::default());
         let session = SessionStream::new(address, first, stream, session, hour, shared);
-        Rig { tail, input, requests, answers, session }
+        Rig { tail, input, requests, responses, session }
     }
 
     impl Rig {
@@ -364,15 +368,15 @@ mod tests {
             sent
         }
 
-        fn answer(&self, index: u64) {
+        fn respond(&self, index: u64) {
             self.answer_of(index, false);
         }
 
-        /// The follower answers, and says whether commits can wait.
+        /// The follower responds, and reports whether commits can wait.
         fn answer_of(&self, index: u64, commit_can_wait: bool) {
-            let answer = convert::append_result_to_wire(&Ok(Some(codec::log_id(1, 1, index))));
-            let answer = peer::AppendResponse { commit_can_wait, ..answer };
-            self.answers.try_send(Ok(answer)).unwrap();
+            let response = convert::append_result_to_wire(&Ok(Some(codec::log_id(1, 1, index))));
+            let response = peer::AppendResponse { commit_can_wait, ..response };
+            self.responses.try_send(Ok(response)).unwrap();
         }
     }
 
@@ -417,7 +421,7 @@ mod tests {
     async fn a_commit_waits_a_moment_for_entries_if_nothing_at_the_follower_waits_for_it() {
         let mut rig = rig();
         assert_eq!(rig.sent().await, [0]);
-        rig.answer(0);
+        rig.respond(0);
         assert_eq!(rig.reported().await, Some(0));
         for (index, can_wait) in [(1, true), (2, false), (3, true)] {
             rig.tail.ends_at(index);
@@ -474,15 +478,15 @@ mod tests {
         rig.tail.ends_at(LOST_AT + 1);
         rig.input.try_send(request(0, LOST_AT)).unwrap();
         assert_eq!(rig.sent().await, [0, LOST_AT]);
-        rig.answer(0);
+        rig.respond(0);
         assert_eq!(rig.reported().await, Some(0));
         let quiet = holdfast_runtime::timeout(Duration::from_secs(600), rig.session.next()).await;
         assert!(quiet.is_err(), "{quiet:?}");
-        rig.answer(LOST_AT);
+        rig.respond(LOST_AT);
         assert_eq!(rig.reported().await, Some(LOST_AT));
         rig.input.try_send(request(LOST_AT, LOST_AT + 1)).unwrap();
         assert_eq!(rig.sent().await, [LOST_AT + 1]);
-        let ended = holdfast_runtime::timeout(2 * LOOK_EVERY, rig.session.next()).await;
+        let ended = holdfast_runtime::timeout(2 * CHECK_EVERY, rig.session.next()).await;
         assert!(matches!(ended, Ok(Some(Err(_)))), "{ended:?}");
     }
 }

@@ -1,8 +1,16 @@
-//! The transfer of snapshots: pinned files are sent, received files are staged.
+//! Snapshots: copies of a range's data for a follower that needs entries which were purged.
 //!
-//! A snapshot is the engine's durable version, sent file by file while it is pinned. The receiver
-//! stages the files beside its engine (`staging.rs`), checks and syncs everything, and only then
-//! lets openraft switch to them.
+//! A snapshot is not built. It is the durable files of the leader's storage engine, with their
+//! *manifest*, the list of those files. They are *pinned* against deletion while they are sent. The
+//! receiver *stages* them: it writes them to a directory beside its own engine (`staging.rs`).
+//!
+//! For example, the leader has purged its log up to entry 900, and a follower has entry 500:
+//! 1. The leader pins its files, which hold the state at entry 950, and *offers* their manifest.
+//! 2. The follower reports what it has from an interrupted transfer. The leader sends the rest, in
+//!    chunks with checksums.
+//! 3. The follower reads the files back, checks them against the manifest, and syncs them.
+//! 4. It switches its engine to them atomically, and continues with entry 951, which the leader has
+//!    retained.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +34,8 @@ use crate::raft::staging::StagingDir;
 use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 
-/// Interval at which an installation checks whether the journal is durable up to its gate.
+/// Interval at which an installation checks whether the journal is durable up to the position that
+/// it needs.
 const GATE_POLL: Duration = Duration::from_millis(2);
 /// Pause before the next attempt to switch to a snapshot after the disk was full.
 const SWITCH_RETRY: Duration = Duration::from_millis(50);
@@ -81,7 +90,7 @@ impl Staged {
             let engine = engine.clone();
             let files = files.clone();
             match dir.pool().run(move || engine.switch_to(&files, gate)).await {
-                // Nothing has changed, so it can be tried again. An error would end the replica.
+                // Nothing has changed, so it can be tried again. An error would stop the replica.
                 Ok(Err(error)) if error.is_no_space() => sleep(SWITCH_RETRY).await,
                 switched => return Ok(switched.map_err(io::Error::other)?.map(drop)),
             }
@@ -149,7 +158,7 @@ struct PinnedSource {
 }
 
 impl PinnedSource {
-    /// Returns the place of the next chunk: its file and offset.
+    /// Returns the position of the next chunk: its file and offset.
     fn advance(&mut self) -> Option<(String, u64)> {
         let file = self.pin.files().get(self.file)?;
         if self.offset == 0 {
@@ -171,10 +180,10 @@ impl PinnedSource {
         Err(io::Error::other(reason))
     }
 
-    /// Judges the error of a read like that of any other. Nothing else may ever read this place,
-    /// and the transfer would break off there forever.
+    /// Reports a read error to the replica's health. Nothing else may ever read this part of the
+    /// file, and every transfer would fail there.
     fn failed(&self, error: holdfast_lsm::Error) -> io::Error {
-        self.health.judge_sending(&error);
+        self.health.handle_snapshot_error(&error);
         io::Error::other(error)
     }
 }

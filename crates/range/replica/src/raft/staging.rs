@@ -1,15 +1,21 @@
-//! The staging area for the files of a snapshot that this replica receives.
+//! The *staging area*: a directory in which a replica receives the files of a snapshot, beside its
+//! storage engine.
+//!
+//! A *transfer* is one attempt to send a snapshot. It begins with an *offer* of the *manifest*, the
+//! list of the files, to which this side responds with the bytes that it already has. An
+//! interrupted transfer thus resumes. Each transfer has a *generation* number, and only the latest
+//! may write.
 //!
 //! Data is written to the device as it arrives, so that no sync has a large backlog. Each step of
 //! the verification is followed by a pause of the same length, but of at most 50 ms.
 //!
-//! Owns: the parts of the latest snapshot that have arrived, and the offsets at which
-//! its sender goes on.
+//! Owns: the received data of the latest snapshot, and the offsets at which its sender resumes.
 //! Invariants:
 //! * One transfer writes at a time: a later one takes over from an earlier one.
 //! * Staged files are installed only after all of them were read back and match the manifest. A
 //!   file that does not match is sent again from its beginning.
-//! * An offer is answered from memory: it costs the same after a gigabyte as after a kilobyte.
+//! * The response to an offer comes from memory: it costs the same after a gigabyte as after a
+//!   kilobyte.
 //! * Checked files that are not installed, because their sender has gone, stay for the
 //!   next transfer.
 //! * Staged files do not outlive the process: the node removes those that a crash leaves at its
@@ -40,7 +46,7 @@ use crate::raft::snapshot::Staged;
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// The same for parts that the replica does not need any more, because it has applied the log up to
 /// there, and whose transfer has ended.
-const OVERTAKEN_MAX: Duration = Duration::from_secs(5);
+const OBSOLETE_MAX: Duration = Duration::from_secs(5);
 /// Bytes that are read back in one step.
 const STEP_BYTES: u64 = 2 << 20;
 
@@ -94,10 +100,7 @@ impl Discarded {
 }
 
 fn remove_if_there(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    match disk.exists(dir)? {
-        true => disk.remove_dir_all(dir),
-        false => Ok(()),
-    }
+    if disk.exists(dir)? { disk.remove_dir_all(dir) } else { Ok(()) }
 }
 
 /// A snapshot that has arrived in part.
@@ -116,8 +119,8 @@ impl Partial {
         Ok(Self { staging, dir, manifest: manifest.clone(), files: BTreeMap::new() })
     }
 
-    /// Goes on with the snapshot of `manifest`, keeping the files that both snapshots
-    /// have in common.
+    /// Continues with the snapshot of `manifest`, keeping the files that both snapshots have in
+    /// common.
     fn adopt(self, manifest: &Bytes) -> Result<Self> {
         let Self { staging, dir, mut files, .. } = self;
         let before: Vec<SnapshotFile> = staging.files().cloned().collect();
@@ -187,7 +190,7 @@ impl Drop for Checking {
 /// Files that are complete, checked and synced. They are put back unless they are taken.
 pub(crate) struct Checked {
     checking: Option<Checking>,
-    turn: u64,
+    generation: u64,
     staged: Option<(Staged, Bytes)>,
     bytes: u64,
 }
@@ -207,21 +210,21 @@ impl Drop for Checked {
         else {
             return;
         };
-        let turn = self.turn;
+        let generation = self.generation;
         let pool = checking.0.pool.clone();
-        // Opening them again waits for the disk. If the pool is full, they are given up.
-        let _ = pool.execute(move || checking.0.take_back(turn, staged, manifest));
+        // Opening them again waits for the disk. If the pool is full, they are discarded.
+        let _ = pool.execute(move || checking.0.keep_for_retry(generation, staged, manifest));
     }
 }
 
 #[derive(Default)]
 struct State {
     /// The number of the transfer that may write.
-    turn: u64,
+    generation: u64,
     partial: Option<Partial>,
     /// Time of the last activity, monotonic.
     touched: Duration,
-    /// Of the transfer that began last; gone once that has ended.
+    /// Alive while the latest transfer is in progress.
     presence: Weak<()>,
 }
 
@@ -260,9 +263,9 @@ impl StagingArea {
         self.checking.load(Ordering::Acquire) > 0
     }
 
-    /// Returns the parts of the snapshot of `manifest` that have already arrived: the sender
-    /// leaves them out. A transfer that is writing is cut off. Waits for the disk if the staged
-    /// files are of another snapshot.
+    /// Returns the parts of the snapshot of `manifest` that have already arrived: the sender leaves
+    /// them out. A transfer that is writing is cancelled. Waits for the disk if the staged files
+    /// are of another snapshot.
     ///
     /// # Errors
     /// [`Error::Stopped`] while the disk still works for an earlier transfer: try again.
@@ -272,7 +275,7 @@ impl StagingArea {
         let state = self.state.try_lock();
         let state = state.filter(|_| !self.is_checking());
         let mut state = state.ok_or_else(|| Error::Stopped("its disk is busy".into()))?;
-        state.turn += 1;
+        state.generation += 1;
         let Some(partial) = state.partial.take() else { return Ok(Vec::new()) };
         let partial = partial.adopt(manifest)?;
         let staged =
@@ -291,12 +294,12 @@ impl StagingArea {
     /// the transfer. Waits for the disk.
     pub(crate) fn begin(&self, manifest: &Bytes, total_bytes: u64, number: u64) -> Result<u64> {
         let mut state = self.state.lock();
-        state.turn += 1;
+        state.generation += 1;
         let partial = match state.partial.take().filter(|p| p.manifest == *manifest) {
             Some(partial) => partial,
             None => {
                 let path = staging_dir(&self.engine_dir, number);
-                self.check_room(&path, total_bytes)?;
+                self.check_space(&path, total_bytes)?;
                 let disk = self.disk.clone();
                 let discarded = self.discarded.clone();
                 Partial::create(StagingDir { path, disk, discarded }, manifest)?
@@ -307,14 +310,15 @@ impl StagingArea {
         }
         state.partial = Some(partial);
         state.touched = self.clock.monotonic();
-        Ok(state.turn)
+        Ok(state.generation)
     }
 
-    /// Returns what the receiver of transfer `turn` must keep until the transfer ends.
-    pub(crate) fn attend(&self, turn: u64) -> Arc<()> {
+    /// Returns a guard that the receiver of transfer `generation` must keep until the transfer
+    /// ends.
+    pub(crate) fn attend(&self, generation: u64) -> Arc<()> {
         let presence = Arc::new(());
         let mut state = self.state.lock();
-        if state.turn == turn {
+        if state.generation == generation {
             state.presence = Arc::downgrade(&presence);
         }
         presence
@@ -323,10 +327,10 @@ impl StagingArea {
     /// Refuses a snapshot that is larger than the free space. Its files are reserved one by one
     /// until the disk is full, and the sender tries again every second: meanwhile other ranges
     /// could neither flush nor write their logs.
-    fn check_room(&self, path: &Path, needed: u64) -> Result<()> {
-        let folder = path.parent().unwrap_or(Path::new("."));
-        // If it is not known, the reservation fails if there is no room.
-        let available = self.disk.space(folder).map_or(u64::MAX, |space| space.available_bytes);
+    fn check_space(&self, path: &Path, needed: u64) -> Result<()> {
+        let parent = path.parent().unwrap_or(Path::new("."));
+        // If it is not known, the reservation fails if there is no space.
+        let available = self.disk.space(parent).map_or(u64::MAX, |space| space.available_bytes);
         if needed <= available {
             return Ok(());
         }
@@ -342,25 +346,25 @@ impl StagingArea {
     }
 
     /// Stages one chunk. Waits for the disk.
-    pub(crate) fn write(&self, turn: u64, data: &peer::SnapshotData) -> Result<()> {
+    pub(crate) fn write(&self, generation: u64, data: &peer::SnapshotData) -> Result<()> {
         let mut state = self.state.lock();
         state.touched = self.clock.monotonic();
-        let is_ours = state.turn == turn;
-        match state.partial.as_mut().filter(|_| is_ours) {
-            Some(partial) => partial.write(data),
-            None => Err(Error::Stopped("a newer snapshot transfer has replaced this one".into())),
+        let is_ours = state.generation == generation;
+        match &mut state.partial {
+            Some(partial) if is_ours => partial.write(data),
+            _ => Err(Error::Stopped("a newer snapshot transfer has replaced this one".into())),
         }
     }
 
     /// Does the same as [`StagingArea::finish`] in small steps, with pauses: the journal of all
     /// ranges is on the same disk. If the future is dropped, the files stay for the next transfer.
-    pub(crate) async fn finish_in_steps(self: &Arc<Self>, turn: u64) -> Result<Checked> {
-        let _checking = self.on_pool(move |area| area.begin_check(turn)).await?;
+    pub(crate) async fn finish_in_steps(self: &Arc<Self>, generation: u64) -> Result<Checked> {
+        let _checking = self.on_pool(move |area| area.begin_check(generation)).await?;
         loop {
-            let step = self.on_pool(move |area| area.verify_some(turn));
+            let step = self.on_pool(move |area| area.verify_some(generation));
             let is_left = holdfast_runtime::step_aside(&*self.clock, step).await?;
             if !is_left {
-                return self.on_pool(move |area| area.finish(turn)).await;
+                return self.on_pool(move |area| area.finish(generation)).await;
             }
         }
     }
@@ -374,20 +378,21 @@ impl StagingArea {
         done.map_err(|e| Error::Stopped(e.to_string()))?
     }
 
-    fn begin_check(self: &Arc<Self>, turn: u64) -> Result<Checking> {
+    fn begin_check(self: &Arc<Self>, generation: u64) -> Result<Checking> {
         let state = self.state.lock();
-        match state.turn == turn {
-            true => Ok(Checking::begin(self)),
-            false => Err(Error::Stopped("a newer snapshot transfer has replaced this one".into())),
+        if state.generation == generation {
+            Ok(Checking::begin(self))
+        } else {
+            Err(Error::Stopped("a newer snapshot transfer has replaced this one".into()))
         }
     }
 
     /// Verifies up to [`STEP_BYTES`] of the staged files; returns whether more is left. Waits for
     /// the disk.
-    fn verify_some(&self, turn: u64) -> Result<bool> {
+    fn verify_some(&self, generation: u64) -> Result<bool> {
         let mut state = self.state.lock();
-        let is_ours = state.turn == turn;
-        let partial = state.partial.as_mut().filter(|_| is_ours);
+        let is_ours = state.generation == generation;
+        let partial = if is_ours { state.partial.as_mut() } else { None };
         // If there is nothing to verify, `finish` reports the reason.
         let whole = partial.filter(|partial| partial.arrived_bytes() == partial.total_bytes());
         let Some(partial) = whole else { return Ok(false) };
@@ -402,10 +407,10 @@ impl StagingArea {
 
     /// Syncs the staged files and checks all of them: damage is found before it matters, and only
     /// damaged files are sent again. Waits for the disk.
-    pub(crate) fn finish(self: &Arc<Self>, turn: u64) -> Result<Checked> {
+    pub(crate) fn finish(self: &Arc<Self>, generation: u64) -> Result<Checked> {
         let (taken, checking) = {
             let mut state = self.state.lock();
-            if state.turn != turn {
+            if state.generation != generation {
                 return Err(Error::Stopped(
                     "a newer snapshot transfer has replaced this one".into(),
                 ));
@@ -415,14 +420,14 @@ impl StagingArea {
         let partial = taken.ok_or(Error::Malformed("the snapshot transfer was never started"))?;
         let bytes = partial.arrived_bytes();
         if bytes != partial.total_bytes() {
-            self.put_back(turn, partial);
+            self.put_back(generation, partial);
             return Err(Error::Malformed("the snapshot is incomplete"));
         }
         let Partial { staging, dir, manifest, mut files } = partial;
         match with_patience(|| staging.complete()).map_err(Error::Engine)? {
             Completed::Verified(verified) => {
                 let staged = Some((Staged::new(verified, dir), manifest));
-                Ok(Checked { checking: Some(checking), turn, staged, bytes })
+                Ok(Checked { checking: Some(checking), generation, staged, bytes })
             }
             Completed::Damaged(staging, damaged) => {
                 tracing::warn!(
@@ -431,7 +436,7 @@ impl StagingArea {
                     "received corrupt snapshot files; they will be sent again"
                 );
                 files.retain(|name, _| !damaged.contains(name));
-                self.put_back(turn, Partial { staging, dir, manifest, files });
+                self.put_back(generation, Partial { staging, dir, manifest, files });
                 Err(Error::Malformed("the snapshot's files do not match its manifest"))
             }
         }
@@ -439,13 +444,13 @@ impl StagingArea {
 
     /// Keeps files that were checked but not installed: the next transfer needs most of
     /// them. Waits for the disk.
-    fn take_back(&self, turn: u64, staged: Staged, manifest: Bytes) {
+    fn keep_for_retry(&self, generation: u64, staged: Staged, manifest: Bytes) {
         let dir = staged.into_dir();
         match reopen(&dir.disk, &dir.path, &manifest) {
             Ok(staging) => {
                 let whole = |file: &SnapshotFile| (file.name.clone(), file.bytes);
                 let files = staging.files().map(whole).collect();
-                self.put_back(turn, Partial { staging, dir, manifest, files });
+                self.put_back(generation, Partial { staging, dir, manifest, files });
             }
             Err(error) => tracing::warn!(
                 path = %dir.path.display(),
@@ -455,15 +460,15 @@ impl StagingArea {
         }
     }
 
-    fn put_back(&self, turn: u64, partial: Partial) {
+    fn put_back(&self, generation: u64, partial: Partial) {
         let mut state = self.state.lock();
-        if state.turn == turn {
+        if state.generation == generation {
             state.partial = Some(partial);
             state.touched = self.clock.monotonic();
         }
     }
 
-    /// Drops parts that no transfer has gone on with for a long time, or that a replica which has
+    /// Drops parts that no transfer has continued for a long time, or that a replica which has
     /// applied the log up to `applied` does not need, and tries again to remove what could not be
     /// removed.
     pub(crate) fn drop_idle(&self, applied: LogIndex) {
@@ -471,12 +476,13 @@ impl StagingArea {
         // A transfer that writes at the moment is not idle.
         let Some(mut state) = self.state.try_lock() else { return };
         let Some(partial) = &state.partial else { return };
-        // A leader that does not know how far the replica is waits for an answer to its snapshot.
+        // A leader that does not know how far the replica is waits for a response to its snapshot.
         // If the parts were dropped while it pauses, it would send all of them again.
         let has_ended = state.presence.strong_count() == 0;
-        let idle_max = match has_ended && partial.staging.point().index <= applied {
-            true => OVERTAKEN_MAX,
-            false => squeezed!("staged parts", IDLE_MAX, Duration::from_secs(5)),
+        let idle_max = if has_ended && partial.staging.point().index <= applied {
+            OBSOLETE_MAX
+        } else {
+            squeezed!("staged parts", IDLE_MAX, Duration::from_secs(5))
         };
         let idle = self.clock.monotonic().saturating_sub(state.touched);
         if idle > idle_max && !self.is_checking() {
@@ -569,18 +575,18 @@ mod tests {
         let (pool, dir) = (Pool::inline(), PathBuf::from("/node/engine"));
         let area = StagingArea::new(disk, pool, Arc::new(RealClock), dir);
         assert_eq!(area.offer(&header.manifest).unwrap(), []);
-        let turn = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
+        let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
         while let Some(chunk) = source.next_chunk(100).unwrap() {
-            area.write(turn, &chunk).unwrap();
+            area.write(generation, &chunk).unwrap();
         }
         // The pool drops a result like this if its caller has gone.
-        drop(area.finish(turn).unwrap());
+        drop(area.finish(generation).unwrap());
         let offered = area.offer(&header.manifest).unwrap();
         assert_eq!(offered.iter().map(|file| file.bytes).sum::<u64>(), header.total_bytes);
         source.resume(offered);
         assert_eq!(source.next_chunk(100).unwrap(), None, "nothing is left to send");
-        let turn = area.begin(&header.manifest, header.total_bytes, 8).unwrap();
-        let (_staged, bytes) = area.finish(turn).unwrap().take().unwrap();
+        let generation = area.begin(&header.manifest, header.total_bytes, 8).unwrap();
+        let (_staged, bytes) = area.finish(generation).unwrap().take().unwrap();
         assert_eq!(bytes, header.total_bytes);
     }
 
@@ -597,9 +603,9 @@ mod tests {
     #[tokio::test]
     async fn an_offer_reads_nothing_of_what_has_arrived() {
         let (disk, area, (header, mut source)) = empty_area(Path::new("/node")).await;
-        let turn = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
+        let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
         while let Some(chunk) = source.next_chunk(100).unwrap() {
-            area.write(turn, &chunk).unwrap();
+            area.write(generation, &chunk).unwrap();
         }
         let before = disk.counters().reads;
         for _ in 0..2 {
@@ -612,13 +618,13 @@ mod tests {
     #[tokio::test]
     async fn others_have_the_disk_between_two_steps_of_a_check() {
         let (disk, area, (header, mut source)) = empty_area(Path::new("/node")).await;
-        let turn = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
+        let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
         while let Some(chunk) = source.next_chunk(100).unwrap() {
-            area.write(turn, &chunk).unwrap();
+            area.write(generation, &chunk).unwrap();
         }
         let before = disk.counters().bytes_read;
         {
-            let mut finishing = pin!(area.finish_in_steps(turn));
+            let mut finishing = pin!(area.finish_in_steps(generation));
             assert!(finishing.as_mut().now_or_never().is_none(), "there is no pause");
             assert!(disk.counters().bytes_read > before);
             assert!(area.state.try_lock().is_some());
@@ -627,9 +633,9 @@ mod tests {
         // Its sender has gone.
         let offered = area.offer(&header.manifest).unwrap();
         assert_eq!(offered.iter().map(|file| file.bytes).sum::<u64>(), header.total_bytes);
-        assert!(matches!(area.finish_in_steps(turn).await, Err(Error::Stopped(_))));
-        let turn = area.begin(&header.manifest, header.total_bytes, 8).unwrap();
-        let (_staged, bytes) = area.finish_in_steps(turn).await.unwrap().take().unwrap();
+        assert!(matches!(area.finish_in_steps(generation).await, Err(Error::Stopped(_))));
+        let generation = area.begin(&header.manifest, header.total_bytes, 8).unwrap();
+        let (_staged, bytes) = area.finish_in_steps(generation).await.unwrap().take().unwrap();
         assert_eq!(bytes, header.total_bytes);
         assert_eq!(disk.counters().bytes_read, before + bytes, "a file was read twice");
     }
@@ -637,13 +643,13 @@ mod tests {
     #[tokio::test]
     async fn a_snapshot_that_has_arrived_survives_a_lack_of_file_descriptors() {
         let (disk, area, (header, mut source)) = empty_area(Path::new("/node")).await;
-        let turn = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
+        let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
         while let Some(chunk) = source.next_chunk(100).unwrap() {
-            area.write(turn, &chunk).unwrap();
+            area.write(generation, &chunk).unwrap();
         }
         let lacking = |operation| disk.inject(Fault::new(operation, Effect::Emfile).times(2));
         let faults = [Operation::Look, Operation::Create].map(lacking);
-        let (_staged, bytes) = area.finish_in_steps(turn).await.unwrap().take().unwrap();
+        let (_staged, bytes) = area.finish_in_steps(generation).await.unwrap().take().unwrap();
         assert_eq!(bytes, header.total_bytes);
         assert!(faults.into_iter().all(|fault| disk.fault_struck(fault) == 2));
     }
@@ -671,10 +677,10 @@ mod tests {
         let clock = Arc::new(SimClock::new(Arc::default()));
         let (pool, dir) = (Pool::inline(), node.join("engine"));
         let area = StagingArea::new(disk.clone(), pool, clock.clone(), dir);
-        let turn = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
-        let presence = area.attend(turn);
+        let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
+        let presence = area.attend(generation);
         let point = area.state.lock().partial.as_ref().unwrap().staging.point().index;
-        clock.advance(2 * OVERTAKEN_MAX);
+        clock.advance(2 * OBSOLETE_MAX);
         area.drop_idle(point);
         assert_eq!(disk.list(node).unwrap().len(), 1, "their sender waits for an answer");
         drop(presence);

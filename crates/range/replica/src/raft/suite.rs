@@ -21,6 +21,7 @@ use openraft::StorageError;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 
+use super::disk_wait::DiskWait;
 use super::log_store::LogStore;
 use super::machine::{Builder, Machine, Progress, SharedMachine};
 use super::snapshot::{Incoming, SnapshotPayload, outgoing};
@@ -29,7 +30,6 @@ use super::tail::Tail;
 use super::types::{
     Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
-use super::waiting::Waiting;
 use crate::deps::{ApplyPools, FatalHook};
 use crate::health::Health;
 use crate::landing::Landing;
@@ -171,7 +171,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         group: GROUP,
         health: health.clone(),
         tail: Tail::new(0),
-        waiting: Waiting::new(Arc::new(RealClock)),
+        disk_wait: DiskWait::new(Arc::new(RealClock)),
         landing: Landing::at_once(),
         reads: Pool::inline(),
         durable_vote: None,
@@ -252,11 +252,11 @@ impl RaftStateMachine<TypeConfig> for Suited {
         let area =
             StagingArea::new(disk, pool.clone(), Arc::new(RealClock), self.engine_dir.clone());
         assert_eq!(area.offer(&incoming.manifest).unwrap(), []);
-        let turn = area.begin(&incoming.manifest, incoming.total_bytes, 7).unwrap();
+        let generation = area.begin(&incoming.manifest, incoming.total_bytes, 7).unwrap();
         while let Some(chunk) = source.next_chunk(100)? {
-            area.write(turn, &chunk).unwrap();
+            area.write(generation, &chunk).unwrap();
         }
-        let (staged, _) = area.finish(turn).unwrap().take().unwrap();
+        let (staged, _) = area.finish(generation).unwrap().take().unwrap();
         fill_for_a_moment(&pool);
         self.machine.install_snapshot(&incoming.meta, SnapshotPayload::Staged(staged)).await
     }

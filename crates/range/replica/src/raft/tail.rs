@@ -1,12 +1,14 @@
-//! The end of a replica's log, and how far it is committed and synced. Sessions, heartbeats and the
-//! admission of entries depend on these.
+//! The end of a replica's log, and how far it is committed, synced and applied.
 //!
-//! openraft reports every commit to every follower at once, in a request of its own if there are no
-//! entries to send. While entries are under way such a request is wasted: their own requests, or
-//! the one that follows when the last of them is committed, say the same. A session therefore asks
-//! openraft for a request only when there is an entry to send or nothing more is under way. If
-//! nothing at the follower waits for the commit, the session also gives the next entry a moment to
-//! come along.
+//! Heartbeats, the admission of entries, and replication *sessions* (a leader's streams of appends,
+//! one per follower) read these indexes without going through openraft.
+//!
+//! openraft reports every commit to every follower at once, in a separate request if there are no
+//! entries to send. While entries are in flight that request is wasted, because their own requests,
+//! or the one after the last of them, report the same commit. A session therefore polls openraft
+//! only when there is an entry to send, or when the log is *settled*: everything in it is
+//! committed. If nothing at the follower waits for the commit, the session also waits a moment for
+//! the next entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +30,8 @@ pub(crate) struct Tail {
     applied: AtomicU64,
     /// The time that the log spends in each [stage](Self::stage).
     stages: Arc<StageClock>,
-    /// Index of the last `Split` that was appended; 0 if there was none. It may have been cut off.
+    /// Index of the last `Split` that was appended; 0 if there was none. It may have been
+    /// truncated.
     split: AtomicU64,
     /// Index of the last entry when the replica was opened.
     opened: u64,
@@ -44,9 +47,9 @@ pub(crate) struct Tail {
 #[derive(Default)]
 struct Listener {
     waker: AtomicWaker,
-    /// Whether its follower has said that commits can wait for entries.
+    /// Whether its follower has reported that commits can wait for entries.
     can_wait: AtomicBool,
-    /// Index that its follower has matched; 0 before the first answer.
+    /// Index that its follower has matched; 0 before the first response.
     matched: AtomicU64,
 }
 
@@ -88,8 +91,8 @@ impl Tail {
         if self.is_settled() {
             // The others have a timer.
             let sessions = self.sessions.lock();
-            let hasty = sessions.iter().filter(|s| !s.can_wait.load(Ordering::Acquire));
-            hasty.for_each(|session| session.waker.wake());
+            let urgent = sessions.iter().filter(|s| !s.can_wait.load(Ordering::Acquire));
+            urgent.for_each(|session| session.waker.wake());
         }
     }
 
@@ -146,7 +149,7 @@ impl Tail {
         sessions.iter().map(|session| session.matched.load(Ordering::Relaxed) + 1).min()
     }
 
-    /// Whether no entry is under way.
+    /// Whether no entry is in flight.
     pub(crate) fn is_settled(&self) -> bool {
         self.committed.load(Ordering::Acquire) >= self.end()
     }
@@ -157,14 +160,14 @@ impl Tail {
     }
 }
 
-/// A session that is woken when the log grows, and when everything in it is committed, unless that
-/// can wait.
-pub(crate) struct Follow {
+/// The subscription of a session, which is woken when the log grows, and when everything in it is
+/// committed, unless that can wait.
+pub(crate) struct Subscription {
     tail: Arc<Tail>,
     listener: Arc<Listener>,
 }
 
-impl Follow {
+impl Subscription {
     pub(crate) fn new(tail: Arc<Tail>) -> Self {
         let listener = Arc::<Listener>::default();
         tail.sessions.lock().push(listener.clone());
@@ -193,13 +196,13 @@ impl Follow {
         self.tail.end() > sent
     }
 
-    /// Returns the last committed index if no entry is under way.
+    /// Returns the last committed index if no entry is in flight.
     pub(crate) fn settled(&self) -> Option<u64> {
         self.tail.is_settled().then(|| self.tail.committed.load(Ordering::Acquire))
     }
 }
 
-impl Drop for Follow {
+impl Drop for Subscription {
     fn drop(&mut self) {
         self.tail.sessions.lock().retain(|one| !Arc::ptr_eq(one, &self.listener));
     }

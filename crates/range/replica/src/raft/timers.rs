@@ -1,6 +1,9 @@
 //! The switches of openraft's two timers: a leader's heartbeats, and elections.
 //!
-//! Several parts of a replica have reasons to stop them, so the switches have this one owner.
+//! Several parts of a replica have reasons to stop them, so the switches have this one owner. A
+//! replica is *parked*, with both timers stopped, while it is an idle leader, or a follower that
+//! hears from its leader. The *boot delay* is the time after a restart in which it must not
+//! campaign.
 //!
 //! Invariant: the election timer runs only after the boot delay, while the replica is not parked
 //! and transfers no leadership.
@@ -12,8 +15,8 @@ use crate::raft::Group;
 /// The timers of one replica.
 pub(crate) struct Timers {
     raft: Group,
-    /// A lock, since a leader sleeps on its reactor and is tended on another: the last change must
-    /// also be the last that openraft sees.
+    /// A lock, since a leader sleeps on its reactor and is checked by its node on another: the last
+    /// change must also be the last that openraft sees.
     reasons: Mutex<Reasons>,
 }
 
@@ -33,7 +36,8 @@ impl Reasons {
 }
 
 impl Timers {
-    /// Takes over the timers of `raft`, which was built with heartbeats and without elections.
+    /// Takes control of the timers of `raft`, which was built with heartbeats and without
+    /// elections.
     pub(crate) fn new(raft: Group) -> Self {
         Self { raft, reasons: Mutex::default() }
     }

@@ -1,4 +1,5 @@
-//! The progress of snapshots on their way to other replicas.
+//! Measures the progress of the snapshots that this replica sends, for status reports and to detect
+//! a stalled transfer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +25,7 @@ pub struct SnapshotProgress {
     pub bytes_per_second: u64,
 }
 
-/// A snapshot under way.
+/// A snapshot in progress.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     total_bytes: u64,
@@ -55,7 +56,7 @@ impl Transfer {
     }
 }
 
-/// The snapshots under way, by receiver: one at most for each.
+/// The snapshots in progress, by receiver: one at most for each.
 #[derive(Debug)]
 pub(crate) struct Transfers {
     clock: Arc<dyn Clock>,
@@ -80,7 +81,7 @@ impl Transfers {
         transfer
     }
 
-    /// Returns the progress of the transfers under way, by receiver.
+    /// Returns the progress of the transfers in progress, by receiver.
     pub(crate) fn progress(&self) -> BTreeMap<ReplicaId, SnapshotProgress> {
         let now = self.clock.monotonic();
         let transfers = self.by_receiver.lock();

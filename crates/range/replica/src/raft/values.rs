@@ -1,7 +1,7 @@
-//! The values that openraft's tasks follow: positions in the log, and metrics.
+//! The watch channels through which openraft's tasks follow log positions and metrics.
 //!
-//! Each turn of openraft's core publishes several of them, mostly while no task waits. A watch
-//! channel of tokio then takes and releases nine locks, this one two.
+//! Each iteration of openraft's core publishes several values, mostly while no task waits. A watch
+//! channel of tokio then takes and releases nine locks, and this one two.
 //!
 //! Invariant: the version grows while the value is locked for writing, so that a version seen with
 //! a value belongs to it.
@@ -22,14 +22,14 @@ pub struct Values;
 
 impl Watch for Values {
     type Sender<T: OptionalSend + OptionalSync> = Publisher<T>;
-    type Receiver<T: OptionalSend + OptionalSync> = Follower<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = Subscriber<T>;
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
-    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (Publisher<T>, Follower<T>) {
+    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (Publisher<T>, Subscriber<T>) {
         let state = State { publishers: 1, ..State::default() };
         let shared = Arc::new(Shared { value: RwLock::new(value), state: Mutex::new(state) });
-        let follower = Follower::new(&shared, 0);
-        (Publisher(shared), follower)
+        let subscriber = Subscriber::new(&shared, 0);
+        (Publisher(shared), subscriber)
     }
 }
 
@@ -44,10 +44,10 @@ struct State {
     /// Number of changes so far.
     version: u64,
     publishers: usize,
-    followers: usize,
-    /// Number of the newest follower.
+    subscribers: usize,
+    /// Number of the newest subscriber.
     last_id: u64,
-    /// Followers that wait for a change, with their tasks. Each change takes the list away.
+    /// Subscribers that wait for a change, with their tasks. Each change takes the list away.
     waiting: SmallVec<[(u64, Waker); 1]>,
 }
 
@@ -95,7 +95,7 @@ impl<T> Drop for Publisher<T> {
 
 impl<T: OptionalSend + OptionalSync> WatchSender<Values, T> for Publisher<T> {
     fn send(&self, mut value: T) -> Result<(), SendError<T>> {
-        if self.0.state.lock().followers == 0 {
+        if self.0.state.lock().subscribers == 0 {
             return Err(SendError(value));
         }
         self.0.change(|known| {
@@ -116,44 +116,44 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Values, T> for Publisher<T> {
         self.0.read()
     }
 
-    fn subscribe(&self) -> Follower<T> {
+    fn subscribe(&self) -> Subscriber<T> {
         let version = self.0.state.lock().version;
-        Follower::new(&self.0, version)
+        Subscriber::new(&self.0, version)
     }
 }
 
 /// The reading end.
-pub struct Follower<T> {
+pub struct Subscriber<T> {
     shared: Arc<Shared<T>>,
     id: u64,
     /// The last version seen.
     seen: u64,
 }
 
-impl<T> Follower<T> {
+impl<T> Subscriber<T> {
     fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
         let mut state = shared.state.lock();
-        state.followers += 1;
+        state.subscribers += 1;
         state.last_id += 1;
         Self { shared: shared.clone(), id: state.last_id, seen }
     }
 }
 
-impl<T> Clone for Follower<T> {
+impl<T> Clone for Subscriber<T> {
     fn clone(&self) -> Self {
         Self::new(&self.shared, self.seen)
     }
 }
 
-impl<T> Drop for Follower<T> {
+impl<T> Drop for Subscriber<T> {
     fn drop(&mut self) {
-        self.shared.state.lock().followers -= 1;
+        self.shared.state.lock().subscribers -= 1;
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<Values, T> for Follower<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<Values, T> for Subscriber<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
-        Change { follower: self, is_awaited: false }.await
+        Change { subscriber: self, is_awaited: false }.await
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -167,9 +167,9 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<Values, T> for Follower<T> {
     }
 }
 
-/// The next change that a follower sees.
+/// The next change that a subscriber sees.
 struct Change<'a, T> {
-    follower: &'a mut Follower<T>,
+    subscriber: &'a mut Subscriber<T>,
     is_awaited: bool,
 }
 
@@ -177,10 +177,10 @@ impl<T> Future for Change<'_, T> {
     type Output = Result<(), RecvError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { follower, is_awaited } = &mut *self;
-        let mut state = follower.shared.state.lock();
-        if state.version != follower.seen {
-            follower.seen = state.version;
+        let Self { subscriber, is_awaited } = &mut *self;
+        let mut state = subscriber.shared.state.lock();
+        if state.version != subscriber.seen {
+            subscriber.seen = state.version;
             // The change has taken it off the list.
             *is_awaited = false;
             return Poll::Ready(Ok(()));
@@ -188,9 +188,9 @@ impl<T> Future for Change<'_, T> {
         if state.publishers == 0 {
             return Poll::Ready(Err(RecvError(())));
         }
-        match state.waiting.iter_mut().find(|(id, _)| *id == follower.id) {
+        match state.waiting.iter_mut().find(|(id, _)| *id == subscriber.id) {
             Some((_, task)) => task.clone_from(context.waker()),
-            None => state.waiting.push((follower.id, context.waker().clone())),
+            None => state.waiting.push((subscriber.id, context.waker().clone())),
         }
         *is_awaited = true;
         Poll::Pending
@@ -198,14 +198,14 @@ impl<T> Future for Change<'_, T> {
 }
 
 impl<T> Drop for Change<'_, T> {
-    /// A task that no longer waits must not be woken: that would be a turn for nothing.
+    /// A task that no longer waits must not be woken: that would be a spurious wake-up.
     fn drop(&mut self) {
         if !self.is_awaited {
             return;
         }
-        let mut state = self.follower.shared.state.lock();
-        let place = state.waiting.iter().position(|(id, _)| *id == self.follower.id);
-        let task = place.map(|place| state.waiting.swap_remove(place));
+        let mut state = self.subscriber.shared.state.lock();
+        let index = state.waiting.iter().position(|(id, _)| *id == self.subscriber.id);
+        let task = index.map(|index| state.waiting.swap_remove(index));
         drop(state);
         drop(task);
     }
@@ -239,15 +239,15 @@ mod tests {
 
     #[test]
     fn a_change_wakes_who_waits_for_it_and_nobody_who_gave_up() {
-        let (publisher, mut follower) = Values::channel(0);
+        let (publisher, mut subscriber) = Values::channel(0);
         let woken = Arc::new(Woken::default());
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
-        assert!(pin!(follower.changed()).poll(&mut context).is_pending());
+        assert!(pin!(subscriber.changed()).poll(&mut context).is_pending());
         assert!(publisher.send(1).is_ok());
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
-        assert_eq!(follower.changed().now_or_never(), Some(Ok(())));
-        let mut change = pin!(follower.changed());
+        assert_eq!(subscriber.changed().now_or_never(), Some(Ok(())));
+        let mut change = pin!(subscriber.changed());
         assert!(change.as_mut().poll(&mut context).is_pending());
         assert!(publisher.send(2).is_ok());
         assert_eq!(woken.0.load(Ordering::Relaxed), 1);
@@ -256,11 +256,11 @@ mod tests {
 
     #[test]
     fn the_last_value_is_seen_after_its_publisher_has_gone() {
-        let (publisher, mut follower) = Values::channel(0);
+        let (publisher, mut subscriber) = Values::channel(0);
         assert!(publisher.send(1).is_ok());
         drop(publisher);
-        assert_eq!(follower.changed().now_or_never(), Some(Ok(())));
-        assert_eq!(*follower.borrow_watched(), 1);
-        assert_eq!(follower.changed().now_or_never(), Some(Err(RecvError(()))));
+        assert_eq!(subscriber.changed().now_or_never(), Some(Ok(())));
+        assert_eq!(*subscriber.borrow_watched(), 1);
+        assert_eq!(subscriber.changed().now_or_never(), Some(Err(RecvError(()))));
     }
 }

@@ -1,10 +1,14 @@
-//! A candidate's requests for votes and pre-votes.
+//! Sends a candidate's requests for votes and pre-votes, so that elections finish on slow disks.
 //!
-//! A campaign needs two syncs in a row, the candidate's and then a voter's, and no time limit
-//! covers them. A campaign is only replaced by the next one, and that needs a majority of
-//! pre-votes. A replica that [is voting](NetworkShared::is_voting) neither requests nor grants any.
-//! So a majority that needs a slow disk waits for it, and one that does not need it continues
-//! without it.
+//! A *campaign* needs two syncs in a row: the candidate saves its vote, and then a voter does. A
+//! time limit could abort every campaign on slow disks, so a campaign has none. Only the next one
+//! replaces it, and that needs a majority of *pre-votes*, in which voters state that they would
+//! vote. A replica that [is voting](NetworkShared::is_voting) neither requests nor grants
+//! pre-votes.
+//!
+//! For example, A is down, and a sync takes 2 s on B and C. B campaigns, and its election timeout
+//! passes several times while B and then C sync their votes. Neither gives a pre-vote meanwhile, so
+//! B wins after 4 s. If A and C were both fast, they could elect a leader without waiting for B.
 
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ impl NetworkShared {
     /// vote, or has done so within an election timeout. openraft counts that timeout from the start
     /// of the wait, when the candidate cannot have won yet.
     pub(crate) fn is_voting(&self) -> bool {
-        let has_voted = self.waiting.has_waited_within(self.timings.election_min);
+        let has_voted = self.disk_wait.has_waited_within(self.timings.election_min);
         (has_voted || self.awaits_successor()) && !defect!(CAMPAIGN_ABANDONED)
     }
 
@@ -41,7 +45,7 @@ impl NetworkShared {
     pub(crate) fn expect_successor(&self, term: Term) {
         let mut due = self.successor_due.lock();
         if due.is_none_or(|(known, _)| known < term) {
-            *due = Some((term, Deadline::after(self.waiting.sync_allowance())));
+            *due = Some((term, Deadline::after(self.disk_wait.sync_allowance())));
         }
     }
 
@@ -55,7 +59,7 @@ impl NetworkShared {
             return Err(PeerError::Refused("an election is in progress".into()));
         }
         let request = convert::vote_request_to_wire(request, true);
-        // The voter of a new child may be restarting for its own seed.
+        // In the new child of a split, the voter may be restarting to install its initial data.
         let repeats = || child::is_newborn(&self.journal, self.group());
         self.request(to, request, self.timings.election_max, repeats).await
     }
@@ -69,7 +73,7 @@ impl NetworkShared {
         let is_transfer = request.leadership_transfer_from.is_some();
         promises::report(self.group(), Promise::vote(&request.vote, is_transfer));
         // A response that comes just after the victory still carries range time.
-        let is_over = join(sleep(self.timings.election_min), self.answers.superseded(request.vote));
+        let is_over = join(sleep(self.timings.election_min), self.acks.superseded(request.vote));
         let request = convert::vote_request_to_wire(request, false);
         let mut limit = self.timings.session_idle_max;
         if defect!(CAMPAIGN_ABANDONED) {
@@ -98,7 +102,7 @@ impl NetworkShared {
             let response = self.peers.vote(to, request, deadline.remaining()).await;
             // The pauses grow with the wait, so they add little to it.
             let waited = limit.saturating_sub(deadline.remaining());
-            let pause = (waited / 8).max(child::ASK_AGAIN).min(self.timings.election_min);
+            let pause = (waited / 8).max(child::RETRY_PAUSE).min(self.timings.election_min);
             let is_refused = matches!(response, Err(PeerError::Refused(_)));
             if !is_refused || deadline.remaining() <= pause || !repeats() {
                 return response;

@@ -1,4 +1,8 @@
-//! The handle of one replica: the interface of a Raft group for its node and the API above.
+//! [`Replica`], the handle through which a node uses one member of a Raft group, and [`Inner`], the
+//! state that the handle shares with the replica's tasks.
+//!
+//! This file has proposals, watches and the life cycle. Other modules add the methods for reads,
+//! membership, splits and the requests of peers.
 
 mod open;
 
@@ -32,19 +36,19 @@ use crate::options::ReplicaOptions;
 use crate::probes::FollowerReads;
 use crate::proposer::{Committed, Proposer};
 use crate::raft::Group;
+use crate::raft::disk_wait::DiskWait;
 use crate::raft::machine::{Progress, SharedMachine};
 use crate::raft::network::NetworkShared;
 use crate::raft::runtime::{self, Context};
 use crate::raft::staging::StagingArea;
-use crate::raft::waiting::Waiting;
-use crate::reads::{Proofs, Rounds};
 use crate::renewals::Renewals;
+use crate::rounds::{Proofs, Rounds};
 use crate::sleep::Sleep;
 use crate::split::child::seed_index;
 use crate::standstill::Standstill;
 
 /// Longest wait for the tasks of a stopping replica, and for its core.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One copy of a range. Clones are the same replica.
 #[derive(Clone)]
@@ -73,9 +77,10 @@ pub(crate) struct Inner {
     pub(crate) progress: Arc<Progress>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) health: Arc<Health>,
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) disk_wait: Arc<DiskWait>,
+    /// Detects that this replica applies nothing of what its group has committed.
     pub(crate) standstill: Standstill,
-    /// The progress of a leader through its own log.
+    /// Detects that a leader applies nothing of its own log.
     pub(crate) backlog: Standstill,
     /// Whether openraft's core has ended.
     has_ended: Arc<AtomicBool>,
@@ -94,7 +99,8 @@ pub(crate) struct Inner {
     pub(crate) opened_at: Duration,
     pub(crate) boot_delay_over: AtomicBool,
     pub(crate) may_have_granted_lease: bool,
-    /// The time until which an empty child lets its leader wait for the seed.
+    /// The time until which the empty child of a split waits for its initial data from its parent,
+    /// before it accepts a snapshot.
     pub(crate) seed_deadline: OnceLock<Deadline>,
     /// Nodes whose connection is lost. A lock, since other threads report them.
     pub(crate) lost: Mutex<elections::Losses>,
@@ -104,7 +110,7 @@ pub(crate) struct Inner {
 }
 
 impl Replica {
-    /// Founds the group: its first members are `voters`. To be called on one of them only; does
+    /// Bootstraps the group: its first members are `voters`. To be called on one of them only; does
     /// nothing if the group already has members, or in the child of a split. The result is not
     /// durable when this returns: call it again after every start until the group has a leader.
     ///
@@ -117,8 +123,8 @@ impl Replica {
     /// Proposes a command and waits until it is committed and applied here.
     ///
     /// Commands that wait together share one entry. Validate the command before (`kv::validate`).
-    /// Items whose keys are claimed wait outside the log. A `Decide` that is in the log is awaited
-    /// beyond `deadline`: its outcome is unknown only once its term is over.
+    /// Items whose keys a transaction has locked wait outside the log. A `Decide` that is in the
+    /// log is awaited beyond `deadline`: its outcome is unknown only once its term is over.
     ///
     /// # Errors
     /// All but [`ProposeError::Unknown`] mean that nothing was executed: the command may be sent
@@ -203,7 +209,7 @@ impl Replica {
         self.inner.led.subscribe()
     }
 
-    /// Hands leadership to the voter on `to`, or to the most up-to-date one. Returns the new
+    /// Transfers leadership to the voter on `to`, or to the most up-to-date one. Returns the new
     /// leader.
     ///
     /// # Errors
@@ -216,18 +222,18 @@ impl Replica {
         })
     }
 
-    /// Refuses (or admits again) commands that make the range grow, because most of its replicas
-    /// have no room. Commands that free space are still accepted.
+    /// Refuses (or admits again) commands that add data to the range, because most of its replicas
+    /// have no space. Commands that free space are still accepted.
     pub fn refuse_growth(&self, refuse: bool) {
         self.inner.proposer.refuse_growth(refuse);
     }
 
-    /// Whether commands that make the range grow are refused here because there is no room.
+    /// Whether commands that add data to the range are refused here because there is no space.
     pub fn refuses_growth(&self) -> bool {
         self.inner.proposer.refuses_growth()
     }
 
-    /// Returns the reason why this replica ended, if it was not asked to.
+    /// Returns the reason why this replica stopped, if it did so by itself.
     pub fn failure(&self) -> Option<Failure> {
         self.inner.health.failure()
     }
@@ -238,10 +244,9 @@ impl Replica {
         self.inner.health.retire(reason.to_owned());
     }
 
-    /// Stops the replica: hands leadership over first, then ends all tasks.
+    /// Stops the replica: transfers leadership first, then ends all tasks.
     ///
-    /// Waiting commands are answered with `Stopped` if they were not proposed, with
-    /// `Unknown` otherwise.
+    /// Waiting commands fail with `Stopped` if they were not proposed, with `Unknown` otherwise.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -255,7 +260,7 @@ impl Replica {
     }
 
     /// Whether all work of a stopped replica has ended. A core that waits for a disk ends only when
-    /// the disk answers: until then it may still write to journal and engine.
+    /// the disk responds: until then it may still write to journal and engine.
     pub fn has_ended(&self) -> bool {
         self.inner.has_ended.load(Ordering::Acquire)
     }
@@ -269,23 +274,23 @@ impl Replica {
             inner.health.stopping();
             inner.progress.hub.stop();
             inner.tasks.ask_to_stop();
-            if timeout(STOP_PATIENCE, inner.end_raft()).await.is_err() {
+            if timeout(STOP_TIMEOUT, inner.end_raft()).await.is_err() {
                 tracing::warn!(
                     %range,
                     "the disk is not responding; the replica will stop once it responds"
                 );
             }
-            if let Err(error) = inner.tasks.stop(STOP_PATIENCE).await {
+            if let Err(error) = inner.tasks.stop(STOP_TIMEOUT).await {
                 tracing::warn!(%range, %error, "replica did not stop in time");
             }
         })
     }
 
     /// Reports that the connection to `node` is lost, or that three of its heartbeats are missing:
-    /// if it hosts the leader, the voters campaign as soon as their leases have run out.
+    /// if it hosts the leader, the voters campaign as soon as their leases have expired.
     pub fn peer_lost(&self, node: NodeId) {
         // If the leader sleeps, the election timeout has long passed, whichever node is lost.
-        if !self.inner.sleep.is_leader_calm() {
+        if !self.inner.sleep.is_leader_idle() {
             self.unpark();
         }
         let loss = self.inner.lost.lock().begin(node);
@@ -300,7 +305,8 @@ impl Replica {
         self.inner.lost.lock().end(node);
     }
 
-    /// Whether the range sleeps, as far as this replica knows.
+    /// Whether the range is idle and has stopped its heartbeats (it *sleeps*), as far as this
+    /// replica knows.
     pub fn is_calm(&self) -> bool {
         self.inner.sleep.is_calm()
     }
@@ -321,10 +327,7 @@ impl Replica {
         self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
         let is_quiet = info.role == Role::Follower && info.leader.is_some();
         let fresh = self.inner.unheard_for() < self.inner.sleep.silence_max();
-        match is_quiet && fresh && self.inner.may_campaign() {
-            true => self.park(),
-            false => self.unpark(),
-        }
+        if is_quiet && fresh && self.inner.may_campaign() { self.park() } else { self.unpark() }
     }
 
     /// Stops the timers of a follower; it then never campaigns by itself.
@@ -408,11 +411,11 @@ impl Inner {
         self.clock.monotonic().saturating_sub(heard)
     }
 
-    /// Returns the lowest index that a follower with a claim on the log (at
-    /// `retained_from` or later, or catching up after a snapshot) has matched; `u64::MAX`
-    /// if no follower holds anything back.
+    /// Returns the lowest index matched by a follower for which the log is kept: one that is at
+    /// `retained_from` or later, or is catching up after a snapshot. `u64::MAX` if there is none.
     pub(crate) fn lowest_matched(&self, retained_from: u64) -> u64 {
-        // A follower that has matched nothing may be about to get the same seed.
+        // A follower that has matched nothing may be about to get the same initial data from a
+        // split.
         let seed = seed_index(&self.journal, self.group).unwrap_or(0);
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -420,12 +423,12 @@ impl Inner {
         let matched = replication.map(|(id, matched)| (*id, matched.map_or(seed, |m| m.index)));
         let matched: BTreeMap<ReplicaId, u64> = matched.collect();
         let restored = &self.network.restored;
-        restored.look(self.clock.monotonic(), |follower| {
+        restored.update(self.clock.monotonic(), |follower| {
             let index = matched.get(&follower).copied()?;
             (index + 1 < retained_from && self.network.may_hold_log()).then_some(index)
         });
-        let has_claim = |id, index| index + 1 >= retained_from || restored.contains(id);
-        let claims = matched.into_iter().filter(|(id, index)| has_claim(*id, *index));
-        claims.map(|(_, index)| index).min().unwrap_or(u64::MAX)
+        let is_retained = |id, index| index + 1 >= retained_from || restored.contains(id);
+        let retained = matched.into_iter().filter(|(id, index)| is_retained(*id, *index));
+        retained.map(|(_, index)| index).min().unwrap_or(u64::MAX)
     }
 }

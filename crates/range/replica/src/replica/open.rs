@@ -1,4 +1,7 @@
-//! Opens a replica: recovers its state, builds its parts and starts its tasks.
+//! Opens a replica: recovers its state, builds its components and starts its tasks.
+//!
+//! The storage engine holds the applied state as of its last flush. The journal, the node's shared
+//! log, holds the Raft log and the vote. openraft applies the entries between the two again.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,10 +26,11 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
 use crate::options::ReplicaOptions;
-use crate::pace::Pace;
+use crate::pace::PaceTracker;
 use crate::probes::{self, FollowerReads};
 use crate::proposer::{Growth, NoGrowth, Packer, Proposer};
-use crate::raft::answers::Answers;
+use crate::raft::acks::QuorumAcks;
+use crate::raft::disk_wait::DiskWait;
 use crate::raft::log_store::{self, LogStore};
 use crate::raft::machine::{self, Machine, Progress, SharedMachine};
 use crate::raft::network::{Factory, Holds, NetworkShared};
@@ -35,10 +39,9 @@ use crate::raft::runtime::{self, Context};
 use crate::raft::staging::StagingArea;
 use crate::raft::tail::Tail;
 use crate::raft::transfers::Transfers;
-use crate::raft::waiting::Waiting;
 use crate::raft::{Group, codec};
-use crate::reads::{Assurance, RoundTask, Rounds};
-use crate::renewals::{self, Renewals, Renewing};
+use crate::renewals::{self, RenewalRequest, Renewals};
+use crate::rounds::{Assurance, RoundTask, Rounds};
 use crate::sleep::Sleep;
 use crate::split::child::{self, Heritage};
 use crate::split::holds::SplitHolds;
@@ -49,9 +52,9 @@ use crate::{elections, keeper};
 /// The receiving ends of the callers' queues, for the tasks.
 struct Queues {
     proposals: mpsc::Receiver<Box<crate::proposer::Proposal>>,
-    reads: mpsc::Receiver<crate::reads::Answer>,
-    lease_reads: mpsc::Receiver<crate::reads::Answer>,
-    renewing: mpsc::Receiver<Box<Renewing>>,
+    reads: mpsc::Receiver<crate::rounds::Responder>,
+    lease_reads: mpsc::Receiver<crate::rounds::Responder>,
+    renewal_requests: mpsc::Receiver<Box<RenewalRequest>>,
 }
 
 impl Replica {
@@ -68,8 +71,8 @@ impl Replica {
         Self::open_with(options, deps, None, None)
     }
 
-    /// Opens a replica like [`Replica::open`] after [`StagedSeed::install`] has stopped it. It
-    /// keeps its vote, and campaigns at once if its parent leads.
+    /// Opens the child of a split like [`Replica::open`], after [`StagedSeed::install`] has stopped
+    /// it. It keeps its vote, and campaigns at once if its parent leads.
     ///
     /// # Errors
     /// Those of [`Replica::open`].
@@ -142,7 +145,7 @@ async fn recover(
         let (journal, applied) = (deps.journal.clone(), state.applied().point.index.0);
         let deferred = deps.pool.run(move || seed::defer_split(&journal, group, applied)).await;
         let deferred = deferred.map_err(|error| Error::Stopped(error.to_string()))?;
-        deferred.inspect_err(|error| health.judge_journal(error)).map_err(Error::Journal)?;
+        deferred.inspect_err(|error| health.handle_journal_error(error)).map_err(Error::Journal)?;
     }
     Ok((state, health))
 }
@@ -161,8 +164,8 @@ async fn open_here(
     let leadership = new_leadership(&options, &deps, &state, &health, heritage);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership, &reader);
-    let waiting = network.waiting.clone();
-    let log = new_log(group, &deps, &health, (&network.tail, &waiting));
+    let disk_wait = network.disk_wait.clone();
+    let log = new_log(group, &deps, &health, (&network.tail, &disk_wait));
     let tasks = Tasks::new();
     let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks, &network.tail);
     let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
@@ -171,7 +174,7 @@ async fn open_here(
     let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
     let (rounds, reads) = Rounds::new(reader.clone());
     let (lease_rounds, lease_reads) = Rounds::new(reader.clone());
-    let (renewals, renewing) = Renewals::new();
+    let (renewals, renewal_requests) = Renewals::new();
     let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader, &network.tail);
     let inner = Arc::new(Inner {
         group,
@@ -194,7 +197,7 @@ async fn open_here(
         progress,
         leadership,
         health,
-        waiting,
+        disk_wait,
         standstill: Standstill::default(),
         backlog: Standstill::default(),
         has_ended: Arc::default(),
@@ -215,7 +218,7 @@ async fn open_here(
         options,
     });
     is_open.store(true, Ordering::Release);
-    inner.start(Queues { proposals, reads, lease_reads, renewing });
+    inner.start(Queues { proposals, reads, lease_reads, renewal_requests });
     Ok(Replica { inner })
 }
 
@@ -229,14 +232,14 @@ fn new_log(
     group: GroupId,
     deps: &Deps,
     health: &Arc<Health>,
-    (tail, waiting): (&Arc<Tail>, &Arc<Waiting>),
+    (tail, disk_wait): (&Arc<Tail>, &Arc<DiskWait>),
 ) -> LogStore {
     LogStore {
         journal: deps.journal.clone(),
         group,
         tail: tail.clone(),
         health: health.clone(),
-        waiting: waiting.clone(),
+        disk_wait: disk_wait.clone(),
         landing: deps.landing.clone(),
         reads: deps.apply_pools.reads.clone(),
         durable_vote: None,
@@ -271,14 +274,15 @@ fn new_leadership(
 fn new_health(group: GroupId, deps: &Deps, reader: &Reader) -> Arc<Health> {
     let health =
         Health::new(group, deps.journal.clone(), deps.fatal.clone(), deps.bad_sector.clone());
-    let judge = health.clone();
-    reader.on_damage(move |error| judge.judge(error));
+    let reporter = health.clone();
+    reader.on_damage(move |error| reporter.handle_error(error));
     health
 }
 
-/// Has the log begin behind what is applied, if it ends before that: after a crash between the
-/// installation of a snapshot and the purge of the log that it replaces, and after a seed. The
-/// journal writes in order, so the purge is durable before any later vote or entry is.
+/// Purges the log up to the applied position if it ends before that. This happens after a crash
+/// between the installation of a snapshot and the purge of the log that it replaces, and in the new
+/// child of a split. The journal writes in order, so the purge is durable before any later vote or
+/// entry is.
 fn close_gap(
     journal: &Journal,
     group: GroupId,
@@ -379,14 +383,14 @@ fn new_network(
         journal: deps.journal.clone(),
         engine: deps.engine.clone(),
         timings: options.timings.clone(),
-        waiting: Waiting::new(deps.clock.clone()),
+        disk_wait: DiskWait::new(deps.clock.clone()),
         successor_due: Mutex::default(),
         rounds: Default::default(),
         probed: Default::default(),
         holds: Holds::default(),
         split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
         restored: Restored::default(),
-        pace: Pace::default(),
+        pace: PaceTracker::default(),
         traffic: Arc::default(),
         transfers: Transfers::new(deps.clock.clone()),
         health: health.clone(),
@@ -394,7 +398,7 @@ fn new_network(
         tail: Tail::new(last.map_or(0, |position| position.index)),
         time: Arc::new(move || clock.leader_time_ms()),
         leadership: leadership.clone(),
-        answers: Answers::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
+        acks: QuorumAcks::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
     })
 }
 
@@ -412,7 +416,7 @@ fn new_proposer(
     let engine = deps.engine.clone();
     let range = range_budget.clone();
     let node = node_budget.clone();
-    let look = move || {
+    let sample = move || {
         if range.refuses_growth() || node.refuses_growth() {
             return Err(NoGrowth::Full);
         }
@@ -423,7 +427,7 @@ fn new_proposer(
         }
     };
     let is_system = options.range == RangeId(0);
-    let growth = if is_system { Growth::of_system() } else { Growth::new(look) };
+    let growth = if is_system { Growth::of_system() } else { Growth::new(sample) };
     let reading = (reader.clone(), deps.apply_pools.reads.clone());
     Proposer::new(leadership.clone(), range_budget, node_budget, growth, reading, tail.clone())
 }
@@ -445,16 +449,16 @@ impl Inner {
         let lease = Assurance::Lease(self.options.timings.lease_ack_age_max());
         self.spawn_rounds(queues.reads, Assurance::Quorum);
         self.spawn_rounds(queues.lease_reads, lease);
-        self.spawn(renewals::collect(self.clone(), queues.renewing));
+        self.spawn(renewals::collect(self.clone(), queues.renewal_requests));
         self.spawn(keeper::expire(self.clone()));
         self.spawn(keeper::compact(self.clone()));
         self.spawn(keeper::purge(self.clone()));
         self.spawn(probes::probe(self.clone()));
     }
 
-    fn spawn_rounds(&self, waiting: mpsc::Receiver<crate::reads::Answer>, assurance: Assurance) {
+    fn spawn_rounds(&self, queue: mpsc::Receiver<crate::rounds::Responder>, assurance: Assurance) {
         let rounds = Arc::new(RoundTask {
-            waiting: tokio::sync::Mutex::new(waiting),
+            waiting: tokio::sync::Mutex::new(queue),
             assurance,
             raft: self.raft.clone(),
             leadership: self.leadership.clone(),
@@ -488,7 +492,7 @@ mod tests {
             bytes_of(keeper::end_on_failure),
             bytes_of(Packer::run),
             bytes_of(RoundTask::run),
-            bytes_of(|(inner, waiting)| renewals::collect(inner, waiting)),
+            bytes_of(|(inner, disk_wait)| renewals::collect(inner, disk_wait)),
             bytes_of(keeper::expire),
             bytes_of(keeper::compact),
             bytes_of(keeper::purge),

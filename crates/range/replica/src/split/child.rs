@@ -1,7 +1,9 @@
-//! The child of a split, from its creation to its first commit.
+//! The *child* of a split, the new range, from its creation to its first commit.
 //!
-//! An empty child has no membership, so it never campaigns, but it votes. Its seed is at
-//! (term 0, leader 0, index of the `Split`), which precedes every entry of the child's own leaders.
+//! The child is created empty on each node of its *parent*, the range that splits. It has no
+//! membership then, so it never campaigns, but it votes. It is later restarted with its *seed*: the
+//! parent's state just before the `Split` entry. The seed's log position is (term 0, leader 0,
+//! index of the `Split`), which precedes every entry of the child's own leaders.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,10 +17,10 @@ use crate::replica::{Inner, Replica};
 
 /// Time for which an empty child lets its leader wait, because a seed costs less than a snapshot.
 const SEED_AWAITED_MAX: Duration = Duration::from_secs(10);
-/// Pause before a child asks a replica again that may have been restarting for its seed.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(5);
+/// Pause before a child retries a request to a replica that may have been restarting for its seed.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// The knowledge that a child takes over when it is restarted for its seed.
+/// The state that a child inherits when it is restarted for its seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Heritage {
     /// The range time of its parent on this node.
@@ -68,17 +70,17 @@ pub(crate) fn is_newborn(journal: &Journal, group: GroupId) -> bool {
     last.is_some_and(|last| Some(last.index) == seed_index(journal, group))
 }
 
-/// Campaigns at once, and hurries the first commit. The other replicas restart for their seeds at
-/// about the same time, and openraft would pause after each failure to reach them.
+/// Campaigns at once, and retries quickly until the first commit. The other replicas restart for
+/// their seeds at about the same time, and openraft would pause after each failure to reach them.
 pub(crate) async fn lead_first(inner: Arc<Inner>) {
     let seed = *inner.progress.applied.borrow();
-    // The pre-vote spares a leader that was elected while this node was seeding.
+    // The pre-vote avoids deposing a leader that was elected while this node was seeding.
     if inner.may_have_granted_lease || inner.raft.trigger().elect(true).await.is_err() {
         return;
     }
     let deadline = Deadline::after(inner.options.timings.election_max);
     while !deadline.has_passed() && inner.heard_at_nanos.load(Ordering::Acquire) == 0 {
-        sleep(ASK_AGAIN).await;
+        sleep(RETRY_PAUSE).await;
         let has_committed = inner.network.tail.last_committed() > seed;
         if has_committed || inner.raft.trigger().reset_backoff([]).await.is_err() {
             return;

@@ -1,9 +1,13 @@
-//! The order of splits and memberships, and the holds of a parent until its child is published.
+//! Serializes splits and membership changes, and restricts a range until its last split is
+//! *published*: until the node's cluster map has the new range, the *child*.
 //!
-//! Until the child has committed an entry, a majority has the upper half only because replicas of
-//! the parent can still seed it from their logs. A snapshot or a move would take that away. The
-//! holds end with the map, not with an entry of the parent: that entry could need the very replica
-//! that waits for a snapshot.
+//! Until the child has committed an entry, a majority has its data only because the replicas of the
+//! *parent* can still *seed* it: each copies the data when it applies the `Split` entry. A replica
+//! that installed a snapshot or was moved would skip that entry. So the parent does neither
+//! meanwhile.
+//!
+//! The map lifts this restriction, not a further entry of the parent. Committing that entry could
+//! need the very replica that waits for a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,29 +23,32 @@ use crate::raft::tail::Tail;
 use crate::replica::Inner;
 
 /// The right to propose one `Split` or membership; it ends when it is dropped.
-pub(crate) type Turn = OwnedSemaphorePermit;
+pub(crate) type ChangePermit = OwnedSemaphorePermit;
 
-/// The state that the holds of one replica follow from.
+/// The state from which the restrictions of one replica follow.
 pub(crate) struct SplitHolds {
     pub(crate) relatives: Arc<dyn Relatives>,
     reader: Reader,
-    turns: Arc<Semaphore>,
+    changes: Arc<Semaphore>,
     /// The end of the log when a publication was first seen; only a seeded defect uses it.
     published_at: AtomicU64,
 }
 
 impl SplitHolds {
     pub(crate) fn new(relatives: Arc<dyn Relatives>, reader: Reader) -> Self {
-        let turns = Arc::new(Semaphore::new(1));
-        Self { relatives, reader, turns, published_at: AtomicU64::new(u64::MAX) }
+        let changes = Arc::new(Semaphore::new(1));
+        Self { relatives, reader, changes, published_at: AtomicU64::new(u64::MAX) }
     }
 
     /// Whether this replica has applied a split that the node's map lacks.
     pub(crate) fn is_unpublished(&self) -> bool {
         let has_split = self.reader.lineage().child.is_some();
-        self.reader.range_config().filter(|_| has_split).is_some_and(|config| {
-            self.relatives.published_epoch(config.range).is_none_or(|epoch| epoch < config.epoch)
-        })
+        has_split
+            && self.reader.range_config().is_some_and(|config| {
+                self.relatives
+                    .published_epoch(config.range)
+                    .is_none_or(|epoch| epoch < config.epoch)
+            })
     }
 
     /// Whether a snapshot that was taken before this call may be sent.
@@ -58,26 +65,29 @@ impl SplitHolds {
 }
 
 impl Inner {
-    /// Takes the turn, and waits until every `Split` in the log is applied, even one that an
+    /// Acquires the permit, and waits until every `Split` in the log is applied, even one that an
     /// earlier leader has proposed.
-    pub(crate) async fn take_turn(&self) -> Result<Turn> {
-        let turn = self.network.split_holds.turns.clone().try_acquire_owned();
-        let turn = turn.map_err(|_| refused("a split or a membership change is in progress"))?;
+    pub(crate) async fn acquire_change_permit(&self) -> Result<ChangePermit> {
+        let permit = self.network.split_holds.changes.clone().try_acquire_owned();
+        let permit =
+            permit.map_err(|_| refused("a split or a membership change is in progress"))?;
         let tail = &self.network.tail;
         let mut applied = self.progress.applied.subscribe();
         let stop = self.stop_signal();
         let waited = stop.or(applied.wait_for(|applied| *applied >= tail.splits_end())).await;
-        match waited.is_some_and(|waited| waited.is_ok()) {
-            true => Ok(turn),
-            false => Err(Error::Stopped("it is stopping".into())),
+        if waited.is_some_and(|waited| waited.is_ok()) {
+            Ok(permit)
+        } else {
+            Err(Error::Stopped("it is stopping".into()))
         }
     }
 
     /// Refuses to change the range again until its last split is published.
     pub(crate) fn check_published(&self) -> Result<()> {
-        match self.network.split_holds.is_unpublished() {
-            true => Err(refused("the last split of the range is not published yet")),
-            false => Ok(()),
+        if self.network.split_holds.is_unpublished() {
+            Err(refused("the last split of the range is not published yet"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -1,12 +1,27 @@
-//! Splits: a range, the parent, gives the upper half of its span to a child on the same nodes.
+//! Splits: a range gives the upper half of its keys to a new range on the same nodes.
 //!
-//! Owns: the proposal of a `Split`, the seed that precedes its apply, the holds that follow it, and
-//! the first moments of the child.
+//! * The *parent* is the range that splits, and the *child* is the new one.
+//! * The *seed* is the child's first state: that of the parent just before its `Split` entry. It
+//!   consists of hard links to the parent's files, so no data crosses the network.
+//! * The *epoch* of a range increases with each split.
+//! * A split is *published* once the cluster map has the child.
+//!
+//! For example, range 7 has voters on nodes a, b and c, and splits off range 12:
+//! 1. Each node creates an empty replica of range 12.
+//! 2. The leader, on a, proposes `Split` as entry 500 ([`Replica::split`]).
+//! 3. Each replica of range 7 pauses before that entry, and seeds its node's child with the state
+//!    after entry 499 (`seed.rs`). It then applies the entry, and drops the upper half.
+//! 4. The child on a campaigns at once, and commits entry 501 of its own log (`child.rs`).
+//! 5. The split is published. Until then, range 7 sends no snapshot and keeps its members
+//!    (`holds.rs`).
+//!
+//! Owns: the proposal of a `Split`, the seed that precedes its apply, the restrictions that follow
+//! it, and the start of the child.
 //! Must never know: why a range splits, or how the map learns of it.
 //! Invariants:
 //! * A `Split` is applied only after the node's child has data, or can never run again.
 //! * A `Split` or a membership is proposed only after the previous one is applied.
-//! * A `Split` is proposed only while no part of a transaction is stored or in flight.
+//! * A `Split` is proposed only while no prepared part of a transaction is stored or in flight.
 //! * Until the map has its child, a parent sends no snapshot and proposes no membership.
 //!
 //! `docs/internals/moves-and-splits.md` gives the schedule that needs each of these.
@@ -140,8 +155,9 @@ impl Replica {
         if !inner.leadership.is_leader() {
             return Err(Error::NotLeader { leader: inner.leadership.leader() });
         }
-        let turn = Deadline::after(SPLIT_MAX).limit(inner.take_turn()).await;
-        let turn = turn.map_err(|_| Error::Timeout("an earlier entry is not applied yet"))??;
+        let permit = Deadline::after(SPLIT_MAX).limit(inner.acquire_change_permit()).await;
+        let permit =
+            permit.map_err(|_| Error::Timeout("an earlier entry is not applied yet"))??;
         if inner.reader.lineage().child == Some(RangeId(split.child_range)) {
             return Ok(());
         }
@@ -155,7 +171,7 @@ impl Replica {
         }
         let _hold = inner.exclude_parts().await?;
         let deadline = Deadline::after(SPLIT_MAX);
-        let committed = inner.proposer.submit_split(split, turn, deadline).await;
+        let committed = inner.proposer.submit_split(split, permit, deadline).await;
         match committed.map_err(split_error)?.outcomes.first() {
             Some(Outcome::Split { .. }) => Ok(()),
             Some(Outcome::Refused(refusal)) => Err(Error::Membership(refusal.to_string())),
@@ -172,9 +188,10 @@ impl Replica {
         };
         let nodes = voters.iter().filter_map(|id| membership.members.get(id)).map(|node| node.0);
         let hosts: BTreeSet<u64> = split.replicas.iter().map(|replica| replica.node).collect();
-        match hosts.len() == split.replicas.len() && hosts == nodes.collect() {
-            true => Ok(()),
-            false => Err(refused("the child must have one replica on the node of each voter")),
+        if hosts.len() == split.replicas.len() && hosts == nodes.collect() {
+            Ok(())
+        } else {
+            Err(refused("the child must have one replica on the node of each voter"))
         }
     }
 }

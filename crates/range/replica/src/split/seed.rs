@@ -1,6 +1,10 @@
-//! The seed: the state of a parent just before its `Split`, as the first state of its child.
+//! Seeds the new range of a split (the *child*) with the state of the old one (the *parent*) just
+//! before its `Split` entry.
 //!
-//! Apply stands still meanwhile, so the parent's files are exactly that state once it has flushed.
+//! The parent pauses its apply at that entry and flushes, so that its files hold exactly that
+//! state. It *stages* hard links to them beside the child's storage engine. The empty child is then
+//! stopped, switches its engine to those files, and is opened again.
+//!
 //! No step is recorded. After a crash the parent applies the `Split` again, and finds:
 //! * an empty child, whose staged links the node has removed. It seeds the child;
 //! * a child whose engine has switched. That child makes its log begin after the seed when it is
@@ -206,7 +210,8 @@ impl Seeding {
         let (engine, Seed { batch, point, .. }) = (self.engine.clone(), self.seed);
         let link = move || (with_patience(|| engine.stage_links(&dir.path, batch, point)), dir);
         let (files, dir) = self.pool.run(link).await.map_err(stopped)?;
-        // A parent that was stopped waits no longer, and its successor may have changed the engine.
+        // A parent that was stopped no longer pauses, and a reopened one may have changed the
+        // engine.
         if self.stop.is_wanted() || self.engine.durable_point() != self.before {
             return Err(stopped("it has changed during its split"));
         }
@@ -255,7 +260,7 @@ impl StagedSeed {
         let may_have_granted_lease =
             has_heard || inner.may_have_granted_lease && !inner.may_campaign();
         let is_seeded = matches!(switched, Ok(true));
-        let time = time.filter(|_| is_seeded);
+        let time = if is_seeded { time } else { None };
         let heritage = Heritage { time, campaigns: campaigns && is_seeded, may_have_granted_lease };
         (switched.map(drop), heritage)
     }
@@ -294,7 +299,7 @@ fn forget_entries(child: &Replica) {
     }
 }
 
-/// Has a replica that is being opened apply its log only up to the first `Split` after `applied`.
+/// Makes a replica that is being opened apply its log only up to the first `Split` after `applied`.
 /// The seed may need a replica that is opened later, or free disk space, and the start of the node
 /// must wait for neither. The rest is applied once a leader reports its commit again. Blocks.
 pub(crate) fn defer_split(

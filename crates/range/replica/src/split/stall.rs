@@ -1,4 +1,5 @@
-//! The time for which a parent has waited for its seed, in whatever role, and the reason.
+//! Records how long a splitting range has been trying to *seed* its new half with data, and why it
+//! has not succeeded. The replica applies nothing meanwhile, so its node reports a long wait.
 
 use std::time::Duration;
 

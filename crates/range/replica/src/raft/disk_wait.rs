@@ -1,8 +1,12 @@
-//! Whether a replica's core waits for its log, and how long writes to the log take.
+//! Distinguishes a slow disk from one that hangs, by timing the replica's writes to its log.
 //!
-//! openraft's core awaits votes, truncations, and appends that the journal has no room
-//! for. Meanwhile it processes no messages. Requests must then wait elsewhere or be
-//! refused, or they would fill memory.
+//! openraft's *core*, its main task, awaits votes, truncations, and appends for which the journal
+//! has no space. Meanwhile it processes no messages. After a second, requests must therefore wait
+//! elsewhere or be refused, or they would fill memory.
+//!
+//! A disk *hangs* if it has finished no sync for 5 s plus twice the latency of its last write, or
+//! for 30 s. After a write of 3 s, for example, a follower accepts heartbeats for 11 s without a
+//! sync. It then rejects them, so that it supports no leader that cannot commit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,15 +16,15 @@ use holdfast_env::Clock;
 
 use crate::options::DISK_SILENCE_MAX;
 
-/// Time after which a waiting core is sent nothing more until it goes on.
+/// Time after which a waiting core is sent nothing more until it continues.
 const LONG: Duration = Duration::from_secs(1);
 /// Two writes in a row, each of which may wait for a sync that is in progress.
 const SYNCS_ALLOWED: u32 = 4;
-/// Longest silence of a disk whose last write was slow as well.
+/// Longest time without a sync for a disk whose last write was slow as well.
 const SLOW_DISK_SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The time at which the core of one replica began to wait.
-pub(crate) struct Waiting {
+/// The waits of one replica's core for the disk.
+pub(crate) struct DiskWait {
     clock: Arc<dyn Clock>,
     /// Monotonic nanoseconds; `u64::MAX` while it does not wait.
     since_nanos: AtomicU64,
@@ -30,7 +34,7 @@ pub(crate) struct Waiting {
     write_nanos: AtomicU64,
 }
 
-impl Waiting {
+impl DiskWait {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let (since_nanos, ended_nanos) = (u64::MAX.into(), u64::MAX.into());
         Arc::new(Self { clock, since_nanos, ended_nanos, write_nanos: 0.into() })
@@ -52,7 +56,8 @@ impl Waiting {
         (DISK_SILENCE_MAX + 2 * self.last_write()).min(SLOW_DISK_SILENCE_MAX)
     }
 
-    /// A measurement, so it may only extend waits, and never a lease.
+    /// Returns the latency of the last write. As a measurement, it may extend waits but never a
+    /// lease.
     fn last_write(&self) -> Duration {
         Duration::from_nanos(self.write_nanos.load(Ordering::Relaxed))
     }
@@ -84,7 +89,7 @@ impl Waiting {
     }
 }
 
-struct Wait<'a>(&'a Waiting);
+struct Wait<'a>(&'a DiskWait);
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {

@@ -1,7 +1,19 @@
-//! Read rounds, shared by all waiting reads, and the staleness bounds that they prove.
+//! Read rounds: one confirmation of the leader, shared by all waiting linearizable reads.
 //!
-//! A read joins the *next* round, never one under way: its round starts after it arrived. Reads
-//! that arrive while the maximum of rounds is under way share the next one.
+//! A leader may have been deposed without knowing it, and would then return old data. In a *round*,
+//! it sends heartbeats, and a quorum confirms that it still leads. The result is the *read index*:
+//! a read may be served once the log is applied up to there. A follower requests the read index
+//! from its leader. A *lease round* needs no heartbeats if a quorum has responded within the
+//! *leader lease*, the time for which followers promise to elect no other leader.
+//!
+//! For example, ten gets arrive at leader A, which sends one heartbeat each to B and C. B's
+//! response makes a quorum, and A serves all ten. An eleventh get arrives while the heartbeats are
+//! in flight. It joins the *next* round, because B may have responded, and then elected another
+//! leader, before that get arrived.
+//!
+//! A finished round also proves a staleness bound for follower reads ([`Proofs`]).
+//!
+//! Source: Ongaro, Consensus: Bridging Theory and Practice, §6.4.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +32,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ReadError;
 use crate::gather::gather;
-use crate::leadership::{Leadership, REQUEST_PATIENCE};
+use crate::leadership::{Leadership, REQUEST_WAIT_MAX};
 use crate::options::{DISK_SILENCE_MAX, READS_WAITING_MAX, Timings};
 use crate::proposer::leader_of;
 use crate::raft::Group;
@@ -30,15 +42,15 @@ use crate::request_queue;
 use crate::sleep::Sleep;
 use crate::unapplied::Unapplied;
 
-/// Longest duration of one round, after which it is given up and its reads decide how to go on.
+/// Longest duration of one round, after which it is given up and its reads decide whether to retry.
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
 /// Longest wait of a round for the entry in flight and the next one.
 const COMMITS_AWAITED_MAX: Duration = DISK_SILENCE_MAX.saturating_mul(2);
 /// Longest duration of a read index request of a follower.
 pub(crate) const READ_INDEX_MAX: Duration = COMMITS_AWAITED_MAX.saturating_add(ROUND_MAX);
-/// Rounds of one kind that are under way at once. A round usually waits for other nodes; with three
-/// of them 64 clients are answered 6 % more reads at 4 % less processor time than with one, and a
-/// lost answer does not hold up later reads. More gain nothing.
+/// Maximum number of rounds of one kind in flight. A round mostly waits for other nodes. With
+/// three, 64 clients get 6 % more reads at 4 % less CPU time than with one, and a lost response
+/// does not delay later reads. More gain nothing.
 const ROUNDS_AT_ONCE: usize = 3;
 /// Maximum number of reads that join one round.
 const READS_PER_ROUND_MAX: usize = 4_096;
@@ -53,34 +65,34 @@ pub(crate) struct ReadIndex {
     pub(crate) index: u64,
 }
 
-pub(crate) type Answer = oneshot::Sender<Result<ReadIndex, ReadError>>;
+pub(crate) type Responder = oneshot::Sender<Result<ReadIndex, ReadError>>;
 
-/// The means by which a round makes sure that no deposed leader answers it.
+/// The means by which a round makes sure that no deposed leader completes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Assurance {
-    /// A quorum answers a heartbeat sent after the round began.
+    /// A quorum acknowledges a heartbeat sent after the round began.
     Quorum,
-    /// A quorum has answered within this time; otherwise a heartbeat round follows. Leader only.
+    /// A quorum has responded within this time; otherwise a heartbeat round follows. Leader only.
     Lease(Duration),
 }
 
 /// The readers' side of one kind of round.
 #[derive(Clone)]
 pub(crate) struct Rounds {
-    queue: mpsc::Sender<Answer>,
+    queue: mpsc::Sender<Responder>,
     reader: Reader,
 }
 
 impl Rounds {
-    pub(crate) fn new(reader: Reader) -> (Self, mpsc::Receiver<Answer>) {
+    pub(crate) fn new(reader: Reader) -> (Self, mpsc::Receiver<Responder>) {
         let (queue, waiting) = request_queue::channel(READS_WAITING_MAX);
         (Self { queue, reader }, waiting)
     }
 
     /// Joins the next round and waits for its result.
     pub(crate) async fn join(&self) -> Result<ReadIndex, ReadError> {
-        let (answer, found) = oneshot::channel();
-        request_queue::try_send(&self.queue, &self.reader, answer).map_err(
+        let (responder, found) = oneshot::channel();
+        request_queue::try_send(&self.queue, &self.reader, responder).map_err(
             |error| match error {
                 mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
@@ -90,10 +102,10 @@ impl Rounds {
     }
 }
 
-/// Runs rounds of one kind: a few tasks of the replica take turns at the waiting reads.
+/// Runs rounds of one kind. A few tasks share it, and each takes the reads that are waiting.
 pub(crate) struct RoundTask {
-    /// Held by the task whose turn it is, while it waits for reads and gathers them.
-    pub(crate) waiting: tokio::sync::Mutex<mpsc::Receiver<Answer>>,
+    /// Locked by one task at a time, while it waits for reads and collects them.
+    pub(crate) waiting: tokio::sync::Mutex<mpsc::Receiver<Responder>>,
     pub(crate) assurance: Assurance,
     pub(crate) raft: Group,
     pub(crate) leadership: Arc<Leadership>,
@@ -114,50 +126,48 @@ impl RoundTask {
 
     /// Runs rounds until the replica stops, one at a time.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut answers = Vec::new();
+        let mut responders = Vec::new();
         loop {
-            self.join(&mut answers).await;
-            if answers.is_empty() {
+            self.join(&mut responders).await;
+            if responders.is_empty() {
                 return;
             }
-            if answers.len() > 1 {
+            if responders.len() > 1 {
                 holdfast_env::sometimes!(READ_ROUND_SHARED);
             }
             let began = self.clock.monotonic();
-            // Behind a pointer: most ranges run no round for long, and each has several such tasks.
+            // Boxed: most ranges run no round for long, and each has several such tasks.
             let found = Box::pin(self.round()).await;
             if defect!(READ_JOINS_ROUND_UNDER_WAY) {
                 while let Ok(late) = self.waiting.lock().await.try_recv() {
-                    answers.push(late);
+                    responders.push(late);
                 }
             }
-            let began = match defect!(BOUND_FROM_END_OF_ROUND) {
-                true => self.clock.monotonic(),
-                false => began,
-            };
+            let began =
+                if defect!(BOUND_FROM_END_OF_ROUND) { self.clock.monotonic() } else { began };
             if let (Ok(found), Assurance::Quorum) = (&found, self.assurance) {
                 self.proofs.add(found.index, began);
             }
-            for answer in answers.drain(..) {
-                // A reader that has gone no longer wants to know.
-                let _ = answer.send(found.clone());
+            for responder in responders.drain(..) {
+                // The reader may have given up.
+                let _ = responder.send(found.clone());
             }
         }
     }
 
     /// Takes the reads of the next round, including those about to arrive; none once
     /// the replica stops.
-    async fn join(&self, answers: &mut Vec<Answer>) {
+    async fn join(&self, responders: &mut Vec<Responder>) {
         let mut waiting = self.waiting.lock().await;
-        let first = waiting.recv_many(answers, READS_PER_ROUND_MAX).await;
+        let first = waiting.recv_many(responders, READS_PER_ROUND_MAX).await;
         if first == 0 || self.assurance != Assurance::Quorum {
             return;
         }
         gather(&*self.clock).await;
-        while answers.len() < READS_PER_ROUND_MAX
-            && let Ok(answer) = waiting.try_recv()
+        while responders.len() < READS_PER_ROUND_MAX
+            && let Ok(responder) = waiting.try_recv()
         {
-            answers.push(answer);
+            responders.push(responder);
         }
     }
 
@@ -167,7 +177,7 @@ impl RoundTask {
         }
         match (self.leadership.leader(), self.assurance) {
             (Some((leader, node)), Assurance::Quorum) if leader != self.network.replica => {
-                self.ask_leader(leader, node).await
+                self.request_read_index(leader, node).await
             }
             (leader, _) => Err(ReadError::NotLeader { leader }),
         }
@@ -177,23 +187,23 @@ impl RoundTask {
         // A quorum round sends its own heartbeats. Periodic ones would only cost CPU time, in every
         // range that a scan reads.
         if self.assurance != Assurance::Quorum {
-            self.sleep.stir();
+            self.sleep.note_activity();
         }
         if !self.leadership.is_settled() {
-            Box::pin(self.leadership.start_clock(REQUEST_PATIENCE)).await;
+            Box::pin(self.leadership.start_clock(REQUEST_WAIT_MAX)).await;
         }
-        // Data that expired while the range had no leader must not be shown: the range clock
-        // only goes on with the first entry of this term. The same holds for data that expired
-        // while this process stood still.
-        let mut obstacle = "the new leader has not applied its log yet";
+        // Reads must not see data that expired while the range had no leader, but the applied clock
+        // advances only with the first entry of this term. The same holds for data that expired
+        // while this process was paused.
+        let mut reason = "the new leader has not applied its log yet";
         let caught_up = async {
             self.leadership.settled().await;
-            obstacle = "expired data cannot be removed yet";
+            reason = "expired data cannot be removed yet";
             self.unapplied.none_ended_before(|| self.progress.shown_upto_ms()).await;
             self.progress.nothing_shown_late().await;
         };
         if !self.while_committing(caught_up).await {
-            return Err(ReadError::NoQuorum(obstacle.into()));
+            return Err(ReadError::NoQuorum(reason.into()));
         }
         if self.assurance == Assurance::Quorum && defect!(READ_INDEX_WITHOUT_QUORUM) {
             return self.unconfirmed();
@@ -208,13 +218,14 @@ impl RoundTask {
         };
         let option = LinearizerOption::new(Some(age_max), true).with_wait_timeout(ROUND_MAX);
         // Heartbeats that go out meanwhile are probes of this round.
-        let hurry = self.network.hurry();
+        let expedite_heartbeats = self.network.expedite_heartbeats();
         if self.assurance == Assurance::Quorum {
-            // Those that still wait for heartbeats of other ranges must not hold them up.
+            // Heartbeats that are still waiting to be batched with those of other ranges must not
+            // delay this round.
             self.network.probed.notify_waiters();
         }
         let linearizer = self.with_heartbeats(self.raft.get_read_linearizer(option)).await;
-        drop(hurry);
+        drop(expedite_heartbeats);
         match linearizer {
             Ok(linearizer) => {
                 let log_id = *linearizer.read_log_id().log_id();
@@ -225,7 +236,7 @@ impl RoundTask {
                 Err(ReadError::NotLeader { leader: leader_of(&forward) })
             }
             Err(RaftError::APIError(error @ LinearizableReadError::QuorumNotEnough(_))) => {
-                self.sleep.stir();
+                self.sleep.note_activity();
                 Err(ReadError::NoQuorum(error.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
@@ -238,7 +249,7 @@ impl RoundTask {
         let mut applied = std::pin::pin!(applied);
         let deadline = Deadline::after(COMMITS_AWAITED_MAX);
         while timeout(ROUND_MAX, &mut applied).await.is_err() {
-            let commits = !self.network.tail.is_settled() && self.network.answers.is_followed();
+            let commits = !self.network.tail.is_settled() && self.network.acks.is_followed();
             if !commits || deadline.has_passed() {
                 return false;
             }
@@ -246,8 +257,8 @@ impl RoundTask {
         true
     }
 
-    /// Awaits a round. A sleeping leader has no periodic heartbeats that replace lost ones, so they
-    /// are repeated here.
+    /// Awaits a round. The leader of an idle range sleeps, and has no periodic heartbeats that
+    /// replace lost ones, so they are repeated here.
     async fn with_heartbeats<T>(&self, round: impl Future<Output = T>) -> T {
         if self.assurance != Assurance::Quorum {
             return round.await;
@@ -264,7 +275,7 @@ impl RoundTask {
     }
 
     /// Returns what this replica knows to be committed, even if it is deposed by now: an unsafe
-    /// answer, for a defect that tests switch on.
+    /// result, for a defect that tests switch on.
     fn unconfirmed(&self) -> Result<ReadIndex, ReadError> {
         let committed = self.raft.data_metrics().borrow_watched().local_committed;
         let log_id =
@@ -273,34 +284,38 @@ impl RoundTask {
         Ok(ReadIndex { term: log_id.leader_id.term, leader, index: log_id.index })
     }
 
-    async fn ask_leader(&self, leader: ReplicaId, node: NodeId) -> Result<ReadIndex, ReadError> {
+    async fn request_read_index(
+        &self,
+        leader: ReplicaId,
+        node: NodeId,
+    ) -> Result<ReadIndex, ReadError> {
         let address = self.network.address(leader, node);
-        let mut asking = self.network.peers.read_index(&address, READ_INDEX_MAX);
+        let mut request = self.network.peers.read_index(&address, READ_INDEX_MAX);
         let deadline = Deadline::after(READ_INDEX_MAX);
-        let mut answer = timeout(ROUND_MAX + self.timings.heartbeat, &mut asking).await;
+        let mut response = timeout(ROUND_MAX + self.timings.heartbeat, &mut request).await;
         // The leader's round may be waiting for commits, as would the next one.
-        while answer.is_err()
+        while response.is_err()
             && !deadline.has_passed()
             && !self.network.tail.is_settled()
             && self.network.peers.is_connected(node)
             && self.leadership.leader() == Some((leader, node))
         {
-            answer = timeout(self.timings.heartbeat, &mut asking).await;
+            response = timeout(self.timings.heartbeat, &mut request).await;
         }
-        let unreachable = |why: String| Err(ReadError::NoQuorum(why));
-        let answer = match answer {
-            Ok(Ok(answer)) => answer,
+        let unreachable = |reason: String| Err(ReadError::NoQuorum(reason));
+        let response = match response {
+            Ok(Ok(response)) => response,
             Ok(Err(error)) => return unreachable(format!("leader: {error}")),
             Err(elapsed) => return unreachable(format!("leader: {elapsed}")),
         };
-        if let Some(error) = answer.error {
+        if let Some(error) = response.error {
             return match error.code() {
                 ErrorCode::NotLeader => Err(ReadError::NotLeader { leader: None }),
                 ErrorCode::FailedPrecondition => Err(ReadError::NotMember),
                 _ => unreachable(error.message),
             };
         }
-        match answer.log_id {
+        match response.log_id {
             Some(log_id) if !self.network.forks.allows_read(log_id) => {
                 unreachable("this replica has not compared its log with the leader's yet".into())
             }

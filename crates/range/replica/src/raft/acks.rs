@@ -1,9 +1,13 @@
-//! The time for which no quorum has answered a leader, and the silence that it then keeps.
+//! Tracks when a quorum last acknowledged the leader, and silences a leader that gets no responses.
 //!
-//! A leader that can send but gets no answers falls silent for so long that the other replicas
-//! elect another: its own lease and theirs have run out by then. Then it speaks for as long, in
-//! case they could not, and so on. openraft can do the same, but it would take a leader that has
-//! slept for one that gets no answers, and hold back the heartbeats that wake its range.
+//! If a link fails in one direction, a leader can send heartbeats but receives nothing. It can
+//! commit nothing, yet its heartbeats keep the followers from electing another. So once its lease
+//! has expired, it sends no heartbeats for two leases, in which theirs expire too. It then sends
+//! for two leases, in case they could not elect anyone, and so on.
+//!
+//! openraft has the same feature. But it does not know of the *shared heartbeats* with which an
+//! idle, *sleeping* leader replaces its own. It would take that leader for one without responses,
+//! and hold back the heartbeats that wake its range.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,12 +21,12 @@ use crate::leadership::Leadership;
 use crate::raft::Group;
 use crate::raft::types::Vote;
 
-/// The answers that a leader gets.
-pub(crate) struct Answers {
+/// The acknowledgements that a leader has received.
+pub(crate) struct QuorumAcks {
     clock: Arc<dyn Clock>,
     lease: Duration,
     leadership: Arc<Leadership>,
-    /// Unset until openraft is there.
+    /// Unset until openraft is built.
     raft: OnceLock<Group>,
     /// Term and sending time of the latest shared heartbeat that a quorum has accepted.
     shared_at: Mutex<Option<(Term, Duration)>>,
@@ -30,22 +34,22 @@ pub(crate) struct Answers {
     round_trip: Mutex<Duration>,
 }
 
-impl Answers {
+impl QuorumAcks {
     pub(crate) fn new(clock: Arc<dyn Clock>, lease: Duration, leadership: Arc<Leadership>) -> Self {
         let (shared_at, round_trip) = (Mutex::default(), Mutex::default());
         Self { clock, lease, leadership, raft: OnceLock::new(), shared_at, round_trip }
     }
 
-    /// Follows the answers that openraft gets from now on.
+    /// Follows the acknowledgements that openraft gets from now on.
     pub(crate) fn follow(&self, raft: &Group) {
         // There is one openraft for each replica, so it is never set twice.
         let _ = self.raft.set(raft.clone());
     }
 
-    /// Returns the time since a quorum last answered openraft.
+    /// Returns the time since a quorum last acknowledged openraft's messages.
     fn raft_ago(&self) -> Option<Duration> {
-        let answered = self.raft.get()?.data_metrics().borrow_watched().last_quorum_acked?;
-        Some(answered.into_inner().elapsed_by(&*self.clock))
+        let acked = self.raft.get()?.data_metrics().borrow_watched().last_quorum_acked?;
+        Some(acked.into_inner().elapsed_by(&*self.clock))
     }
 
     /// Completes when a replication session to `member` that begins now is of no more use: there is
@@ -136,38 +140,38 @@ impl Answers {
         Some(self.now().saturating_sub(sent_at))
     }
 
-    /// Returns the time since a quorum last answered anything; `None` if none has.
+    /// Returns the time since a quorum last acknowledged anything; `None` if none has.
     pub(crate) fn last_ago(&self) -> Option<Duration> {
         self.raft_ago().into_iter().chain(self.shared_ago()).min()
     }
 
-    /// Whether openraft's lease lasts beyond the answer to a heartbeat that is sent now, if that
-    /// takes `next_takes`. Then the answer to an earlier heartbeat can be given up.
+    /// Whether openraft's lease lasts beyond the response to a heartbeat that is sent now, if that
+    /// takes `next_takes`. Then the response to an earlier heartbeat can be given up.
     pub(crate) fn can_spare_one(&self, next_takes: Duration) -> bool {
         self.raft_ago().is_some_and(|ago| ago + next_takes < self.lease * 9 / 10)
     }
 
-    /// Whether a quorum has answered within the lease.
+    /// Whether a quorum has responded within the lease.
     pub(crate) fn is_followed(&self) -> bool {
         self.last_ago().is_some_and(|ago| ago < self.lease) || self.leadership.is_only_voter()
     }
 
     /// Whether a leader may send a heartbeat to a member that it knows since `known_at`.
-    pub(crate) fn may_speak(&self, known_at: Duration) -> bool {
+    pub(crate) fn may_send(&self, known_at: Duration) -> bool {
         let known_for = self.now().saturating_sub(known_at);
-        let unanswered = self.last_ago().map_or(known_for, |ago| ago.min(known_for));
-        // That counts from when the last answered heartbeat was sent. Its round trip and that of
-        // the next one are no silence.
-        let silence = unanswered.saturating_sub(2 * *self.round_trip.lock());
-        speaks(silence, self.lease) || self.leadership.is_only_voter()
+        let unacknowledged = self.last_ago().map_or(known_for, |ago| ago.min(known_for));
+        // That counts from when the last acknowledged heartbeat was sent. Its round trip and that
+        // of the next one do not count as time without a response.
+        let silence = unacknowledged.saturating_sub(2 * *self.round_trip.lock());
+        is_sending(silence, self.lease) || self.leadership.is_only_voter()
     }
 }
 
-/// Whether a leader speaks that has had no answer for `unanswered`.
-fn speaks(unanswered: Duration, lease: Duration) -> bool {
-    let Some(beyond) = unanswered.checked_sub(lease) else { return true };
-    let turns = beyond.as_nanos() / (2 * lease).as_nanos().max(1);
-    turns % 2 == 1
+/// Whether a leader that has had no response for `unacknowledged` is in a sending phase.
+fn is_sending(unacknowledged: Duration, lease: Duration) -> bool {
+    let Some(beyond) = unacknowledged.checked_sub(lease) else { return true };
+    let phase = beyond.as_nanos() / (2 * lease).as_nanos().max(1);
+    phase % 2 == 1
 }
 
 #[cfg(test)]
@@ -178,7 +182,7 @@ mod tests {
     fn a_leader_without_answers_is_silent_for_two_leases_and_then_speaks_for_as_long() {
         let lease = Duration::from_millis(700);
         let times = [0, 699, 700, 2_099, 2_100, 3_499, 3_500, 4_900];
-        let speaks = times.map(|ms| speaks(Duration::from_millis(ms), lease));
-        assert_eq!(speaks, [true, true, false, false, true, true, false, true]);
+        let is_sending = times.map(|ms| is_sending(Duration::from_millis(ms), lease));
+        assert_eq!(is_sending, [true, true, false, false, true, true, false, true]);
     }
 }
