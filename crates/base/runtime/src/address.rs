@@ -1,4 +1,4 @@
-//! Checks of addresses that others connect to.
+//! Validates a configured address that other nodes or clients will connect to.
 
 use std::net::{IpAddr, Ipv6Addr};
 

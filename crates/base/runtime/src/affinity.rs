@@ -1,4 +1,5 @@
-//! Moves a connection to the reactor that has its work, once a request shows which one that is.
+//! Moves a connection to the *reactor* (a thread with a single-threaded runtime) that serves its
+//! requests, once the first request shows which one that is. Later requests then cross no threads.
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};

@@ -1,13 +1,13 @@
-//! Futures whose code is compiled once.
+//! Reduces compile time by generating the code of a large future only once.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Awaits `future` without compiling its code into the caller's part of a crate.
+/// Awaits `future` without compiling its code into the caller's codegen unit.
 ///
-/// rustc splits a crate into parts, and each has its own copy of the async functions that are
-/// awaited in it, with all that these await in turn. This is for long ones with many callers:
+/// rustc splits a crate into codegen units. Each has its own copy of the async functions that are
+/// awaited in it, and of all that these await. Use this for long functions with many callers:
 /// `apart(pin!(future)).await`. Unlike a box, it allocates nothing.
 pub fn apart<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| poll(future.as_mut(), context))

@@ -1,4 +1,4 @@
-//! The means by which a connection carries bytes.
+//! The byte stream below a connection: TCP, TLS over another stream, or a simulated transport.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,8 +22,8 @@ pub(crate) enum Carrier {
     Tcp(TcpStream),
     /// An encrypted connection over another carrier.
     Tls(Box<Encrypted>),
-    /// An accepted connection whose handshake has not been made: nothing can be read or written,
-    /// so that a port which forgets the handshake serves no client.
+    /// An accepted connection before its TLS handshake. Nothing can be read or written, so a server
+    /// that forgets the handshake serves no client.
     Waiting(Box<Carrier>, ServerTls),
     Other(Box<dyn Transport>),
 }

@@ -1,4 +1,4 @@
-//! Requests of which only a few are under way at a time.
+//! Runs requests with limited concurrency, and raises the limit if they are stuck.
 
 use std::time::Duration;
 
@@ -7,26 +7,28 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::{Elapsed, timeout};
 
-/// Time after which requests without an answer let others pass.
+/// Time without any response after which the limit is raised.
 const STUCK: Duration = Duration::from_secs(2);
 
-/// Awaits `requests`, `at_once` of them at a time. Some that get no answer must not keep the others
-/// from theirs: each time that none has ended for two seconds, `more` maps the current number to
-/// the one that is allowed from then on. Returns their results, in the order in which they came.
+/// Awaits `requests`, `at_once` of them at a time, and returns their results in order of
+/// completion.
+///
+/// Requests that get no response must not block the others. Whenever none has finished for two
+/// seconds, `more` maps the current limit to a new one.
 pub async fn few_at_once<F: Future>(
     requests: impl Iterator<Item = F>,
     mut at_once: usize,
     more: fn(usize) -> usize,
 ) -> Vec<F::Output> {
     let (mut waiting, mut results) = (requests, Vec::new());
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        while under_way.len() < at_once
+        while in_flight.len() < at_once
             && let Some(request) = waiting.next()
         {
-            under_way.push(request);
+            in_flight.push(request);
         }
-        match timeout(STUCK, under_way.next()).await {
+        match timeout(STUCK, in_flight.next()).await {
             Ok(Some(result)) => results.push(result),
             Ok(None) => return results,
             Err(Elapsed) => at_once = more(at_once),
@@ -43,13 +45,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn few_requests_are_under_way_and_stuck_ones_hold_up_no_others() {
-        let (under_way, most) = (&Cell::new(0_usize), &Cell::new(0_usize));
+        let (in_flight, most) = (&Cell::new(0_usize), &Cell::new(0_usize));
         let requests = (0..10).map(|number| async move {
-            under_way.set(under_way.get() + 1);
-            most.set(under_way.get().max(most.get()));
+            in_flight.set(in_flight.get() + 1);
+            most.set(in_flight.get().max(most.get()));
             let takes = if number < 2 { Duration::from_secs(60) } else { Duration::from_millis(1) };
             sleep(takes).await;
-            under_way.set(under_way.get() - 1);
+            in_flight.set(in_flight.get() - 1);
             number
         });
         let ended = few_at_once(requests, 2, |at_once| at_once + 1).await;

@@ -1,10 +1,10 @@
-//! A buffer that holds outgoing bytes back until they are flushed, so that they go out together.
+//! A write buffer that combines the small writes of a connection until it is flushed.
 //!
-//! If a connection takes several slices at once, `h2` writes every frame of 256 bytes or more by
-//! itself: an event for 20 watches of a connection would take 20 system calls, and each answer with
-//! a value one more. If it takes only one, `h2` gathers frames below 1 KiB, but writes the head of
-//! a longer frame separately. So a connection reports that it takes only one, and the pieces are
-//! put together here until they are flushed: that halves the cost of 512 watches.
+//! If a connection supports vectored writes, `h2` writes every frame of 256 bytes or more by
+//! itself. An event for 20 watches of a connection would take 20 system calls, and each response
+//! with a value one more. Without vectored writes, `h2` combines frames below 1 KiB, but writes the
+//! header of a longer frame separately. So a connection reports no support for them, and the pieces
+//! are combined here. That halves the cost of 512 watches.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -20,23 +20,23 @@ const KEPT_MAX: usize = 4 * 1024;
 
 /// Bytes that were written and not flushed yet, at most [`HELD_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct WriteBuffer {
     bytes: Vec<u8>,
     /// The number of these bytes that have been sent.
-    gone: usize,
+    sent_bytes: usize,
 }
 
-impl Held {
-    fn left(&self) -> &[u8] {
-        &self.bytes[self.gone..]
+impl WriteBuffer {
+    fn unsent(&self) -> &[u8] {
+        &self.bytes[self.sent_bytes..]
     }
 
     fn sent(&mut self, count: usize) {
-        self.gone += count;
-        if self.gone < self.bytes.len() {
+        self.sent_bytes += count;
+        if self.sent_bytes < self.bytes.len() {
             return;
         }
-        self.gone = 0;
+        self.sent_bytes = 0;
         self.bytes.clear();
         if self.bytes.capacity() > KEPT_MAX {
             self.bytes = Vec::new();
@@ -44,21 +44,21 @@ impl Held {
     }
 
     /// Holds `bytes`, or writes them behind the held ones if both are too long together. Returns
-    /// how many of them were taken; none if it is not ready.
+    /// how many of them were accepted; none if it is not ready.
     pub(crate) fn poll_write<W: AsyncWrite + Unpin>(
         &mut self,
         to: &mut W,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.left().len() + bytes.len() <= HELD_MAX {
+        if self.unsent().len() + bytes.len() <= HELD_MAX {
             self.bytes.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
-        while !self.left().is_empty() {
-            let slices = [IoSlice::new(self.left()), IoSlice::new(bytes)];
+        while !self.unsent().is_empty() {
+            let slices = [IoSlice::new(self.unsent()), IoSlice::new(bytes)];
             let written = ready!(Pin::new(&mut *to).poll_write_vectored(context, &slices))?;
-            let of_held = written.min(self.left().len());
+            let of_held = written.min(self.unsent().len());
             self.sent(progress(of_held)?);
             if written > of_held {
                 return Poll::Ready(Ok(written - of_held));
@@ -73,15 +73,15 @@ impl Held {
         to: &mut W,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        while !self.left().is_empty() {
-            let written = ready!(Pin::new(&mut *to).poll_write(context, self.left()))?;
+        while !self.unsent().is_empty() {
+            let written = ready!(Pin::new(&mut *to).poll_write(context, self.unsent()))?;
             self.sent(progress(written)?);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-/// Turns a write of no bytes into an error: a connection that takes nothing now never will.
+/// Turns a write of no bytes into an error: a connection that accepts nothing now never will.
 fn progress(written: usize) -> io::Result<usize> {
     if written == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(written) }
 }
@@ -144,7 +144,7 @@ mod tests {
         Narrow { most: usize::MAX, ..Narrow::default() }
     }
 
-    async fn write_all(held: &mut Held, to: &mut Narrow, mut bytes: &[u8]) {
+    async fn write_all(held: &mut WriteBuffer, to: &mut Narrow, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let count = poll_fn(|context| held.poll_write(to, context, bytes)).await.unwrap();
             bytes = &bytes[count..];
@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn pieces_written_before_a_flush_go_together() {
-        let (mut held, mut to) = (Held::default(), wide());
+        let (mut held, mut to) = (WriteBuffer::default(), wide());
         for piece in ["head", "body", "head", "body"] {
             write_all(&mut held, &mut to, piece.as_bytes()).await;
         }
@@ -166,7 +166,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_too_long_to_be_held_goes_at_once_with_what_is() {
-        let (mut held, mut to) = (Held::default(), wide());
+        let (mut held, mut to) = (WriteBuffer::default(), wide());
         let long = vec![7; HELD_MAX];
         write_all(&mut held, &mut to, b"head").await;
         write_all(&mut held, &mut to, &long).await;
@@ -182,13 +182,13 @@ mod tests {
     async fn every_byte_arrives_once_and_in_order_however_little_is_taken_at_a_time() {
         for most in [1, 3, 1_000, 20_000] {
             let mut to = Narrow { most, takes_turns: true, ..Narrow::default() };
-            let (mut held, mut all) = (Held::default(), Vec::new());
+            let (mut held, mut all) = (WriteBuffer::default(), Vec::new());
             for round in 0..40_usize {
                 let length = [1, 9, 300, HELD_MAX - 9, HELD_MAX, 2 * HELD_MAX][round % 6];
                 let piece: Vec<u8> = (0..length).map(|at| (at * 31 + round) as u8).collect();
                 write_all(&mut held, &mut to, &piece).await;
                 all.extend_from_slice(&piece);
-                assert!(held.left().len() <= HELD_MAX);
+                assert!(held.unsent().len() <= HELD_MAX);
                 if round % 5 == 4 {
                     poll_fn(|context| held.poll_flush(&mut to, context)).await.unwrap();
                     assert!(to.taken == all, "at most {most} bytes, round {round}");
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn connection_that_takes_nothing_is_an_error_and_not_a_loop() {
-        let (mut held, mut to) = (Held::default(), Narrow::default());
+        let (mut held, mut to) = (WriteBuffer::default(), Narrow::default());
         let context = &mut Context::from_waker(Waker::noop());
         assert!(held.poll_write(&mut to, context, b"head").is_ready());
         for flushed in [

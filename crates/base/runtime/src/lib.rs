@@ -1,16 +1,16 @@
-//! The asynchronous interfaces to the world: tasks, timers, threads and the network.
+//! Tasks, timers, threads and the network, behind interfaces that a simulation can replace.
 //!
 //! Owns: spawning ([`spawn`], [`Tasks`], [`Reactors`]), waiting ([`sleep`], [`timeout`],
 //! [`interval`], [`Deadline`], [`Backoff`], [`few_at_once`], [`apart()`], [`step_aside`]), polling
 //! many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS threads ([`thread()`], [`Pool`],
 //! and [`Workers`], which a simulation replaces), connections ([`net`]), TLS ([`tls`]), the
 //! containment of panics ([`request`]), and the time that requests spend waiting ([`stages`]).
-//! Must never know: files but those of certificates, storage, what travels over a connection.
+//! Must never know: files other than certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
-//!   owns the tokio runtime, the [`net::Net`] and the pools owns all asynchrony.
+//!   owns the tokio runtime, the [`net::Net`] and the pools controls all concurrency.
 //! * Every queue is bounded, every thread is named.
-//! * What was started through [`Tasks`] has ended when [`Tasks::stop`] returns `Ok`.
+//! * Every task started through [`Tasks`] has finished when [`Tasks::stop`] returns `Ok`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod address;

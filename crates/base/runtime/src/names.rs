@@ -1,9 +1,9 @@
-//! Host names, looked up by a few dedicated threads.
+//! DNS resolution with a cache, on a few dedicated threads.
 //!
-//! The system's resolver blocks, for half a minute if DNS does not answer. tokio would use one of
-//! its threads for every attempt to connect, and panics if the system grants no more. Here all
-//! attempts share one lookup of a name, and its addresses are cached: a lookup that takes longer
-//! than an attempt still helps the next one, and DNS may be down for a while.
+//! The system's resolver blocks, for half a minute if DNS does not respond. tokio would use one of
+//! its threads for every attempt to connect, and panics if the system cannot start another. Here
+//! all attempts share one lookup of a name, and its addresses are cached: a lookup that takes
+//! longer than an attempt still helps the next one, and DNS may be down for a while.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,26 +17,26 @@ use tokio::time::Instant;
 
 use crate::{thread, timeout};
 
-/// Names looked up at once; a name whose servers are silent occupies a thread for that long.
+/// Maximum number of concurrent lookups. One whose DNS servers do not respond blocks its thread.
 const THREADS_MAX: usize = 4;
 /// Names that are cached or looked up.
 const NAMES_MAX: usize = 4_096;
 /// Time for which addresses are used without another lookup.
-const FRESH: Duration = Duration::from_secs(5);
+const FRESH_MAX: Duration = Duration::from_secs(5);
 /// Time for which they are used if lookups fail.
-const KEPT: Duration = Duration::from_secs(3_600);
+const STALE_MAX: Duration = Duration::from_secs(3_600);
 /// Longest wait for a lookup if there are cached addresses.
-const REFRESH_PATIENCE: Duration = Duration::from_millis(200);
+const REFRESH_WAIT_MAX: Duration = Duration::from_millis(200);
 
-type Answer = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
+type LookupResult = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// The cached addresses of one name, and the callers that wait for it.
 #[derive(Default)]
 struct Name {
     found: Option<(Instant, Vec<SocketAddr>)>,
-    is_asked: bool,
-    waiting: Vec<oneshot::Sender<Answer>>,
+    is_in_flight: bool,
+    waiting: Vec<oneshot::Sender<LookupResult>>,
 }
 
 #[derive(Default)]
@@ -66,27 +66,28 @@ impl Names {
     /// Returns the addresses of `name`, `host:port`; at least one.
     ///
     /// # Errors
-    /// Errors of the system; also if it grants no thread.
+    /// Errors of the system; also if it cannot start a thread.
     pub(crate) async fn addresses(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        let (asked, known) = {
+        let (lookup, cached) = {
             let mut state = self.state.lock();
             let found = state.names.get(name).and_then(|name| name.found.clone());
-            let known = found.filter(|(at, _)| at.elapsed() < KEPT);
-            if let Some((_, addresses)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+            let cached = found.filter(|(at, _)| at.elapsed() < STALE_MAX);
+            if let Some((_, addresses)) = cached.as_ref().filter(|(at, _)| at.elapsed() < FRESH_MAX)
+            {
                 return Ok(addresses.clone());
             }
-            let known = known.map(|(_, addresses)| addresses);
-            match (self.ask(&mut state, name), known) {
-                (Ok(asked), known) => (asked, known),
+            let cached = cached.map(|(_, addresses)| addresses);
+            match (self.join_lookup(&mut state, name), cached) {
+                (Ok(lookup), cached) => (lookup, cached),
                 (Err(_), Some(addresses)) => return Ok(addresses),
                 (Err(error), None) => return Err(error),
             }
         };
-        let answer = match &known {
-            Some(_) => timeout(REFRESH_PATIENCE, asked).await.ok(),
-            None => Some(asked.await),
+        let result = match &cached {
+            Some(_) => timeout(REFRESH_WAIT_MAX, lookup).await.ok(),
+            None => Some(lookup.await),
         };
-        match (answer, known) {
+        match (result, cached) {
             (Some(Ok(Ok(addresses))), _) | (_, Some(addresses)) => Ok(addresses),
             (Some(Ok(Err((kind, problem)))), None) => Err(io::Error::new(kind, problem)),
             (_, None) => Err(io::Error::other("the DNS lookup did not complete")),
@@ -94,18 +95,22 @@ impl Names {
     }
 
     /// Joins the lookup of `name`, or begins it.
-    fn ask(&self, state: &mut Lookups, name: &str) -> io::Result<oneshot::Receiver<Answer>> {
+    fn join_lookup(
+        &self,
+        state: &mut Lookups,
+        name: &str,
+    ) -> io::Result<oneshot::Receiver<LookupResult>> {
         if state.names.len() >= NAMES_MAX && !state.names.contains_key(name) {
-            state.names.retain(|_, name| name.is_asked);
+            state.names.retain(|_, name| name.is_in_flight);
             if state.names.len() >= NAMES_MAX {
                 return Err(io::Error::other("too many DNS lookups are in progress"));
             }
         }
-        let (sender, answer) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let entry = state.names.entry(name.to_owned()).or_default();
         entry.waiting.retain(|waiting| !waiting.is_closed());
         entry.waiting.push(sender);
-        if !std::mem::replace(&mut entry.is_asked, true) {
+        if !std::mem::replace(&mut entry.is_in_flight, true) {
             state.queue.push_back(name.to_owned());
         }
         if state.threads < THREADS_MAX && !state.queue.is_empty() {
@@ -117,17 +122,17 @@ impl Names {
                 Err(error) => {
                     state.queue.clear();
                     for name in state.names.values_mut() {
-                        name.is_asked = false;
+                        name.is_in_flight = false;
                         name.waiting.clear();
                     }
                     return Err(error);
                 }
             }
         }
-        Ok(answer)
+        Ok(result)
     }
 
-    /// Looks up the queued names, then ends.
+    /// Looks up the queued names, then exits.
     fn run(&self) {
         loop {
             let mut state = self.state.lock();
@@ -146,7 +151,7 @@ impl Names {
             };
             let mut state = self.state.lock();
             let Some(entry) = state.names.get_mut(&name) else { continue };
-            entry.is_asked = false;
+            entry.is_in_flight = false;
             if let Ok(addresses) = &found {
                 entry.found = Some((Instant::now(), addresses.clone()));
             }
@@ -168,8 +173,8 @@ mod tests {
     #[tokio::test]
     async fn all_who_ask_share_one_look_up_and_a_late_answer_is_remembered() {
         let (answers, received) = mpsc::channel::<io::Result<Vec<SocketAddr>>>();
-        let (received, asked) = (Mutex::new(received), Arc::new(AtomicUsize::new(0)));
-        let count = asked.clone();
+        let (received, lookup) = (Mutex::new(received), Arc::new(AtomicUsize::new(0)));
+        let count = lookup.clone();
         let names = Names::with(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
             received.lock().recv().unwrap()
@@ -183,7 +188,7 @@ mod tests {
         answers.send(Ok(vec![address])).unwrap();
         assert_eq!(waiting.await.unwrap(), [address]);
         assert_eq!(names.addresses("a:1").await.unwrap(), [address]);
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(lookup.load(Ordering::Relaxed), 1);
         answers.send(Err(io::ErrorKind::NotFound.into())).unwrap();
         assert_eq!(names.addresses("b:1").await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
@@ -199,11 +204,11 @@ mod tests {
             running.fetch_sub(1, Ordering::AcqRel);
             Ok(vec![format!("127.0.0.1:{name}").parse().unwrap()])
         });
-        let asked = (1..=200).map(|port| {
+        let lookup = (1..=200).map(|port| {
             let names = names.clone();
             async move { names.addresses(&port.to_string()).await.unwrap()[0].port() }
         });
-        let found = futures_util::future::join_all(asked).await;
+        let found = futures_util::future::join_all(lookup).await;
         assert_eq!(found, (1..=200).collect::<Vec<u16>>());
         assert!(most.load(Ordering::Acquire) <= THREADS_MAX);
     }

@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::carrier::Carrier;
-use crate::held::Held;
+use crate::held::WriteBuffer;
 use crate::names::Names;
 use crate::tls::{self, Proven, ServerTls, Tenancy};
 use crate::{Affinity, Elapsed, sleep, spawn, timeout};
@@ -32,25 +32,25 @@ pub use crate::address::check_reachable;
 pub use crate::carrier::Transport;
 
 /// Pause before the next accept after one failed for lack of descriptors or memory.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// A connection on which HTTP/2 has not begun within this time is closed; the same time is allowed
 /// for a handshake before.
 pub const OPENING_MAX: Duration = Duration::from_secs(10);
-/// Handshakes made at once on a port without a limit on its connections.
+/// Maximum number of concurrent TLS handshakes on a port without a limit on its connections.
 const HANDSHAKES_MAX: usize = 4_096;
-/// Time without incoming bytes after which the other end is asked whether it is alive.
-const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Pause between such probes.
-const QUESTION_PAUSE: Duration = Duration::from_secs(15);
-/// Time after which a connection is closed because the other end's system has not answered, or has
+/// Idle time after which TCP keepalive probes are sent.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// Interval between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// Time after which a connection is closed because the remote system has not acknowledged, or has
 /// accepted none of the bytes that wait for it.
 #[cfg(target_os = "linux")]
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const USER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
-/// Time for which one address of a name is tried alone, before the next one is tried as well.
-const ALONE: Duration = Duration::from_millis(200);
+/// Time after which the next address of a name is tried while the previous attempt continues.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// A boxed future. Object-safe traits return it, and so do functions that other crates await: the
 /// body of an `async fn` is compiled again in every crate that awaits it, with all that it awaits.
@@ -80,7 +80,7 @@ pub trait Listener: Send + Sync + Debug {
 #[derive(Debug)]
 pub struct Stream {
     carrier: Carrier,
-    held: Held,
+    held: WriteBuffer,
     ends: Ends,
     tenancy: Option<Arc<Tenancy>>,
     opening: Option<Opening>,
@@ -91,7 +91,7 @@ pub struct Stream {
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
 struct Opening {
     missing_bytes: usize,
-    patience: BoxFuture<'static, ()>,
+    expiry: BoxFuture<'static, ()>,
 }
 
 impl Debug for Opening {
@@ -108,14 +108,14 @@ pub struct Ends {
     pub local: SocketAddr,
     /// The address of the other end.
     pub remote: SocketAddr,
-    /// Whether others on the way can neither read nor change what is sent.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// The facts that the certificate of the other end proves, if it has shown one.
+    /// The identity in the verified certificate of the other end, if it has presented one.
     pub proven: Option<Arc<Proven>>,
 }
 
-/// The facts about a connection that its server knows. A port hands them to services that serve
-/// many connections as an extension of the request.
+/// The properties of a connection, which a server passes to services as an extension of each
+/// request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionInfo {
@@ -164,20 +164,27 @@ impl Stream {
     }
 
     pub(crate) fn of(carrier: Carrier, ends: Ends) -> Self {
-        Self { carrier, held: Held::default(), ends, tenancy: None, opening: None, affinity: None }
+        Self {
+            carrier,
+            held: WriteBuffer::default(),
+            ends,
+            tenancy: None,
+            opening: None,
+            affinity: None,
+        }
     }
 
-    /// Takes a connection apart on which nothing has been written.
+    /// Splits a connection on which nothing has been written into its transport and its ends.
     pub(crate) fn into_parts(self) -> (Carrier, Ends) {
         (self.carrier, self.ends)
     }
 
-    /// Makes the handshake of an accepted connection that is to be encrypted; before, nothing can
-    /// be read or written. Any other connection is returned as it is. Takes [`OPENING_MAX`] at
-    /// most, and a second more if it is refused.
+    /// Performs the TLS handshake of an accepted connection, before which nothing can be read or
+    /// written. A connection that needs none is returned as it is. Takes at most [`OPENING_MAX`],
+    /// and a second more if the handshake is refused.
     ///
     /// # Errors
-    /// The other end has left, or was refused. That has been logged.
+    /// The other end has disconnected, or was refused. That has been logged.
     pub fn established(self) -> BoxFuture<'static, io::Result<Self>> {
         Box::pin(async move {
             match self.carrier {
@@ -195,13 +202,13 @@ impl Stream {
         Self { carrier: Carrier::Waiting(Box::new(self.carrier), tls), ..self }
     }
 
-    /// Fails the first read that has to wait once `patience` has ended, unless the HTTP/2 preface
-    /// has arrived by then. A server pings its clients only after the preface; before it, a silent
-    /// client would hold its place forever.
+    /// Fails the first read that has to wait once `expiry` has completed, unless the HTTP/2 preface
+    /// has arrived by then. A server pings its clients only after the preface. Before it, a client
+    /// that sends nothing would occupy a connection slot forever.
     #[must_use]
-    pub fn opened_within(mut self, patience: impl Future<Output = ()> + Send + 'static) -> Self {
-        let patience = Box::pin(patience);
-        self.opening = Some(Opening { missing_bytes: PREFACE_BYTES, patience });
+    pub fn opened_within(mut self, expiry: impl Future<Output = ()> + Send + 'static) -> Self {
+        let expiry = Box::pin(expiry);
+        self.opening = Some(Opening { missing_bytes: PREFACE_BYTES, expiry });
         self
     }
 
@@ -222,15 +229,15 @@ impl Stream {
     }
 
     fn tcp(stream: TcpStream) -> io::Result<Self> {
-        // Requests are small and answered one by one: Nagle's delay would be their latency.
+        // Requests are small and served one by one: Nagle's delay would be their latency.
         stream.set_nodelay(true)?;
         // HTTP/2 checks by itself whether the other end is alive, HTTP/1.1 cannot: without this, a
-        // watch would keep the place of a vanished client forever.
+        // watch would keep the connection slot of a vanished client forever.
         sockopt::set_socket_keepalive(&stream, true)?;
-        sockopt::set_tcp_keepidle(&stream, IDLE_MAX)?;
-        sockopt::set_tcp_keepintvl(&stream, QUESTION_PAUSE)?;
+        sockopt::set_tcp_keepidle(&stream, KEEPALIVE_IDLE)?;
+        sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
         #[cfg(target_os = "linux")]
-        sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32)?;
+        sockopt::set_tcp_user_timeout(&stream, USER_TIMEOUT.as_millis() as u32)?;
         let ends = Ends::plain(stream.local_addr()?, stream.peer_addr()?);
         Ok(Self::of(Carrier::Tcp(stream), ends))
     }
@@ -254,17 +261,17 @@ impl AsyncRead for Stream {
         let before = buffer.filled().len();
         let read = Pin::new(carrier).poll_read(context, buffer);
         let Some(waiting) = opening else { return read };
-        let came = buffer.filled().len() - before;
+        let received = buffer.filled().len() - before;
         if let Some(first) = buffer.filled().get(before)
             && waiting.missing_bytes == PREFACE_BYTES
             && !ends.is_encrypted
         {
             tls::note_stray(ends.remote, *first);
         }
-        waiting.missing_bytes = waiting.missing_bytes.saturating_sub(came);
+        waiting.missing_bytes = waiting.missing_bytes.saturating_sub(received);
         if waiting.missing_bytes == 0 {
             *opening = None;
-        } else if read.is_pending() && waiting.patience.as_mut().poll(context).is_ready() {
+        } else if read.is_pending() && waiting.expiry.as_mut().poll(context).is_ready() {
             *opening = None;
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -272,7 +279,7 @@ impl AsyncRead for Stream {
     }
 }
 
-// One slice at a time, on purpose: see `Held`.
+// One slice at a time, on purpose: see `WriteBuffer`.
 impl AsyncWrite for Stream {
     fn poll_write(
         self: Pin<&mut Self>,
@@ -307,9 +314,8 @@ impl Connected for Stream {
 /// The names that this process has looked up.
 static NAMES: OnceLock<Names> = OnceLock::new();
 
-/// Connects to the first of `addresses` that answers. Each is tried alone for a short
-/// time before the next one is tried as well: if IPv6 leads nowhere, IPv4 gets its turn
-/// within any sensible limit.
+/// Connects to the first of `addresses` that responds. The attempts start [`ATTEMPT_DELAY`] apart
+/// and overlap, so if IPv6 is unreachable, IPv4 is tried within any sensible timeout.
 async fn first_of<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
@@ -321,8 +327,8 @@ async fn first_of<T, F: Future<Output = io::Result<T>>>(
         let next = waiting.next();
         let is_last = next.is_none();
         attempts.extend(next.map(&connect));
-        let alone = if is_last { Duration::MAX } else { ALONE };
-        match timeout(alone, attempts.next()).await {
+        let delay = if is_last { Duration::MAX } else { ATTEMPT_DELAY };
+        match timeout(delay, attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
             Ok(Some(Err(error))) => failed = error,
             Ok(None) => return Err(failed),
@@ -374,7 +380,7 @@ impl Listener for RealListener {
 /// Returns the connections that `listener` accepts, some of them [before their handshake].
 ///
 /// Never ends: a connection that broke before it was accepted is skipped, and if the process is out
-/// of descriptors it pauses for a moment, since failing would end the server.
+/// of descriptors it pauses for a moment, since failing would stop the server.
 ///
 /// [before their handshake]: Stream::established
 pub fn accepted(listener: Box<dyn Listener>) -> impl futures_util::Stream<Item = Stream> + Send {
@@ -383,15 +389,15 @@ pub fn accepted(listener: Box<dyn Listener>) -> impl futures_util::Stream<Item =
             match listener.accept().await {
                 Ok(stream) => return Some((stream, listener)),
                 Err(error) if is_of_one_connection(&error) => {}
-                Err(_) => sleep(ACCEPT_REST).await,
+                Err(_) => sleep(ACCEPT_RETRY).await,
             }
         }
     })
 }
 
-/// Makes the handshakes of accepted connections, each in a task of its own, so that none delays
-/// another; at most `handshakes_max` at once. A connection that fails is dropped, and so is the
-/// value that comes with it; one that needs no handshake passes at once.
+/// Performs the TLS handshakes of accepted connections, each in a task of its own, so that none
+/// delays another; at most `handshakes_max` at once. A connection that fails is dropped, and so is
+/// the value that comes with it; one that needs no handshake passes at once.
 pub fn established<T: Send>(
     accepted: impl futures_util::Stream<Item = (Stream, T)> + Send,
     handshakes_max: usize,
@@ -478,8 +484,11 @@ mod tests {
         let accepted = listener.accept().await.unwrap();
         let Carrier::Tcp(stream) = &accepted.carrier else { panic!("real connections are TCP") };
         assert!(sockopt::socket_keepalive(stream).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(stream).unwrap(), IDLE_MAX);
-        assert_eq!(u128::from(sockopt::tcp_user_timeout(stream).unwrap()), SILENCE_MAX.as_millis());
+        assert_eq!(sockopt::tcp_keepidle(stream).unwrap(), KEEPALIVE_IDLE);
+        assert_eq!(
+            u128::from(sockopt::tcp_user_timeout(stream).unwrap()),
+            USER_TIMEOUT.as_millis()
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -493,7 +502,7 @@ mod tests {
             port => Ok(port),
         });
         assert_eq!(connected.await.unwrap(), 3);
-        assert!(began.elapsed() < 2 * ALONE, "{:?}", began.elapsed());
+        assert!(began.elapsed() < 2 * ATTEMPT_DELAY, "{:?}", began.elapsed());
         let refused = first_of(addresses, async |address| {
             Err::<(), _>(io::Error::other(address.port().to_string()))
         });

@@ -29,13 +29,12 @@ pub enum PoolError {
     /// The pool is stopping; the job was not and will not be run.
     #[error("the thread pool is stopping")]
     Stopped,
-    /// The job panicked; the pool goes on.
+    /// The job panicked; the pool continues.
     #[error("the job panicked")]
     Panicked,
 }
 
-/// Whether a caller still waits for the result of a job of [`Pool::answer`]. Clones
-/// share the answer.
+/// Whether the caller of [`Pool::answer`] still waits for the job's result. Clones share the flag.
 #[derive(Clone, Debug)]
 pub struct CallerInterest(Arc<AtomicBool>);
 
@@ -47,10 +46,10 @@ impl CallerInterest {
     }
 }
 
-/// The waiting side of a job.
-struct Waits(CallerInterest);
+/// Clears the caller's interest when the caller's future is dropped.
+struct InterestGuard(CallerInterest);
 
-impl Drop for Waits {
+impl Drop for InterestGuard {
     fn drop(&mut self) {
         self.0.0.store(false, Ordering::Relaxed);
     }
@@ -68,8 +67,8 @@ struct Shared {
     queue_max: usize,
 }
 
-/// A pool of threads; clones are the same pool. Once the last clone is dropped, its threads
-/// finish the queued jobs and end.
+/// A pool of threads; clones are the same pool. Once the last clone is dropped, its threads finish
+/// the queued jobs and exit.
 #[derive(Clone)]
 pub struct Pool {
     inner: Option<Arc<Inner>>,
@@ -86,9 +85,9 @@ struct Inner {
 struct Tasks {
     handle: Handle,
     /// The time that a job takes.
-    pace: StepDelay,
+    delay: StepDelay,
     /// Allows as many jobs at once as there would be threads.
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl fmt::Debug for Pool {
@@ -111,7 +110,7 @@ impl Pool {
     /// Starts `threads` threads called `name-0`, `name-1`, …; at most `queue_max` jobs wait.
     ///
     /// # Errors
-    /// The system gives no further thread.
+    /// The system cannot start a thread.
     ///
     /// # Panics
     /// If `threads` or `queue_max` is 0.
@@ -150,15 +149,15 @@ impl Pool {
     }
 
     /// Creates a pool without threads, for simulation: each job is a task on `handle` that
-    /// begins after the delay that `pace` returns, so that everything else can happen before;
+    /// begins after the delay that `delay` returns, so that everything else can happen before;
     /// at most `threads` run at once.
     pub(crate) fn of_tasks(
         handle: Handle,
-        pace: StepDelay,
+        delay: StepDelay,
         threads: usize,
         queue_max: usize,
     ) -> Self {
-        let tasks = Tasks { handle, pace, places: Arc::new(Semaphore::new(threads)) };
+        let tasks = Tasks { handle, delay, permits: Arc::new(Semaphore::new(threads)) };
         let shared = Shared::new(queue_max);
         Self::of(Inner { shared, threads: Mutex::default(), tasks: Some(tasks) })
     }
@@ -181,10 +180,10 @@ impl Pool {
         self.queue(queue_max, job)
     }
 
-    /// Queues `job` unless `most` jobs wait already.
-    fn queue(&self, most: usize, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
+    /// Queues `job` unless `limit` jobs wait already.
+    fn queue(&self, limit: usize, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
         match &self.inner {
-            Some(inner) => inner.queue(most, Box::new(job)),
+            Some(inner) => inner.queue(limit, Box::new(job)),
             None => {
                 job();
                 Ok(())
@@ -203,7 +202,7 @@ impl Pool {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
         let (sender, receiver) = oneshot::channel();
-        // A caller that has gone no longer wants the value.
+        // The caller may have given up.
         self.queue(usize::MAX, move || drop(sender.send(job())))?;
         receiver.await.map_err(|_| PoolError::Panicked)
     }
@@ -216,7 +215,7 @@ impl Pool {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
-        // The type of the job tells the callers apart.
+        // The type of the job distinguishes the callers.
         if holdfast_env::buggify::fails(std::any::type_name_of_val(&job)) {
             return Err(PoolError::Full);
         }
@@ -229,7 +228,7 @@ impl Pool {
     /// is full the request is refused, since its client can slow down.
     ///
     /// A panic of the job ends only the job ([`crate::request`]). Once the future is dropped, a
-    /// waiting job is not begun, and a running one learns it from [`CallerInterest`].
+    /// waiting job is not started, and a running one learns it from [`CallerInterest`].
     ///
     /// # Errors
     /// [`PoolError`].
@@ -239,17 +238,17 @@ impl Pool {
     ) -> Result<T, PoolError> {
         let request = RequestId::current_or_new();
         let (sender, receiver) = oneshot::channel();
-        let waits = Waits(CallerInterest(Arc::new(AtomicBool::new(true))));
-        let wanted = waits.0.clone();
+        let guard = InterestGuard(CallerInterest(Arc::new(AtomicBool::new(true))));
+        let interest = guard.0.clone();
         self.execute(move || {
-            if wanted.is_wanted()
-                && let Ok(answer) = contained(request, || job(&wanted))
+            if interest.is_wanted()
+                && let Ok(answer) = contained(request, || job(&interest))
             {
                 drop(sender.send(answer));
             }
         })?;
         let answer = receiver.await.map_err(|_| PoolError::Panicked);
-        drop(waits);
+        drop(guard);
         answer
     }
 
@@ -258,8 +257,8 @@ impl Pool {
         self.inner.as_ref().map_or(0, |inner| inner.shared.queue.lock().jobs.len())
     }
 
-    /// Takes no more jobs, finishes the waiting ones and ends the threads. Blocks until then; must
-    /// not be called from one of the pool's own jobs.
+    /// Accepts no more jobs, finishes the queued ones and joins the threads. Blocks until then;
+    /// must not be called from one of the pool's own jobs.
     pub fn stop(&self) {
         let Some(inner) = &self.inner else { return };
         inner.shared.stop();
@@ -272,28 +271,28 @@ impl Pool {
 }
 
 impl Inner {
-    /// Queues `job` unless `most` jobs wait already. This is not generic, or the code that runs
+    /// Queues `job` unless `limit` jobs wait already. This is not generic, or the code that runs
     /// tasks would be compiled again for each job.
-    fn queue(&self, most: usize, job: Job) -> Result<(), PoolError> {
+    fn queue(&self, limit: usize, job: Job) -> Result<(), PoolError> {
         let mut queue = self.shared.queue.lock();
         if queue.is_stopping {
             return Err(PoolError::Stopped);
         }
-        if queue.jobs.len() >= most {
+        if queue.jobs.len() >= limit {
             return Err(PoolError::Full);
         }
         queue.jobs.push_back(job);
         drop(queue);
         match &self.tasks {
             None => self.shared.work.notify_one(),
-            Some(Tasks { handle, pace, places }) => {
-                let (due, pace, places) =
-                    (Due(Some(self.shared.clone())), pace.clone(), places.clone());
+            Some(Tasks { handle, delay, permits }) => {
+                let (scheduled, delay, permits) =
+                    (ScheduledJob(Some(self.shared.clone())), delay.clone(), permits.clone());
                 handle.spawn(async move {
                     // The semaphore is never closed, so this always returns a permit.
-                    let _place = places.acquire().await;
-                    sleep(pace()).await;
-                    due.run();
+                    let _permit = permits.acquire().await;
+                    sleep(delay()).await;
+                    scheduled.run();
                 });
             }
         }
@@ -313,14 +312,14 @@ impl Shared {
 
     fn run(&self) {
         while let Some(job) = self.next() {
-            carry_out(job);
+            run_job(job);
         }
     }
 
     /// Runs the job that has waited longest; returns whether there was one.
     fn run_one(&self) -> bool {
         let job = self.queue.lock().jobs.pop_front();
-        job.map(carry_out).is_some()
+        job.map(run_job).is_some()
     }
 
     fn next(&self) -> Option<Job> {
@@ -337,11 +336,11 @@ impl Shared {
     }
 }
 
-/// A job that waits for its time. If this is dropped before, with its runtime, it takes a job out
-/// of the queue: jobs may hold the pool, and a reference cycle would keep both in memory for good.
-struct Due(Option<Arc<Shared>>);
+/// A simulated job that waits for its delay. If this is dropped early, with its runtime, it removes
+/// a job from the queue: jobs may hold the pool, and the reference cycle would leak both.
+struct ScheduledJob(Option<Arc<Shared>>);
 
-impl Due {
+impl ScheduledJob {
     fn run(mut self) {
         if let Some(shared) = self.0.take() {
             shared.run_one();
@@ -349,7 +348,7 @@ impl Due {
     }
 }
 
-impl Drop for Due {
+impl Drop for ScheduledJob {
     fn drop(&mut self) {
         let job = self.0.take().and_then(|shared| shared.queue.lock().jobs.pop_front());
         // Dropped after the lock is released: what a job holds may give the pool more work.
@@ -357,7 +356,7 @@ impl Drop for Due {
     }
 }
 
-fn carry_out(job: Job) {
+fn run_job(job: Job) {
     // The panic hook has reported it; the waiting caller sees its sender dropped.
     let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
 }
@@ -374,9 +373,9 @@ mod tests {
         let pool = Pool::start("test", 1, 8).unwrap();
         let (begun, begins) = mpsc::sync_channel(1);
         let (ended, ends) = mpsc::sync_channel(1);
-        let mut long = Box::pin(pool.answer(move |wanted| {
+        let mut long = Box::pin(pool.answer(move |interest| {
             begun.send(()).unwrap();
-            while wanted.is_wanted() {
+            while interest.is_wanted() {
                 std::thread::yield_now();
             }
             ended.send(()).unwrap();

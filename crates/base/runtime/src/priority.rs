@@ -6,25 +6,25 @@
 pub enum Priority {
     /// The same as that of any other thread.
     Normal,
-    /// Leaves most of the processor time to other threads, but keeps enough of it for callers who
-    /// wait for the result while other programs take the processors. A thread that wakes up beside
-    /// it hardly waits for it.
+    /// Leaves most CPU time to other threads, but keeps enough for callers that wait for its result
+    /// while other programs load the CPUs. A thread that wakes up on the same CPU hardly waits for
+    /// it.
     Low,
-    /// Gets the processor time that other threads leave, and a small share if they leave none; a
-    /// thread that wakes up beside it hardly waits for it.
+    /// Gets the CPU time that other threads leave, and a small share if they leave none; a thread
+    /// that wakes up beside it hardly waits for it.
     Background,
 }
 
-/// The `nice` value of a background thread: of a processor that another thread would use fully it
-/// gets a tenth, so that it never starves while it holds a lock that others want.
+/// The `nice` value of a background thread. It gets a tenth of a CPU that another thread would use
+/// fully, so it never starves while it holds a lock that others need.
 const NICE_BACKGROUND: i32 = 10;
-/// The `nice` value of a thread of low priority: a quarter of such a processor, or a thirteenth
-/// beside four such threads.
+/// The `nice` value of a thread of low priority: a quarter of such a CPU, or a thirteenth beside
+/// four such threads.
 const NICE_LOW: i32 = 5;
-/// The time slice that both ask for, nanoseconds. Linux lets a thread that wakes up take
-/// the processor at once from one with a longer slice, and otherwise at the next tick, up to 4 ms
-/// later. The default is at most 3 ms; the longer a slice, the longer the thread waits for its next
-/// one, perhaps with a lock that others want.
+/// The time slice that both request, nanoseconds. Linux lets a thread that wakes up take the CPU at
+/// once from one with a longer slice, and otherwise at the next tick, up to 4 ms later. The default
+/// is at most 3 ms; the longer a slice, the longer the thread waits for its next one, perhaps with
+/// a lock that others want.
 #[cfg(target_os = "linux")]
 const SLICE_NS: u64 = 4_000_000;
 
@@ -46,7 +46,7 @@ impl Priority {
     }
 }
 
-/// Sets the `nice` value of the calling thread, and asks for long time slices, which kernels before
+/// Sets the `nice` value of the calling thread, and requests long time slices, which kernels before
 /// 6.12 ignore.
 #[cfg(target_os = "linux")]
 fn lower(nice: i32) {

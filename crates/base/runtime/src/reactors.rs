@@ -1,7 +1,7 @@
-//! A fixed set of single-threaded runtimes, each on an OS thread of its own.
+//! *Reactors*: a fixed set of single-threaded tokio runtimes, each on an OS thread of its own.
 //!
-//! A Raft group stays on one of them for good: its tasks wake each other without crossing cores,
-//! which a work-stealing runtime pays for on every hop of a commit.
+//! A Raft group stays on one reactor permanently, so its tasks wake each other without crossing
+//! cores. A work-stealing runtime would pay for that at every step of a commit.
 
 use std::io;
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use tokio::sync::watch;
 
 use crate::{StillRunning, Thread, sleep, spawn_on, thread, timeout};
 
-/// Interval at which a stopping caller checks whether the threads have ended.
+/// Interval at which a stopping caller checks whether the threads have exited.
 const STOP_POLL: Duration = Duration::from_millis(2);
 
-/// The set. Clones are the same set; it stops on request, or when its last clone is dropped.
+/// The reactors of a process. Clones share the set; it stops on request, or when its last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Reactors {
     inner: Arc<Inner>,
@@ -26,7 +27,7 @@ pub struct Reactors {
 #[derive(Debug)]
 struct Inner {
     handles: Vec<Handle>,
-    turn: AtomicUsize,
+    next_index: AtomicUsize,
     threads: Mutex<Vec<Thread<()>>>,
     stop: watch::Sender<bool>,
 }
@@ -41,7 +42,7 @@ impl Reactors {
     /// Starts `count` runtimes on threads called `name-0`, `name-1`, ….
     ///
     /// # Errors
-    /// The system gives no further thread or event queue.
+    /// The system cannot create a thread or an event queue.
     ///
     /// # Panics
     /// If `count` is 0.
@@ -54,7 +55,7 @@ impl Reactors {
             handles.push(runtime.handle().clone());
             let mut stopped = stop.subscribe();
             threads.push(thread(&format!("{name}-{i}"), move || {
-                // An error means that the set is gone, which is a reason to end as well.
+                // An error means that the set is gone, which is a reason to exit as well.
                 let _ = runtime.block_on(stopped.wait_for(|is_stopped| *is_stopped));
             })?);
         }
@@ -73,7 +74,7 @@ impl Reactors {
 
     fn of(handles: Vec<Handle>, threads: Vec<Thread<()>>, stop: watch::Sender<bool>) -> Self {
         let threads = Mutex::new(threads);
-        Self { inner: Arc::new(Inner { handles, turn: AtomicUsize::new(0), threads, stop }) }
+        Self { inner: Arc::new(Inner { handles, next_index: AtomicUsize::new(0), threads, stop }) }
     }
 
     /// Returns `count` handles of the current runtime, for simulation: there are no threads.
@@ -101,7 +102,7 @@ impl Reactors {
 
     /// Returns the handles in round-robin order.
     pub fn next_handle(&self) -> &Handle {
-        self.handle(self.inner.turn.fetch_add(1, Ordering::Relaxed))
+        self.handle(self.inner.next_index.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Runs a task on each reactor; it ends with the reactor at the latest.
@@ -115,12 +116,12 @@ impl Reactors {
         }
     }
 
-    /// Ends the runtimes: tasks still on them are dropped at their last await, so stop them
-    /// first ([`crate::Tasks::stop`]). Must not be called from a task of the set.
+    /// Stops the runtimes: tasks still on them are dropped at their last await, so stop them first
+    /// ([`crate::Tasks::stop`]). Must not be called from a task of the set.
     ///
     /// # Errors
-    /// [`StillRunning`]: the number of threads that have not ended within `patience`,
-    /// because one of their tasks blocks.
+    /// [`StillRunning`]: the number of threads that have not exited within `patience`, because one
+    /// of their tasks blocks.
     pub async fn stop(&self, patience: Duration) -> Result<(), StillRunning> {
         self.inner.stop.send_replace(true);
         let running = || self.inner.threads.lock().iter().filter(|t| !t.is_finished()).count();

@@ -1,9 +1,9 @@
-//! Requests: their numbers, and the containment of their panics.
+//! Request IDs, and the *containment* of panics: a panic in a request fails only that request.
 //!
-//! A panic is a defect, and a defect in the state machine or the log must end the process: nothing
-//! may build on an unforeseen state. A defect in the translation of a request concerns only that
+//! A panic is a bug. In the state machine or the log it must exit the process, because nothing may
+//! build on an unforeseen state. A bug in the decoding or handling of a request concerns only that
 //! request. So all work for a request is polled or called through this module, which catches its
-//! panic; the process's panic hook asks [`survivable`] and ends the process otherwise.
+//! panic. The process's panic hook calls [`survivable`], and exits if the panic is not contained.
 //!
 //! Invariants:
 //! * A panic of a thread that holds a lock is never survivable: the guarded data may be half
@@ -27,7 +27,7 @@ thread_local! {
 static LAST: AtomicU64 = AtomicU64::new(0);
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// The number of a request, by which its answer is found in the log. Unique in the process.
+/// The ID by which a request is found in the log. Unique in the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(u64);
 
@@ -45,18 +45,18 @@ impl RequestId {
     }
 }
 
-/// Returns the request that a panic of the calling thread ends alone; `None` if the
-/// process must end.
+/// Returns the request to which a panic of the calling thread is confined; `None` if the process
+/// must exit.
 pub fn survivable() -> Option<RequestId> {
-    CURRENT.get().filter(|_| !lock::is_held())
+    if lock::is_held() { None } else { CURRENT.get() }
 }
 
-/// Returns the number of requests of this process that a panic has ended.
+/// Returns the number of requests of this process that have panicked.
 pub fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// A request that a panic has ended. The panic hook has logged why.
+/// A request that has panicked. The panic hook has logged why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("request {0} hit a bug in this node; its log has the details")]
 pub struct Panicked(pub RequestId);
@@ -82,11 +82,11 @@ impl Drop for Scope {
 /// [`Panicked`]: `work` panicked, and everything it owned was dropped.
 pub fn contained<T>(request: RequestId, work: impl FnOnce() -> T) -> Result<T, Panicked> {
     let _scope = Scope::enter(request);
-    // Data that `work` owns is gone after a panic, and shared data is guarded by locks, which
-    // end the process if they are held.
+    // Data that `work` owns is gone after a panic, and shared data is guarded by locks, under which
+    // a panic exits the process.
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         PANICS.fetch_add(1, Ordering::Relaxed);
-        // Dropping its payload may panic in turn.
+        // Dropping its payload may panic too.
         std::mem::forget(panic);
         Panicked(request)
     })
@@ -112,7 +112,7 @@ impl<F> Contained<F> {
         Self { request, future: Some(future) }
     }
 
-    /// Drops the future, which may panic in turn.
+    /// Drops the future, which may panic too.
     fn end(&mut self) {
         if let Some(future) = self.future.take() {
             // No caller waits for this, so there is none to report a panic to.

@@ -4,6 +4,9 @@
 //! dropped. Code that makes a request wait holds a [`Wait`], which adds its time to the current
 //! timeline when it is dropped. So a request that is cancelled still accounts for its last wait.
 //!
+//! For example, a put waits 1 ms in a queue and 300 ms for the disk. Its timeline then has 1 ms in
+//! [`Stage::Admission`] and 300 ms in [`Stage::Sync`], which shows the operator where to look.
+//!
 //! Invariants:
 //! * No time is counted twice. Of waits that overlap, the one that ends first gets the overlap.
 //! * A timeline and its waits allocate nothing, unless work is [delegated](delegate).
@@ -39,7 +42,7 @@ pub enum Stage {
     Sync,
     /// The application of committed entries.
     Apply,
-    /// The end of a transaction that has claimed a key.
+    /// The end of a transaction that has locked a key.
     Claim,
     /// Reads from the storage engine that may need the disk.
     Read,

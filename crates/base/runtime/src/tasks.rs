@@ -1,4 +1,4 @@
-//! Tasks, and sets of tasks that end together.
+//! Spawning of tasks, and sets of tasks that are cancelled and awaited together.
 
 use std::future::{Future, ready};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio_util::task::TaskTracker;
 
 use crate::{BoxFuture, timeout};
 
-/// Puts a future behind a pointer, so that the code that runs tasks is compiled once for each type
-/// of result and not for each future, which takes a long time.
+/// Boxes a future, so that the code that runs tasks is compiled once for each type of result and
+/// not for each future, which takes a long time.
 fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
     Box::pin(future)
 }
 
-/// Runs `future` as a task of the current runtime; it goes on if the handle is dropped. In a
+/// Runs `future` as a task of the current runtime; it continues if the handle is dropped. In a
 /// component that can be stopped, prefer [`Tasks::spawn`].
 ///
 /// # Panics
@@ -64,7 +64,7 @@ impl Stop {
     }
 }
 
-/// Tasks that did not end in time.
+/// Tasks that did not exit in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} tasks are still running")]
 pub struct StillRunning(pub usize);
@@ -88,12 +88,12 @@ impl Tasks {
         Self { tracker: TaskTracker::new(), token: self.token.child_token() }
     }
 
-    /// Returns the signal by which tasks of the set learn that they must end.
+    /// Returns the signal by which tasks of the set learn that they must exit.
     pub fn stop_signal(&self) -> Stop {
         Stop(self.token.clone())
     }
 
-    /// Runs `future` on the current runtime; it must end by itself soon after
+    /// Runs `future` on the current runtime; it must exit by itself soon after
     /// [`Tasks::stop_signal`].
     ///
     /// # Panics
@@ -135,7 +135,7 @@ impl Tasks {
     }
 
     /// Waits for `future`, but at most until the set stops. A block that awaits [`Stop::or`] would
-    /// have room for the future three times, and some tasks live as long as the node.
+    /// contain the future three times, and some tasks live as long as the node.
     fn until_stop<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
@@ -157,7 +157,7 @@ impl Tasks {
     /// Asks all tasks to stop and waits until they have, at most `patience`.
     ///
     /// # Errors
-    /// [`StillRunning`]: they go on; the caller decides whether to wait again or to give up.
+    /// [`StillRunning`]: they continue; the caller decides whether to wait again or to give up.
     pub async fn stop(&self, patience: Duration) -> Result<(), StillRunning> {
         self.token.cancel();
         self.tracker.close();

@@ -1,11 +1,11 @@
-//! Named OS threads, for synchronous work that never ends: a journal writer, an apply loop.
+//! Named OS threads, for synchronous work that runs indefinitely: a journal writer, an apply loop.
 
 use std::io;
 
 /// Linux shows 15 bytes of a thread's name.
 const NAME_BYTES_MAX: usize = 15;
 
-/// A running thread. Dropping it leaves the thread alone.
+/// A running thread. Dropping it detaches the thread.
 #[derive(Debug)]
 pub struct Thread<T> {
     handle: std::thread::JoinHandle<T>,
@@ -32,7 +32,7 @@ impl<T> Thread<T> {
 /// Runs `f` on an OS thread of its own, called `name` (at most 15 bytes are shown by the system).
 ///
 /// # Errors
-/// The system gives no further thread.
+/// The system cannot start a thread.
 pub fn thread<T: Send + 'static>(
     name: &str,
     f: impl FnOnce() -> T + Send + 'static,

@@ -1,4 +1,5 @@
-//! Waiting. Time here is the runtime's: real in production, virtual in simulation.
+//! Sleeps, timeouts and deadlines. They use the runtime's time, which is real in production and
+//! virtual in a simulation.
 //!
 //! These timers only decide *when to wake up*. The current time, as for leases and range time,
 //! comes from `env::Clock`, which a fault may distort; so nothing here returns an instant to
@@ -46,7 +47,7 @@ pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> 
 /// A timer that is mostly cancelled before it is due, and set again soon.
 ///
 /// It stays registered with the runtime, where postponing it takes neither a lock nor memory. In
-/// return, a cancelled alarm may wake its task once for nothing.
+/// return, a cancelled alarm may wake its task spuriously once.
 #[derive(Debug, Default)]
 pub struct Alarm {
     timer: Option<Pin<Box<Sleep>>>,
@@ -104,7 +105,7 @@ pub fn interval(period: Duration) -> Interval {
     Interval(interval)
 }
 
-/// The moment by which a request must be answered, carried through all its steps.
+/// The moment by which a request must be finished, carried through all its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(Instant);
 
@@ -144,7 +145,7 @@ impl Deadline {
     }
 }
 
-/// Marks a place between a read and the write that depends on it. A simulation may stall the task
+/// Marks a point between a read and the write that depends on it. A simulation may stall the task
 /// here for seconds; in production this returns at once.
 pub async fn stall_point(name: &'static str) {
     if let Some(hold) = holdfast_env::buggify::hold(name) {

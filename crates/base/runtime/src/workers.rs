@@ -1,5 +1,4 @@
-//! The workers of a node, for work that waits for a disk or never ends: OS threads, or
-//! tasks of a simulation.
+//! Creates the threads of a node, or tasks that replace them in a simulation.
 //!
 //! A node gets every reactor, pool and loop it needs from its [`Workers`]. In production they are
 //! threads. In a simulation they are tasks of the one runtime that owns the simulated time: then
@@ -19,8 +18,8 @@ use crate::{Pool, Priority, Reactors, Thread, sleep, spawn, thread, timeout};
 /// The function that [`before_waiting`] has set.
 static BEFORE_WAITING: OnceLock<fn()> = OnceLock::new();
 
-/// Has the threads of all workers call `tidy_up` each time before they wait for work. Only the
-/// first call in a process counts. Must be cheap: some threads wait thousands of times a second.
+/// Makes the threads of all workers call `tidy_up` each time before they wait for work. Only the
+/// first call in a process counts. It must be cheap: some threads wait thousands of times a second.
 pub fn before_waiting(tidy_up: fn()) {
     BEFORE_WAITING.get_or_init(|| tidy_up);
 }
@@ -48,7 +47,7 @@ impl fmt::Debug for Workers {
     }
 }
 
-/// The way in which a worker goes on after a step.
+/// The way in which a worker continues after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextStep {
     /// Another step, at once.
@@ -61,7 +60,7 @@ pub enum NextStep {
     End,
 }
 
-/// A loop without end, cut into steps.
+/// A background loop, divided into steps so that a simulation can interleave it with other work.
 pub trait Work: Send + 'static {
     /// Does the next piece of work; does not wait for more.
     fn step(&mut self) -> NextStep;
@@ -84,7 +83,7 @@ impl WorkerWaker {
 
 type Shared = Arc<Mutex<Option<Box<dyn Work>>>>;
 
-/// Work that is going on. Dropping this does not stop the work.
+/// A handle of running work. Dropping it does not stop the work.
 pub struct Worker(Kind);
 
 enum Kind {
@@ -115,7 +114,7 @@ impl Workers {
         }
     }
 
-    /// A pool of `threads` with room for `queue_max` jobs to wait.
+    /// A pool of `threads` with a queue of `queue_max` jobs.
     ///
     /// # Errors
     /// As [`Pool::start`].
@@ -142,11 +141,11 @@ impl Workers {
         }
     }
 
-    /// Runs `work` until it ends. If it is a task, `hook` gets the means to wake it; a thread
-    /// sleeps in [`Work::wait`] and is woken by its own means.
+    /// Runs `work` until it ends. If it is a task, `hook` gets its waker; a thread sleeps in
+    /// [`Work::wait`] and is woken by its own means.
     ///
     /// # Errors
-    /// The system gives no further thread.
+    /// The system cannot start a thread.
     pub fn start(
         &self,
         name: &str,
@@ -204,7 +203,7 @@ async fn drive(shared: Shared, waker: WorkerWaker, delay: StepDelay) {
 }
 
 impl Worker {
-    /// Returns once the work has ended; the caller must have asked it to end. A task is not waited
+    /// Returns once the work has ended; the caller must have asked it to stop. A task is not waited
     /// for: the steps it would take before its next wait are taken here, and it does nothing
     /// afterwards.
     ///

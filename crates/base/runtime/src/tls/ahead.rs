@@ -1,5 +1,5 @@
-//! A buffer below `rustls`, which reads 4 KiB at a time and would need five system calls for a full
-//! record.
+//! A read-ahead buffer below `rustls`, which reads 4 KiB at a time and would need five system calls
+//! for a full TLS record.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,20 +14,20 @@ use crate::carrier::Carrier;
 /// Maximum number of bytes read at once: almost two full records.
 const READ_MAX: usize = 32 * 1024;
 
-/// A connection of which more is read than was asked for. It holds memory only while bytes are
+/// A connection of which more is read than was requested. It holds memory only while bytes are
 /// left, since most connections are idle.
 #[derive(Debug)]
-pub(super) struct Ahead {
+pub(super) struct ReadAhead {
     pub(super) carrier: Carrier,
-    /// Bytes that were read and not asked for yet.
+    /// Bytes that were read and not requested yet.
     bytes: Vec<u8>,
-    /// The number of these that have been handed on since.
-    taken: usize,
+    /// The number of these that have been consumed since.
+    consumed: usize,
 }
 
-impl Ahead {
+impl ReadAhead {
     pub(super) fn new(carrier: Carrier) -> Self {
-        Self { carrier, bytes: Vec::new(), taken: 0 }
+        Self { carrier, bytes: Vec::new(), consumed: 0 }
     }
 
     /// Returns the connection itself, without the bytes that are left.
@@ -37,20 +37,20 @@ impl Ahead {
 
     /// Waits for the first byte, which is still there to be read afterwards.
     pub(super) async fn first(&mut self) -> io::Result<u8> {
-        poll_fn(|context| match self.left().is_empty() {
+        poll_fn(|context| match self.buffered().is_empty() {
             true => self.poll_more(context, &mut ReadBuf::new(&mut [])),
             false => Poll::Ready(Ok(())),
         })
         .await?;
-        self.left().first().copied().ok_or(io::ErrorKind::UnexpectedEof.into())
+        self.buffered().first().copied().ok_or(io::ErrorKind::UnexpectedEof.into())
     }
 
-    fn left(&self) -> &[u8] {
-        &self.bytes[self.taken..]
+    fn buffered(&self) -> &[u8] {
+        &self.bytes[self.consumed..]
     }
 
-    /// Reads as much as there is. The beginning goes to `buffer`, the rest is kept; nothing must be
-    /// left before.
+    /// Reads as much as there is. The beginning goes to `buffer`, and the rest is kept. No earlier
+    /// bytes may be left.
     fn poll_more(
         &mut self,
         context: &mut Context<'_>,
@@ -66,27 +66,27 @@ impl Ahead {
     }
 }
 
-impl AsyncRead for Ahead {
+impl AsyncRead for ReadAhead {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.left().is_empty() {
+        if this.buffered().is_empty() {
             return this.poll_more(context, buffer);
         }
-        let count = this.left().len().min(buffer.remaining());
-        buffer.put_slice(&this.left()[..count]);
-        this.taken += count;
-        if this.left().is_empty() {
-            (this.bytes, this.taken) = (Vec::new(), 0);
+        let count = this.buffered().len().min(buffer.remaining());
+        buffer.put_slice(&this.buffered()[..count]);
+        this.consumed += count;
+        if this.buffered().is_empty() {
+            (this.bytes, this.consumed) = (Vec::new(), 0);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Ahead {
+impl AsyncWrite for ReadAhead {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -121,11 +121,11 @@ mod tests {
     #[tokio::test]
     async fn a_record_is_read_at_once_and_an_idle_connection_holds_no_memory() {
         let (mut near, far) = tokio::io::duplex(READ_MAX);
-        let mut ahead = Ahead::new(Carrier::Other(Box::new(far)));
+        let mut ahead = ReadAhead::new(Carrier::Other(Box::new(far)));
         let record: Vec<u8> = (0..16_406_u32).map(|at| (at % 251) as u8).collect();
         near.write_all(&record).await.unwrap();
         assert_eq!(ahead.first().await.unwrap(), record[0]);
-        // Bytes that arrive now are left in the socket until the record has been handed on.
+        // Bytes that arrive now are left in the socket until the record has been consumed.
         near.write_all(b"next").await.unwrap();
         let mut came = Vec::new();
         while came.len() < record.len() {

@@ -1,6 +1,6 @@
-//! The facts in a certificate that people and permissions need.
+//! Extracts the identity and the validity period from an X.509 certificate.
 //!
-//! Whether a certificate can be trusted is decided by `rustls` alone. This module reads the facts
+//! Whether a certificate can be trusted is decided by `rustls` alone. This module reads the fields
 //! that it does not return: the user, the role and the validity (RFC 5280).
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -38,7 +38,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads a certificate; `None` if it is damaged.
+    /// Reads a certificate; `None` if it is malformed.
     pub fn read(der: &[u8]) -> Option<Self> {
         let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
         let (_, parsed) = parser.parse(der).ok()?;

@@ -1,4 +1,4 @@
-//! The decision when to read files that others replace.
+//! Detects changes of the certificate files from their metadata, and decides when to read them.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -25,43 +25,44 @@ pub(super) fn stamps(files: &Files) -> Stamps {
     })
 }
 
-/// The states in which the files were found.
-pub(super) struct Looks {
-    /// At the last look.
+/// The metadata of the files at earlier checks.
+pub(super) struct FileChanges {
+    /// At the last check.
     last: Stamps,
     /// Before they were read, with success or without.
     read: Stamps,
-    /// The time and the problem of the last reading, if it failed.
+    /// The time and the problem of the last read, if it failed.
     failed: Option<(Instant, Error)>,
 }
 
-impl Looks {
+impl FileChanges {
     /// Begins with files that have been used.
     pub(super) fn new(found: Stamps) -> Self {
         Self { last: found, read: found, failed: None }
     }
 
-    /// Whether files in these states have to be read now. A patient caller waits until a second
-    /// check finds them unchanged: several files are replaced one after the other.
-    pub(super) fn call_for_reading(&mut self, found: Stamps, is_patient: bool) -> bool {
-        let is_settled = std::mem::replace(&mut self.last, found) == found;
+    /// Whether files with this metadata have to be read now. With `must_be_stable`, a second check
+    /// must find them unchanged, because several files are replaced one after the other.
+    pub(super) fn should_read(&mut self, found: Stamps, must_be_stable: bool) -> bool {
+        let is_stable = std::mem::replace(&mut self.last, found) == found;
         if self.read == found {
             return self.failed.as_ref().is_some_and(|(at, _)| at.elapsed() >= RETRY_PAUSE);
         }
-        if is_patient && !is_settled {
+        if must_be_stable && !is_stable {
             return false;
         }
         self.read = found;
-        // A problem of other files, even if it has the same name.
+        // The files have changed, so the same error counts as new.
         self.failed = None;
         true
     }
 
-    /// Notes how the reading ended; returns whether its problem is news.
-    pub(super) fn have_read(&mut self, problem: Option<&Error>) -> bool {
+    /// Records the result of a read, and returns whether it has a problem that was not reported
+    /// yet.
+    pub(super) fn note_read(&mut self, problem: Option<&Error>) -> bool {
         let failed = problem.map(|problem| (Instant::now(), problem.clone()));
-        let former = std::mem::replace(&mut self.failed, failed).map(|(_, problem)| problem);
-        problem.is_some() && former.as_ref() != problem
+        let previous = std::mem::replace(&mut self.failed, failed).map(|(_, problem)| problem);
+        problem.is_some() && previous.as_ref() != problem
     }
 }
 
@@ -72,21 +73,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn files_are_read_once_they_have_settled_and_again_while_they_cannot_be_used() {
         let (old, new): (Stamps, Stamps) = ([None; 4], [Some((1, 2, 3, 4)); 4]);
-        let mut looks = Looks::new(old);
-        assert!(!looks.call_for_reading(old, true));
-        assert!(!looks.call_for_reading(new, true), "more files may follow");
-        assert!(looks.call_for_reading(new, true));
+        let mut looks = FileChanges::new(old);
+        assert!(!looks.should_read(old, true));
+        assert!(!looks.should_read(new, true), "more files may follow");
+        assert!(looks.should_read(new, true));
         let problem = Error("is not valid yet".to_owned());
-        assert!(looks.have_read(Some(&problem)));
-        assert!(!looks.call_for_reading(new, true));
+        assert!(looks.note_read(Some(&problem)));
+        assert!(!looks.should_read(new, true));
         tokio::time::advance(RETRY_PAUSE).await;
-        assert!(looks.call_for_reading(new, true), "it may be valid by now");
-        assert!(!looks.have_read(Some(&problem)), "that is known");
+        assert!(looks.should_read(new, true), "it may be valid by now");
+        assert!(!looks.note_read(Some(&problem)), "that is known");
         tokio::time::advance(RETRY_PAUSE).await;
-        assert!(looks.call_for_reading(new, true) && !looks.have_read(None));
+        assert!(looks.should_read(new, true) && !looks.note_read(None));
         tokio::time::advance(RETRY_PAUSE).await;
-        assert!(!looks.call_for_reading(new, true), "it is in use");
-        assert!(looks.call_for_reading(old, false), "not everybody is patient");
-        assert!(looks.have_read(Some(&problem)), "other files have it now");
+        assert!(!looks.should_read(new, true), "it is in use");
+        assert!(looks.should_read(old, false), "not everybody is patient");
+        assert!(looks.note_read(Some(&problem)), "other files have it now");
     }
 }

@@ -1,4 +1,4 @@
-//! Outgoing connections.
+//! TLS for outgoing connections, of clients and of nodes that connect to their peers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use super::ahead::Ahead;
+use super::ahead::ReadAhead;
 use super::encrypted::Encrypted;
 use super::keyring::{Demands, Derived, Keyring, Material, provider, server_name};
 use super::{Error, Files, Protocol, problems, proven, versions};
@@ -21,15 +21,15 @@ use crate::carrier::Carrier;
 use crate::net::{BoxFuture, Ends, Listener, Net, Stream};
 use crate::thread;
 
-/// Pause between two looks at the files of a client.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum interval between two checks of a client's files for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The servers to which a client connects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
-    /// Whether they are the peer ports of nodes, which speak only the newest version.
+    /// Whether they are the peer ports of nodes, which use only TLS 1.3.
     pub are_nodes: bool,
-    /// Whether one that does not know encryption is used without it.
+    /// Whether a server without TLS is used in plaintext.
     pub may_be_plain: bool,
 }
 
@@ -37,11 +37,12 @@ struct Shared {
     keyring: Arc<Keyring>,
     servers: Servers,
     config: Derived<ClientConfig>,
-    /// The time of the last look at the files, if nothing else looks at them; none during a look.
-    looked_at: Option<Mutex<Option<Instant>>>,
+    /// The time of the last check of the files, unless the keyring is refreshed elsewhere. The
+    /// inner value is `None` during a check.
+    checked_at: Option<Mutex<Option<Instant>>>,
 }
 
-/// The encryption of outgoing connections. Clones share it.
+/// The TLS configuration of outgoing connections. Clones share it.
 #[derive(Clone)]
 pub struct ClientTls(Arc<Shared>);
 
@@ -52,8 +53,8 @@ impl std::fmt::Debug for ClientTls {
 }
 
 impl ClientTls {
-    /// Reads `files`: the certificates of the trusted authorities, and that of the client if it has
-    /// one. Connections that begin after the files have changed use their new content. Blocks.
+    /// Reads `files`: the certificates of the trusted CAs, and that of the client if it has one.
+    /// Connections that begin after the files have changed use their new content. Blocks.
     ///
     /// # Errors
     /// [`Error`] names the file and its problem.
@@ -62,42 +63,42 @@ impl ClientTls {
         Ok(Self::with(&keyring, Servers::default(), Some(Instant::now())))
     }
 
-    /// Creates the encryption of connections to `servers` with a keyring that is refreshed
+    /// Creates the TLS configuration for connections to `servers` with a keyring that is refreshed
     /// elsewhere.
     pub fn new(keyring: &Arc<Keyring>, servers: Servers) -> Self {
         Self::with(keyring, servers, None)
     }
 
-    fn with(keyring: &Arc<Keyring>, servers: Servers, looked_at: Option<Instant>) -> Self {
+    fn with(keyring: &Arc<Keyring>, servers: Servers, checked_at: Option<Instant>) -> Self {
         let config = Derived::new(keyring, |material| client_config(material, servers));
-        let looked_at = looked_at.map(|at| Mutex::new(Some(at)));
-        Self(Arc::new(Shared { keyring: keyring.clone(), servers, config, looked_at }))
+        let checked_at = checked_at.map(|at| Mutex::new(Some(at)));
+        Self(Arc::new(Shared { keyring: keyring.clone(), servers, config, checked_at }))
     }
 
-    /// Reads the files if they have changed and nothing else follows them. A disk may hang, so this
-    /// is the work of a thread, one at a time: connections that begin during a look do not wait.
-    async fn look(&self) {
-        let Some(looked_at) = &self.0.looked_at else { return };
-        if looked_at.lock().take_if(|at| at.elapsed() >= LOOK_PAUSE).is_none() {
+    /// Reloads the files if they have changed, unless the keyring is refreshed elsewhere. A disk
+    /// may hang, so one thread at a time does this, and other connections do not wait for it.
+    async fn reload(&self) {
+        let Some(checked_at) = &self.0.checked_at else { return };
+        if checked_at.lock().take_if(|at| at.elapsed() >= CHECK_INTERVAL).is_none() {
             return;
         }
         let shared = self.0.clone();
         let now = Instant::now();
         let (sender, done) = oneshot::channel();
-        let look = move || {
+        let reload = move || {
             if let Err(problem) = shared.keyring.refresh_at_once() {
                 tracing::warn!(
                     "cannot reload the certificates; the previous ones stay in use: {problem}"
                 );
             }
-            if let Some(looked_at) = &shared.looked_at {
-                *looked_at.lock() = Some(now);
+            if let Some(checked_at) = &shared.checked_at {
+                *checked_at.lock() = Some(now);
             }
             // The connection may have been given up.
             let _ = sender.send(());
         };
-        if thread("certificates", look).is_err() {
-            *looked_at.lock() = Some(now);
+        if thread("certificates", reload).is_err() {
+            *checked_at.lock() = Some(now);
         }
         // An error means that there is no thread.
         let _ = done.await;
@@ -108,8 +109,8 @@ impl ClientTls {
         self.0.config.get(&self.0.keyring, make)
     }
 
-    /// Encrypts a connection to `address`, whose host the server's certificate must name. If only
-    /// nodes are there, it must be that of a node as well.
+    /// Encrypts a connection to `address`, whose host the server's certificate must name. If the
+    /// servers are nodes, it must also be a node certificate.
     async fn encrypt(&self, address: &str, stream: Stream) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = server_name(host).ok_or_else(|| {
@@ -118,7 +119,7 @@ impl ClientTls {
         })?;
         let (carrier, ends) = stream.into_parts();
         let (material, config) = self.config();
-        let connecting = TlsConnector::from(config).connect(name.clone(), Ahead::new(carrier));
+        let connecting = TlsConnector::from(config).connect(name.clone(), ReadAhead::new(carrier));
         let stream = connecting.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let proven = proven(Some(chain), Some(&material.nodes));
@@ -127,13 +128,14 @@ impl ClientTls {
             let problem = problems::refusal(problem);
             return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
         }
-        // Files that are read as soon as they change may be half of a change, which ends nothing.
-        let is_followed = self.0.looked_at.is_none();
+        // Files that are read as soon as they change may be half updated, so they close no
+        // connection.
+        let is_followed = self.0.checked_at.is_none();
         let are_nodes = self.0.servers.are_nodes;
-        let shown =
+        let peer =
             is_followed.then(|| self.0.keyring.note(chain, Some(name), &material, are_nodes));
         let carrier =
-            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material)));
+            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), peer, &material)));
         Ok(Stream::of(carrier, Ends { is_encrypted: true, proven, ..ends }))
     }
 }
@@ -174,7 +176,7 @@ impl Net for ClientNet {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            self.tls.look().await;
+            self.tls.reload().await;
             let stream = self.inner.connect(address).await?;
             match self.tls.encrypt(address, stream).await {
                 Err(error) if self.tls.0.servers.may_be_plain && problems::is_plain(&error) => {

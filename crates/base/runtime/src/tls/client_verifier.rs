@@ -1,4 +1,8 @@
-//! The configuration of one incoming handshake, and the verification of its client's certificate.
+//! The configuration of one incoming TLS handshake, and the verification of its client's
+//! certificate.
+//!
+//! A client's certificate is checked against the CAs of the *tenants* first (groups of clients with
+//! a CA and a keyspace of their own), and otherwise against the cluster's own CAs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,29 +21,30 @@ use super::keyring::{Material, provider};
 use super::tenants::{Entrance, Handshake, Tenant};
 use super::{ClientAuth, PortRules, Tenants, problems, versions};
 
-/// Judges the certificate of one client or node that connects.
-pub(super) struct Judge {
+/// Verifies the certificate of one client or node that connects.
+pub(super) struct ClientVerifier {
     pub material: Arc<Material>,
     pub rules: PortRules,
     pub tenants: Arc<Tenants>,
     pub entrance: Entrance,
-    /// The tenant that the entrance selects.
+    /// The tenant that the server name or the port selects.
     pub selected: Option<Arc<Tenant>>,
     /// Whether the client is asked for any certificate, instead of one of the node's own CAs.
     pub asks_for_any: bool,
     /// The tenant that has accepted the certificate.
     pub certified: OnceLock<Arc<Tenant>>,
-    /// Whether the certificate proves nothing, because it was presented only for that reason.
+    /// Whether the certificate is ignored, because the client presented it only in response to a
+    /// request for tenants' certificates.
     pub is_ignored: AtomicBool,
 }
 
-impl std::fmt::Debug for Judge {
+impl std::fmt::Debug for ClientVerifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Judge").field("rules", &self.rules).finish_non_exhaustive()
     }
 }
 
-impl Judge {
+impl ClientVerifier {
     /// Returns the configuration of the handshake.
     pub fn config(self: &Arc<Self>) -> Arc<ServerConfig> {
         let builder = ServerConfig::builder_with_provider(provider())
@@ -72,7 +77,7 @@ impl Judge {
     }
 }
 
-impl ClientCertVerifier for Judge {
+impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.rules.client_auth != ClientAuth::None || self.expects_tenants()
     }
@@ -84,9 +89,10 @@ impl ClientCertVerifier for Judge {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // Many clients withhold a certificate whose CA is not listed, and a full list would reveal
         // the tenants. An empty one asks for any certificate.
-        match self.asks_for_any {
-            true => &[],
-            false => self.material.verifier.of_handshakes().root_hint_subjects(),
+        if self.asks_for_any {
+            &[]
+        } else {
+            self.material.verifier.of_handshakes().root_hint_subjects()
         }
     }
 

@@ -6,7 +6,7 @@
 
 use x509_parser::asn1_rs::{Any, FromDer, ToDer};
 
-/// The tag of values that belong together.
+/// The tag of an ASN.1 SEQUENCE.
 pub const SEQUENCE: u8 = 0x30;
 /// The tag of the version of a certificate, which version 1 omits.
 pub(super) const VERSION: u8 = 0xa0;
@@ -16,13 +16,13 @@ pub(super) const VERSION: u8 = 0xa0;
 pub struct Value<'a> {
     /// Its type or, within some values, its role.
     pub tag: u8,
-    /// The bytes behind its tag and length.
+    /// The bytes after its tag and length.
     pub content: &'a [u8],
-    /// The content behind its tag and length.
+    /// Its tag, its length and its content.
     pub whole: &'a [u8],
 }
 
-/// Encoded values, one after another. Ends at the first one that is damaged.
+/// Encoded values, one after another. Ends at the first one that is malformed.
 #[derive(Debug)]
 pub struct Values<'a>(pub &'a [u8]);
 
@@ -46,7 +46,7 @@ impl<'a> Iterator for Values<'a> {
     }
 }
 
-/// Returns the subject of a certificate; `None` if the certificate is damaged.
+/// Returns the subject of a certificate; `None` if the certificate is malformed.
 pub fn subject(certificate: &[u8]) -> Option<Value<'_>> {
     let fields = Values(certificate).within(SEQUENCE)?.within(SEQUENCE)?;
     // Before the subject are the serial number, the algorithm, the issuer and the validity.
@@ -57,7 +57,7 @@ pub fn subject(certificate: &[u8]) -> Option<Value<'_>> {
 mod tests {
     use super::*;
 
-    /// Returns the values in `bytes`; `None` if one is damaged.
+    /// Returns the values in `bytes`; `None` if one is malformed.
     fn values(bytes: &[u8]) -> Option<Vec<Value<'_>>> {
         let mut rest = Values(bytes);
         let values = rest.by_ref().collect();

@@ -1,4 +1,5 @@
-//! An encrypted connection after its handshake.
+//! A TLS connection after its handshake, which is closed if the certificate of its other end is
+//! revoked or its CA is removed.
 
 use std::io;
 use std::pin::Pin;
@@ -8,25 +9,30 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::ahead::Ahead;
+use super::ahead::ReadAhead;
 use super::keyring::Material;
-use super::open::Shown;
+use super::open::PeerCertificate;
 use super::problems;
 use crate::carrier::Carrier;
 
 /// An encrypted connection. It fails once the certificate of its other end is no longer accepted.
 #[derive(Debug)]
 pub(crate) struct Encrypted {
-    stream: TlsStream<Ahead>,
-    /// The certificate of the other end, if it has shown one and the files are followed.
-    shown: Option<Arc<Shown>>,
-    /// The unsupported property of the own certificate, to explain a refusal.
+    stream: TlsStream<ReadAhead>,
+    /// The certificate of the other end, if it has presented one and the files are watched for
+    /// changes.
+    peer: Option<Arc<PeerCertificate>>,
+    /// The unsupported property of our certificate, to explain a refusal.
     own_problem: Option<Arc<str>>,
 }
 
 impl Encrypted {
-    pub(super) fn new(stream: TlsStream<Ahead>, shown: Option<Arc<Shown>>, own: &Material) -> Self {
-        Self { stream, shown, own_problem: own.own_problem.clone() }
+    pub(super) fn new(
+        stream: TlsStream<ReadAhead>,
+        peer: Option<Arc<PeerCertificate>>,
+        own: &Material,
+    ) -> Self {
+        Self { stream, peer, own_problem: own.own_problem.clone() }
     }
 
     /// Returns the connection below the encryption.
@@ -35,10 +41,10 @@ impl Encrypted {
     }
 
     /// Returns the stream, if the other end may still use it.
-    fn accepted(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<Ahead>>> {
-        let Self { stream, shown, .. } = self.get_mut();
-        if let Some(shown) = shown {
-            shown.check()?;
+    fn accepted(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<ReadAhead>>> {
+        let Self { stream, peer, .. } = self.get_mut();
+        if let Some(peer) = peer {
+            peer.check()?;
         }
         Ok(Pin::new(stream))
     }
@@ -51,11 +57,11 @@ impl AsyncRead for Encrypted {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = self.as_mut().accepted()?.poll_read(context, buffer);
-        match (read, &self.shown) {
+        match (read, &self.peer) {
             (Poll::Ready(Err(error)), _) => {
                 Poll::Ready(problems::end_of_reading(error, self.own_problem.as_deref()))
             }
-            (Poll::Pending, Some(shown)) => shown.poll_refused(context),
+            (Poll::Pending, Some(peer)) => peer.poll_refused(context),
             (read, _) => read,
         }
     }

@@ -12,8 +12,8 @@ const PKCS12_VERSION: &[u8] = &[INTEGER, 1, 3];
 /// The beginning of a sequence without a length, as some programs write PKCS #12.
 const OPEN_SEQUENCE: &[u8] = &[SEQUENCE, 0x80];
 
-/// Says what the file `path` contains in place of certificates in PEM format, and how to convert
-/// it; `None` if the format is unknown. The sentence lacks the name of the file.
+/// Describes what the file `path` contains in place of certificates in PEM format, and how to
+/// convert it; `None` if the format is unknown. The sentence lacks the name of the file.
 pub fn of_certificates(path: &Path, content: &[u8]) -> Option<String> {
     let (format, command) = match tags(content).as_slice() {
         _ if is_pkcs12(content) => ("PKCS #12", "pkcs12 -nokeys"),
@@ -69,8 +69,9 @@ fn has(content: &[u8], words: &str) -> bool {
 /// Returns a path as one word of a shell command.
 fn quoted(path: &Path) -> String {
     let path = path.display().to_string();
-    match path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        true => path,
-        false => format!("'{}'", path.replace('\'', r"'\''")),
+    if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        path
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
     }
 }

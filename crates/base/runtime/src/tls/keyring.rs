@@ -1,4 +1,5 @@
-//! Certificates and keys in files that are replaced while they are in use.
+//! Loads and validates the CAs, certificate, key and revocation lists of a node or client, and
+//! reloads them when their files change.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -19,9 +20,9 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, InconsistentKeys, RootCertStore};
 
 use super::certificate::{Certificate, date};
-use super::looks::{Looks, stamps};
+use super::changes::{FileChanges, stamps};
 use super::nodes::NodeNames;
-use super::open::{Open, Shown};
+use super::open::{OpenConnections, PeerCertificate};
 use super::tenants::Directory;
 use super::unsupported::{Unsupported, issuer_of};
 use super::verifier::Verifier;
@@ -42,12 +43,12 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// The demands on a certificate beyond that it belongs to its key and has not expired.
+/// The requirements on our certificate, beyond that it matches its key and has not expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demands {
-    /// Host names and addresses at which others reach the server that shows it.
+    /// Host names and addresses at which others reach the server that presents it.
     pub hosts: Vec<String>,
-    /// Whether it must be that of a node, signed by one of the authorities that are trusted.
+    /// Whether it must be that of a node, signed by one of the CAs that are trusted.
     pub is_node: bool,
 }
 
@@ -62,33 +63,35 @@ impl Demands {
     }
 }
 
-/// The content of the files, checked.
+/// The validated content of the files.
 pub(super) struct Material {
     pub(super) key: Option<Arc<CertifiedKey>>,
     pub(super) nodes: NodeNames,
     pub(super) verifier: Arc<Verifier>,
     /// The number of certificates on the revocation lists that count.
     revoked: usize,
-    /// The time at which the first certificate of the own chain ends, seconds since 1970.
+    /// The time at which the first certificate of our chain expires, seconds since 1970.
     not_after_s: Option<u64>,
-    /// The unsupported property of the own certificate, with the remedy. The certificate is used
-    /// all the same, because other programs, such as a proxy, may accept it.
+    /// The unsupported property of our certificate, with the remedy. The certificate is used all
+    /// the same, because other programs, such as a proxy, may accept it.
     pub(super) own_problem: Option<Arc<str>>,
     warnings: Vec<String>,
-    /// Identifies the CA to which the own chain leads.
+    /// Identifies the CA to which our chain leads.
     pub(super) own_ca: Option<Arc<[u8]>>,
 }
 
-/// The certificates, keys and lists in a set of [`Files`]. If the files change, connections that
-/// begin later use their new content, and open ones end if it refuses the certificate of their
-/// other end. If it is bad, the former one stays in use.
+/// The certificates, keys and revocation lists in a set of [`Files`].
+///
+/// If the files change, new connections use the new content, and open ones are closed if it rejects
+/// the certificate of their other end. If the new content is invalid, the previous content stays in
+/// use.
 pub struct Keyring {
     files: Files,
     demands: Demands,
     nodes: NodeNames,
     material: Mutex<Arc<Material>>,
-    looks: Mutex<Looks>,
-    open: Open,
+    changes: Mutex<FileChanges>,
+    open: OpenConnections,
     /// Files that could not be used.
     bad_files: AtomicU64,
     /// Connections that were refused.
@@ -123,16 +126,16 @@ impl Keyring {
     pub fn load_for(files: Files, demands: Demands, nodes: NodeNames) -> Result<Arc<Self>, Error> {
         let found = stamps(&files);
         let material = Mutex::new(Arc::new(read_all(&files, &demands, &nodes)?));
-        let looks = Mutex::new(Looks::new(found));
+        let changes = Mutex::new(FileChanges::new(found));
         let bad_files = AtomicU64::new(0);
         let refused = AtomicU64::new(0);
-        let open = Open::default();
+        let open = OpenConnections::default();
         Ok(Arc::new(Self {
             files,
             demands,
             nodes,
             material,
-            looks,
+            changes,
             open,
             bad_files,
             refused,
@@ -142,28 +145,28 @@ impl Keyring {
         }))
     }
 
-    /// Looks whether the files have changed, and reads them if they have; returns whether their
-    /// content is new. Call it again and again, with a pause. Blocks.
+    /// Reloads the files if they have changed, and returns whether their content is new. Call it
+    /// periodically. Blocks.
     ///
-    /// Certificate and key are replaced one after the other, so new files are read when a second
-    /// look finds them as the first one did.
+    /// The certificate and the key are replaced one after the other, so changed files are read only
+    /// once two consecutive calls find them the same.
     ///
     /// # Errors
-    /// [`Error`] names the file and its problem. The former content stays in use. The files are
+    /// [`Error`] names the file and its problem. The previous content stays in use. The files are
     /// read again when they change again, and every minute; a problem is returned once.
     pub fn refresh(&self) -> Result<bool, Error> {
-        self.look(true)
+        self.reload(true)
     }
 
-    /// Does the same as [`Keyring::refresh`], but reads new files at the first look: a client that
-    /// connects now may need them, and half a change does no harm.
+    /// Does the same as [`Keyring::refresh`], but reads new files at the first check: a client that
+    /// connects now may need them, and a partial update does no harm.
     pub(super) fn refresh_at_once(&self) -> Result<bool, Error> {
-        self.look(false)
+        self.reload(false)
     }
 
-    fn look(&self, is_patient: bool) -> Result<bool, Error> {
+    fn reload(&self, must_be_stable: bool) -> Result<bool, Error> {
         let found = stamps(&self.files);
-        if !self.looks.lock().call_for_reading(found, is_patient) {
+        if !self.changes.lock().should_read(found, must_be_stable) {
             return Ok(false);
         }
         let read = read_all(&self.files, &self.demands, &self.nodes).and_then(|material| {
@@ -172,17 +175,17 @@ impl Keyring {
             self.has_conflict.store(conflict.is_some(), Ordering::Relaxed);
             conflict.map_or(Ok(material), |what| Err(Error(self.conflict_text(&what))))
         });
-        let is_news = self.looks.lock().have_read(read.as_ref().err());
+        let is_new = self.changes.lock().note_read(read.as_ref().err());
         match read {
             Ok(material) => {
                 let material = Arc::new(material);
                 *self.material.lock() = material.clone();
-                self.open.judge(&material);
+                self.open.verify_all(&material);
                 Ok(true)
             }
             Err(error) => {
                 self.bad_files.fetch_add(1, Ordering::Relaxed);
-                if is_news { Err(error) } else { Ok(false) }
+                if is_new { Err(error) } else { Ok(false) }
             }
         }
     }
@@ -214,21 +217,21 @@ impl Keyring {
         self.open.renew(&self.material())
     }
 
-    /// Checks that servers with the same authorities take the own certificate, if there is one, as
-    /// that of a client.
+    /// Checks that servers with the same CAs accept our certificate, if there is one, as that of a
+    /// client.
     ///
     /// # Errors
-    /// [`Error`] says why they refuse it, and leaves out the name of the file.
+    /// [`Error`] explains why they refuse it, and leaves out the name of the file.
     pub fn judge_as_client(&self) -> Result<(), Error> {
         let material = self.material();
         let chain = material.key.as_ref().and_then(|key| key.cert.split_first());
         let Some((own, others)) = chain else { return Ok(()) };
-        let judged = material.verifier.verify_client_cert(own, others, UnixTime::now());
-        judged.map(drop).map_err(|error| Error(problems::of_certificate(&error)))
+        let verified = material.verifier.verify_client_cert(own, others, UnixTime::now());
+        verified.map(drop).map_err(|error| Error(problems::of_certificate(&error)))
     }
 
-    /// Returns the end of the own certificate's validity, or of one that leads to its authority if
-    /// that is earlier; seconds since 1970. `None` if there is no certificate.
+    /// Returns the end of our certificate's validity, or of one that leads to its CA if that is
+    /// earlier; seconds since 1970. `None` if there is no certificate.
     pub fn not_after_s(&self) -> Option<u64> {
         self.material().not_after_s
     }
@@ -254,23 +257,25 @@ impl Keyring {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Notes an open connection, which ends when the certificate in `chain` is no longer accepted.
-    /// It was judged with `material`. `dialled` is the name of a server.
+    /// Registers an open connection, which is closed when the certificate in `chain` is no longer
+    /// accepted. It was verified with `material`. `dialled` is the name of the other end if that is
+    /// a server.
     pub(super) fn note(
         &self,
         chain: &[CertificateDer<'static>],
         dialled: Option<ServerName<'static>>,
         material: &Arc<Material>,
         is_between_nodes: bool,
-    ) -> Arc<Shown> {
-        let own_ca = material.own_ca.clone().filter(|_| is_between_nodes);
-        let shown = self.open.add(chain, dialled, own_ca);
-        // If the files changed during the handshake, the others were judged without this one.
-        let present = self.material();
-        if !Arc::ptr_eq(&present, material) {
-            shown.judge_again(&present);
+    ) -> Arc<PeerCertificate> {
+        let own_ca = if is_between_nodes { material.own_ca.clone() } else { None };
+        let peer = self.open.add(chain, dialled, own_ca);
+        // If the files changed during the handshake, the others were verified again without this
+        // one.
+        let current = self.material();
+        if !Arc::ptr_eq(&current, material) {
+            peer.verify_again(&current);
         }
-        shown
+        peer
     }
 
     /// Whether `host` is a name under which the node advertises itself.
@@ -315,7 +320,7 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     let mut roots = RootCertStore::empty();
     let trusted = certificates(ca, "holdfast cert ca")?;
     // A bundle may contain such a CA beside the one that matters.
-    let odd_ca = trusted.iter().find_map(|root| {
+    let unsupported_ca = trusted.iter().find_map(|root| {
         let problem = Unsupported::of_ca(root)?;
         let name = Certificate::read(root).unwrap_or_default().user;
         Some(format!(
@@ -329,7 +334,7 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     }
     let lists = match &files.revoked {
         Some(path) => {
-            revocation::read(&read(path)?, &roots.roots).map_err(|why| bad(path, &why))?
+            revocation::read(&read(path)?, &roots.roots).map_err(|reason| bad(path, &reason))?
         }
         None => Vec::new(),
     };
@@ -353,17 +358,18 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
         }
     };
     let chain = key.as_ref().and_then(|key| key.cert.split_first());
-    let odd = chain.and_then(|(own, others)| verifier.examine(own, others));
-    let own_problem: Option<Arc<str>> = odd.map(|odd| odd.with_remedy(demands.command()).into());
-    let odd_own = files.certificate.as_ref().zip(own_problem.as_ref());
-    let odd_own = odd_own.map(|(path, problem)| bad(path, problem).0);
-    let warnings = odd_ca.into_iter().chain(odd_own).collect();
+    let unsupported = chain.and_then(|(own, others)| verifier.examine(own, others));
+    let own_problem: Option<Arc<str>> =
+        unsupported.map(|unsupported| unsupported.with_remedy(demands.command()).into());
+    let unsupported_own = files.certificate.as_ref().zip(own_problem.as_ref());
+    let unsupported_own = unsupported_own.map(|(path, problem)| bad(path, problem).0);
+    let warnings = unsupported_ca.into_iter().chain(unsupported_own).collect();
     let own_ca = key.as_ref().and_then(|key| issuer_of(key.cert.last()?)).map(Arc::from);
     let nodes = nodes.clone();
     Ok(Material { key, nodes, verifier, revoked, not_after_s, own_problem, warnings, own_ca })
 }
 
-/// Reads the own certificate and its key; returns them with the end of their validity.
+/// Reads our certificate and its key; returns them with the end of their validity.
 fn own(
     [certificate, key]: [&PathBuf; 2],
     (demands, nodes): (&Demands, &NodeNames),
@@ -383,10 +389,10 @@ fn own(
     let secret = secret(key, command)?;
     let certified =
         CertifiedKey::from_der(chain.clone(), secret, &provider()).map_err(|error| {
-            let odd = chain.split_first().and_then(|(own, others)| {
+            let unsupported = chain.split_first().and_then(|(own, others)| {
                 verifier.examine(own, others).or_else(|| Unsupported::of_own_key(own))
             });
-            match (error, odd) {
+            match (error, unsupported) {
                 (rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch), _) => {
                     bad(key, &format!("does not match the certificate {}", certificate.display()))
                 }
@@ -415,20 +421,22 @@ fn own(
         return Err(wrong(&problem));
     }
     for host in &demands.hosts {
-        let judged = judge(&certified.cert, host, demands.is_node, verifier);
-        judged.map_err(refused)?;
+        let verified = verify(&certified.cert, host, demands.is_node, verifier);
+        verified.map_err(refused)?;
     }
-    // A node shows it to the others as well.
-    if let Some((own, others)) = certified.cert.split_first().filter(|_| demands.is_node) {
-        let judged = verifier.verify_client_cert(own, others, now);
-        judged.map_err(refused)?;
+    // A node presents it to the others as well.
+    if let Some((own, others)) = certified.cert.split_first()
+        && demands.is_node
+    {
+        let verified = verifier.verify_client_cert(own, others, now);
+        verified.map_err(refused)?;
     }
     Ok((Arc::new(certified), not_after_s))
 }
 
-/// Judges the own certificate as those do that connect to `host`. Clients may trust an authority
-/// that this server does not know.
-fn judge(
+/// Verifies our certificate as a client that connects to `host` would. Clients may trust a CA that
+/// this server does not know.
+fn verify(
     chain: &[CertificateDer<'static>],
     host: &str,
     is_node: bool,
@@ -442,7 +450,7 @@ fn judge(
         Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if !is_node => {
             verify_server_name(&ParsedCertificate::try_from(own)?, &name)
         }
-        judged => judged.map(drop),
+        verified => verified.map(drop),
     }
 }
 
@@ -467,7 +475,7 @@ fn secret(path: &Path, command: &str) -> Result<PrivateKeyDer<'static>, Error> {
 
 fn certificates(path: &Path, command: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let text = read(path)?;
-    let found = pem::sections(&text, "CERTIFICATE").map_err(|why| bad(path, &why))?;
+    let found = pem::sections(&text, "CERTIFICATE").map_err(|reason| bad(path, &reason))?;
     if found.is_empty() {
         let problem = formats::of_certificates(path, &text).unwrap_or_else(|| {
             format!("contains no certificate in PEM format; create a new one with `{command}`")

@@ -1,27 +1,30 @@
-//! Encrypted connections, and the certificates that prove who is at their ends.
+//! TLS for the connections of clients and between nodes, with certificates that can be replaced at
+//! run time.
 //!
-//! [`ServerNet`] encrypts the connections that arrive, [`ClientNet`] those that are opened; both
-//! take certificates and keys from a [`Keyring`], which follows its files. `rustls` does the work.
+//! [`ServerNet`] adds TLS to incoming connections, and [`ClientNet`] to outgoing ones. Both take
+//! certificates and keys from a [`Keyring`], which reloads its files when they change. `rustls`
+//! implements the protocol.
+//!
 //! Invariants:
-//! * A connection is refused before its first message, or its certificate was judged.
-//! * The name in a server's certificate is compared with the host that was dialled, and nothing is
-//!   compared with the address from which a connection comes: proxies may change that.
-//! * A port that asks for nodes accepts only the certificates of nodes, and only nodes have these;
-//!   [`NodeNames`] distinguishes them from others.
-//! * A file counts completely or is refused: unreadable content is never taken for none.
-//! * A connection goes on when files change, unless the certificate of its other end is no longer
-//!   accepted; those that begin later use the new ones.
+//! * A connection carries no message until its certificate has been verified.
+//! * The name in a server's certificate is compared with the host that was dialled. Nothing is
+//!   compared with the source address of a connection, which proxies may change.
+//! * A port for nodes accepts only node certificates, and only nodes have these. [`NodeNames`]
+//!   distinguishes them from others.
+//! * A file is used completely or rejected: unreadable content is never treated as empty.
+//! * A connection stays open when the files change, unless the certificate of its other end is no
+//!   longer accepted. Later connections use the new files.
 
 mod ahead;
 mod certificate;
+mod changes;
 mod client;
+mod client_verifier;
 mod complaints;
 pub mod der;
 mod encrypted;
 pub mod formats;
-mod judge;
 mod keyring;
-mod looks;
 mod nodes;
 mod open;
 pub mod pem;
@@ -55,9 +58,9 @@ pub(crate) use server::note_stray;
 /// Files that hold a node's or a client's certificates, in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The certificates of the authorities that are trusted; several during a change.
+    /// The certificates of the CAs that are trusted; several during a change.
     pub ca: Option<PathBuf>,
-    /// The certificate shown to the other end, followed by those that lead to its authority.
+    /// The certificate presented to the other end, followed by those that lead to its CA.
     pub certificate: Option<PathBuf>,
     /// The key of the certificate, not encrypted.
     pub key: Option<PathBuf>,
@@ -66,7 +69,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Returns the files of a node in a folder, as `holdfast cert node` names them.
+    /// Returns the files of a node in a directory, as `holdfast cert node` names them.
     pub fn of_node(folder: &Path) -> Self {
         let file = |name| Some(folder.join(name));
         Self {
@@ -78,7 +81,7 @@ impl Files {
     }
 }
 
-/// The facts that the certificate of the other end of a connection proves.
+/// The identity in the verified certificate of the other end of a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Proven {
     /// The common name; empty if there is none.
@@ -91,10 +94,10 @@ pub struct Proven {
     pub serial: String,
 }
 
-/// Returns the facts that the other end has proven with a chain of certificates. `nodes` is absent
-/// if its CA may not certify nodes.
-fn proven(shown: Option<&[CertificateDer<'_>]>, nodes: Option<&NodeNames>) -> Option<Arc<Proven>> {
-    let certificate = Certificate::read(shown?.first()?)?;
+/// Returns the identity in a verified chain of certificates. `nodes` is `None` if its CA may not
+/// certify nodes.
+fn proven(peer: Option<&[CertificateDer<'_>]>, nodes: Option<&NodeNames>) -> Option<Arc<Proven>> {
+    let certificate = Certificate::read(peer?.first()?)?;
     let is_node = nodes.is_some_and(|nodes| nodes.include(&certificate));
     let Certificate { user, not_after_s, serial, .. } = certificate;
     Some(Arc::new(Proven { user, is_node, not_after_s, serial }))
@@ -106,12 +109,10 @@ fn proven(shown: Option<&[CertificateDer<'_>]>, nodes: Option<&NodeNames>) -> Op
 #[error("{0}")]
 pub struct Error(String);
 
-/// A protocol that is spoken over an encrypted connection.
+/// An application protocol that TLS negotiates (ALPN).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// HTTP/1.1.
     Http1,
-    /// HTTP/2.
     Http2,
 }
 
@@ -128,7 +129,7 @@ impl Protocol {
 static ALL_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 static NEWEST_VERSION: &[&SupportedProtocolVersion] = &[&TLS13];
 
-/// Returns the versions that are spoken between nodes, or with clients, which may be old.
+/// Returns the versions that are used between nodes, or with clients, which may be old.
 fn versions(between_nodes: bool) -> &'static [&'static SupportedProtocolVersion] {
     if between_nodes { NEWEST_VERSION } else { ALL_VERSIONS }
 }

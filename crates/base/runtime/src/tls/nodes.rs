@@ -1,4 +1,4 @@
-//! The names by which the certificates of nodes are known.
+//! The subject alternative names that distinguish the certificate of a node from that of a user.
 
 use std::fmt;
 
@@ -7,10 +7,10 @@ use super::certificate::Certificate;
 /// The name that makes a certificate one of a node, unless others are configured.
 pub const NODE_URI: &str = "holdfast://node";
 
-/// The names that make a certificate one of a node: URIs, host names and addresses. With a star as
-/// its first label, a host name stands for all that differ from it in this label alone.
+/// The names that make a certificate one of a node: URIs, host names and addresses. A `*` as the
+/// first label of a host name matches any one label.
 ///
-/// By default it is [`NODE_URI`]. Authorities that cannot put it into certificates need others.
+/// By default it is [`NODE_URI`]. CAs that cannot put it into certificates need others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeNames(Vec<String>);
 
@@ -43,7 +43,7 @@ impl NodeNames {
     pub(super) fn include(&self, certificate: &Certificate) -> bool {
         self.0.iter().any(|allowed| match allowed.contains("://") {
             true => certificate.uris.contains(allowed),
-            false => certificate.names.iter().any(|host| stands_for(allowed, host)),
+            false => certificate.names.iter().any(|host| matches_host(allowed, host)),
         })
     }
 }
@@ -68,8 +68,8 @@ fn is_name(name: &str) -> bool {
     }
 }
 
-/// Whether `host` is the host name `allowed`, or one of those for which that stands.
-fn stands_for(allowed: &str, host: &str) -> bool {
+/// Whether `host` is the host name `allowed`, or matches that wildcard.
+fn matches_host(allowed: &str, host: &str) -> bool {
     match (allowed.strip_prefix("*."), host.split_once('.')) {
         (Some(all), Some((label, rest))) => !label.is_empty() && rest.eq_ignore_ascii_case(all),
         (Some(_), None) => false,

@@ -1,8 +1,8 @@
-//! The open connections whose other ends have shown a certificate. They end once it is revoked, or
-//! signed by an authority that is no longer trusted.
+//! Tracks the open connections whose other ends have presented a certificate, and closes them once
+//! that certificate is revoked or its CA is no longer trusted.
 //!
-//! Only trust is judged again. A certificate that has expired was valid when the connection began;
-//! it opens no further one.
+//! Only trust is verified again, not expiry. An expired certificate was valid when the connection
+//! began; it only cannot open another.
 //!
 //! Connections between nodes last forever. If they kept the certificates of a replaced CA, removing
 //! that CA would close all of them at once. So they are renewed earlier, one node at a time.
@@ -21,23 +21,23 @@ use super::certificate::Certificate;
 use super::keyring::Material;
 use super::problems;
 
-/// A certificate that the other end of an open connection has shown.
+/// A certificate that the other end of an open connection has presented.
 #[derive(Debug)]
-pub(super) struct Shown {
-    /// The certificate, and those that lead to its authority.
+pub(super) struct PeerCertificate {
+    /// The certificate, and those that lead to its CA.
     pub(super) chain: Vec<CertificateDer<'static>>,
     /// The name under which it was dialled, if it is a server.
     dialled: Option<ServerName<'static>>,
     pub(super) since: UnixTime,
-    /// The CA of the own certificate at the handshake, if the connection is between nodes.
+    /// The CA of our certificate at the handshake, if the connection is between nodes.
     own_ca: Option<Arc<[u8]>>,
-    /// The reason why the connection has to end.
+    /// The reason why the connection has to be closed.
     end: OnceLock<&'static str>,
-    /// Reads from the connection.
+    /// Wakes the task that reads from the connection.
     reader: AtomicWaker,
 }
 
-impl Shown {
+impl PeerCertificate {
     /// Returns the chain that a client has just presented, which may be empty.
     pub(super) fn of_client(chain: &[CertificateDer<'static>]) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl Shown {
         }
     }
 
-    fn judge(&self, material: &Material) -> Result<(), rustls::Error> {
+    fn verify(&self, material: &Material) -> Result<(), rustls::Error> {
         let Some((own, others)) = self.chain.split_first() else { return Ok(()) };
         match &self.dialled {
             Some(name) => {
@@ -60,9 +60,9 @@ impl Shown {
         }
     }
 
-    /// Ends the connection if `material` refuses the certificate.
-    pub(super) fn judge_again(&self, material: &Material) {
-        if self.judge(material).is_err() {
+    /// Closes the connection if `material` refuses the certificate.
+    pub(super) fn verify_again(&self, material: &Material) {
+        if self.verify(material).is_err() {
             self.refuse();
         }
     }
@@ -79,7 +79,7 @@ impl Shown {
     /// Checks that it is still accepted.
     ///
     /// # Errors
-    /// The connection has to end.
+    /// The connection has to be closed.
     pub(super) fn check(&self) -> io::Result<()> {
         match self.end.get() {
             Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, *reason)),
@@ -95,57 +95,59 @@ impl Shown {
     }
 }
 
-/// The certificates shown on open connections, and some that have ended since.
+/// The certificates presented on open connections, and some that were closed since.
 #[derive(Default)]
-pub(super) struct Open(Mutex<Vec<Weak<Shown>>>);
+pub(super) struct OpenConnections(Mutex<Vec<Weak<PeerCertificate>>>);
 
-impl Open {
-    /// Adds the chain of certificates that the other end of a connection has shown. `dialled` is
-    /// the name under which it was reached, if it is a server.
+impl OpenConnections {
+    /// Adds the chain of certificates that the other end of a connection has presented. `dialled`
+    /// is the name under which it was reached, if it is a server.
     pub(super) fn add(
         &self,
         chain: &[CertificateDer<'static>],
         dialled: Option<ServerName<'static>>,
         own_ca: Option<Arc<[u8]>>,
-    ) -> Arc<Shown> {
-        let shown = Arc::new(Shown { dialled, own_ca, ..Shown::of_client(chain) });
+    ) -> Arc<PeerCertificate> {
+        let peer =
+            Arc::new(PeerCertificate { dialled, own_ca, ..PeerCertificate::of_client(chain) });
         let mut all = self.0.lock();
         prune(&mut all, |one| one.strong_count() > 0);
-        all.push(Arc::downgrade(&shown));
-        shown
+        all.push(Arc::downgrade(&peer));
+        peer
     }
 
-    /// Ends the connections with one node that began while the own certificate had another CA than
-    /// in `material`. Returns whether they were the last ones; `None` if there were none.
+    /// Closes the connections with one node that began while our certificate had another CA than in
+    /// `material`. Returns whether they were the last ones; `None` if there were none.
     pub(super) fn renew(&self, material: &Material) -> Option<bool> {
-        let is_old = |shown: &Arc<Shown>| {
-            shown.own_ca.is_some() && shown.own_ca != material.own_ca && shown.end.get().is_none()
+        let is_old = |peer: &Arc<PeerCertificate>| {
+            peer.own_ca.is_some() && peer.own_ca != material.own_ca && peer.end.get().is_none()
         };
         let old: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).filter(is_old).collect();
         let node = &old.first()?.chain;
-        for shown in old.iter().filter(|shown| shown.chain == *node) {
-            shown.close("the connection is renewed to present the certificate of a new CA");
+        for peer in old.iter().filter(|peer| peer.chain == *node) {
+            peer.close("the connection is renewed to present the certificate of a new CA");
         }
-        Some(old.iter().all(|shown| shown.chain == *node))
+        Some(old.iter().all(|peer| peer.chain == *node))
     }
 
-    /// Ends the connections whose certificates are refused by changed files.
-    pub(super) fn judge(&self, material: &Material) {
-        let all: Vec<Arc<Shown>> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        // Clients have many connections, and judging takes some 0.1 ms.
+    /// Closes the connections whose certificates are refused by changed files.
+    pub(super) fn verify_all(&self, material: &Material) {
+        let all: Vec<Arc<PeerCertificate>> =
+            self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        // Clients have many connections, and a verification takes some 0.1 ms.
         let mut verdicts = HashMap::new();
         let (mut count, mut example) = (0, None);
-        for shown in &all {
-            let key = (&shown.chain, &shown.dialled);
-            let verdict = verdicts.entry(key).or_insert_with(|| shown.judge(material));
+        for peer in &all {
+            let key = (&peer.chain, &peer.dialled);
+            let verdict = verdicts.entry(key).or_insert_with(|| peer.verify(material));
             if let Err(problem) = verdict {
-                shown.refuse();
+                peer.refuse();
                 count += 1;
-                example.get_or_insert_with(|| (shown, problems::of_certificate(problem)));
+                example.get_or_insert_with(|| (peer, problems::of_certificate(problem)));
             }
         }
-        if let Some((shown, problem)) = example {
-            let read = shown.chain.first().and_then(|own| Certificate::read(own));
+        if let Some((peer, problem)) = example {
+            let read = peer.chain.first().and_then(|own| Certificate::read(own));
             let user = read.map(|own| own.user).unwrap_or_default();
             tracing::warn!(
                 count,
@@ -160,7 +162,7 @@ impl Open {
 pub(super) fn prune<T>(all: &mut Vec<T>, is_open: impl Fn(&T) -> bool) {
     if all.len() == all.capacity() {
         all.retain(is_open);
-        // There is room for as many again before the next look at all of them.
+        // Leaves capacity for as many again, so that pruning takes amortized constant time.
         all.reserve(all.len() + 1);
     }
 }

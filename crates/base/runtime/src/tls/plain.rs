@@ -1,43 +1,45 @@
-//! Connections without encryption on a port that has it.
+//! Rejects a plaintext connection to a TLS port with an error that an HTTP/1.1 or HTTP/2 client can
+//! display.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::ahead::Ahead;
+use super::ahead::ReadAhead;
 use crate::carrier::Carrier;
 use crate::timeout;
 
-/// The answer to a client that connects without encryption.
+/// The response to a client that connects without encryption.
 const REFUSAL: &str = "this port is encrypted: connect with TLS (https, --ca)";
 /// The first bytes of HTTP/2.
 const PREFACE: [u8; 3] = *b"PRI";
 /// `INADEQUATE_SECURITY` (RFC 9113, 7).
 const INADEQUATE_SECURITY: u8 = 12;
-/// Time that the other end gets to read the last words before the connection is closed.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+/// Time that the other end gets to read the error message before the connection is closed.
+const LINGER_MAX: Duration = Duration::from_secs(1);
 /// Bytes read and dropped during that time.
-const FAREWELL_BYTES_MAX: u64 = 1 << 20;
+const LINGER_BYTES_MAX: u64 = 1 << 20;
 
-/// Tells a client, in its own protocol, that it needs encryption. Call [`part`] afterwards.
-pub(super) async fn refuse(from: &mut Ahead) -> io::Result<()> {
+/// Informs a client, in its own protocol, that it needs encryption. Call [`close_gracefully`]
+/// afterwards.
+pub(super) async fn refuse(from: &mut ReadAhead) -> io::Result<()> {
     let mut start = [0; PREFACE.len()];
     from.read_exact(&mut start).await?;
-    let answer = if start == PREFACE { http_2() } else { http_1() };
-    from.write_all(&answer).await
+    let response = if start == PREFACE { http_2() } else { http_1() };
+    from.write_all(&response).await
 }
 
-/// Ends a connection so that the other end can read what was written. If it were closed while
-/// bytes arrive that are not read, the system would reset it, and the last words would be lost.
-pub(super) async fn part(mut carrier: Carrier) {
-    let farewell = async {
+/// Closes a connection so that the other end can read what was written. If it were closed with
+/// unread bytes, the system would reset it, and the error message would be lost.
+pub(super) async fn close_gracefully(mut carrier: Carrier) {
+    let linger = async {
         carrier.shutdown().await?;
-        let mut rest = carrier.take(FAREWELL_BYTES_MAX);
+        let mut rest = carrier.take(LINGER_BYTES_MAX);
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
     };
-    // The connection ends in any case.
-    let _ = timeout(FAREWELL_MAX, farewell).await;
+    // The connection is closed in any case.
+    let _ = timeout(LINGER_MAX, linger).await;
 }
 
 fn http_1() -> Vec<u8> {

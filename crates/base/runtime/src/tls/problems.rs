@@ -1,4 +1,5 @@
-//! Errors of TLS, worded for the people who have to fix them.
+//! Turns the errors of `rustls` into messages that tell an operator what is wrong and how to fix
+//! it.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const NAMED: [(&str, &str); 3] = [
     ("NameConstraintViolation", "has a name that the name constraints of its CA exclude"),
 ];
 
-/// Says what is wrong with a certificate; follows a name for it.
+/// Describes what is wrong with a certificate, as the rest of a sentence that starts with its name.
 pub(super) fn of_certificate(error: &Error) -> String {
     let problem = match error {
         Error::InvalidCertificate(problem) => problem,
@@ -109,7 +110,8 @@ pub(super) fn explained(error: Error, examine: impl FnOnce() -> Option<Unsupport
     }
 }
 
-/// Returns the error for a certificate that is good, but not here; `problem` follows a name for it.
+/// Returns the error for a valid certificate that is not accepted here. `problem` continues a
+/// sentence that starts with its name.
 pub(super) fn refusal(problem: String) -> Error {
     CertificateError::Other(OtherError(Arc::new(super::Error(problem)))).into()
 }
@@ -124,8 +126,8 @@ fn names(printed: &[String]) -> Option<String> {
     (!hosts.is_empty()).then(|| hosts.join(", "))
 }
 
-/// Says why the other end has refused a connection. `own` is what is known to be unsupported in our
-/// certificate, which an alert cannot express.
+/// Describes why the other end has refused a connection. `own` is what is known to be unsupported
+/// in our certificate, which an alert cannot express.
 fn of_refusal(alert: AlertDescription, own: Option<&str>) -> String {
     let is_vague = matches!(
         alert,
@@ -133,7 +135,9 @@ fn of_refusal(alert: AlertDescription, own: Option<&str>) -> String {
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
     );
-    if let Some(own) = own.filter(|_| is_vague) {
+    if let Some(own) = own
+        && is_vague
+    {
         return format!("our certificate {own}");
     }
     let problem = match alert {
@@ -168,7 +172,8 @@ fn cause(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether a handshake failed because the other end does not speak TLS, as far as can be told.
+/// Whether a handshake failed because the other end does not speak TLS, as far as can be
+/// determined.
 pub(super) fn is_plain(error: &io::Error) -> bool {
     let is_broken_off = matches!(
         error.kind(),
@@ -180,7 +185,7 @@ pub(super) fn is_plain(error: &io::Error) -> bool {
     is_broken_off || matches!(cause(error), Some(Error::InvalidMessage(_)))
 }
 
-/// Says why a client was refused; `command` issues the certificates of such clients.
+/// Describes why a client was refused; `command` issues the certificates of such clients.
 pub(super) fn of_client(error: &io::Error, command: &str) -> String {
     match cause(error) {
         Some(problem @ (Error::InvalidCertificate(_) | Error::InvalidCertRevocationList(_))) => {
@@ -198,7 +203,7 @@ pub(super) fn of_client(error: &io::Error, command: &str) -> String {
     }
 }
 
-/// Says why a handshake with the server at `address` failed.
+/// Describes why a handshake with the server at `address` failed.
 pub(super) fn of_server(address: &str, error: io::Error, own: Option<&str>) -> io::Error {
     let text = match cause(&error) {
         Some(problem @ Error::InvalidCertificate(_)) => {
@@ -219,7 +224,7 @@ pub(super) fn of_server(address: &str, error: io::Error, own: Option<&str>) -> i
 ///
 /// Without a closing message the connection has ended all the same: HTTP shows by itself whether a
 /// message is whole. In TLS 1.3, a server's refusal of a client certificate arrives in place of its
-/// first answer.
+/// first response.
 pub(super) fn end_of_reading(error: io::Error, own: Option<&str>) -> io::Result<()> {
     match cause(&error) {
         None if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),

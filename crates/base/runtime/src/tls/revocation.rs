@@ -1,5 +1,5 @@
-//! Certificate revocation lists (CRL, RFC 5280 section 5): reading them, and choosing those that
-//! count.
+//! Certificate revocation lists (CRL, RFC 5280 section 5): reading them, and choosing the newest of
+//! each CA.
 //!
 //! `rustls` decides whether a certificate is on a list. This module reads what is needed to give it
 //! the right lists:
@@ -28,7 +28,7 @@ const PADDING_BYTES_MAX: usize = 128;
 const INTEGER: u8 = 0x02;
 const EXTENSIONS: u8 = 0xa0;
 /// The beginning of the remedy for a list of an unsupported kind.
-const AGAIN: &str = "generate it again with `openssl ca -gencrl -md sha256`";
+const REGENERATE: &str = "generate it again with `openssl ca -gencrl -md sha256`";
 /// 2.5.29.20
 const NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 /// 2.5.29.28
@@ -100,7 +100,7 @@ pub fn check_lists(file: &[u8]) -> Result<(), String> {
         .try_for_each(|list| list.check_algorithm())
 }
 
-/// Says why `rustls` does not take the lists of a file.
+/// Describes why `rustls` rejects the lists of a file.
 pub(super) fn unusable(error: &VerifierBuilderError) -> String {
     let VerifierBuilderError::InvalidCrl(problem) = error else {
         return format!("cannot be used: {error}");
@@ -111,9 +111,13 @@ pub(super) fn unusable(error: &VerifierBuilderError) -> String {
         CertRevocationListError::UnsupportedCriticalExtension => {
             "a list with an unknown critical extension"
         }
-        _ => return format!("has a list that is corrupt or lacks the field nextUpdate; {AGAIN}"),
+        _ => {
+            return format!(
+                "has a list that is corrupt or lacks the field nextUpdate; {REGENERATE}"
+            );
+        }
     };
-    format!("has {kind}, which is not supported; {AGAIN}, without crl_extensions")
+    format!("has {kind}, which is not supported; {REGENERATE}, without crl_extensions")
 }
 
 /// Returns the encoded lists in a file.
@@ -141,7 +145,7 @@ fn split(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Stri
 }
 
 impl<'a> Fields<'a> {
-    /// Reads a list; `None` if it is damaged, or something else.
+    /// Reads a list; `None` if it is malformed, or something else.
     fn of(whole: &'a [u8]) -> Option<Self> {
         let mut parts = Values(whole).within(SEQUENCE)?;
         let signed = parts.next()?;
@@ -168,7 +172,7 @@ impl<'a> Fields<'a> {
         if self.extensions.is_empty() {
             return Err(format!(
                 "has a list of version 1 or without a CRL number, which is not supported; set \
-                 crlnumber in the configuration of the CA, and {AGAIN}"
+                 crlnumber in the configuration of the CA, and {REGENERATE}"
             ));
         }
         Ok(())
@@ -176,7 +180,7 @@ impl<'a> Fields<'a> {
 
     fn check_algorithm(&self) -> Result<(), String> {
         let problem = unsupported::of_signature(self.algorithm);
-        problem.map_or(Ok(()), |problem| Err(format!("has a list that {problem}; {AGAIN}")))
+        problem.map_or(Ok(()), |problem| Err(format!("has a list that {problem}; {REGENERATE}")))
     }
 
     /// Returns the value of an extension; empty if the list does not have it.

@@ -1,4 +1,5 @@
-//! Incoming connections.
+//! TLS for incoming connections: the handshake, the authentication of clients, and the selection of
+//! a *tenant*, a group of clients with a CA and a keyspace of their own.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,11 +10,11 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
-use super::ahead::Ahead;
+use super::ahead::ReadAhead;
+use super::client_verifier::ClientVerifier;
 use super::encrypted::Encrypted;
-use super::judge::Judge;
 use super::keyring::Keyring;
-use super::open::Shown;
+use super::open::PeerCertificate;
 use super::tenants::{Directory, Entrance};
 use super::{Protocol, Proven, Tenancy, complaints, plain, problems, proven};
 use crate::carrier::Carrier;
@@ -29,13 +30,13 @@ type Established = (Carrier, Ends, Option<Arc<Tenancy>>);
 /// The certificates that a port requests from clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// None.
+    /// No certificate.
     None,
-    /// One of a trusted authority, if the client has one.
+    /// One of a trusted CA, if the client has one.
     Optional,
-    /// One of a trusted authority.
+    /// One of a trusted CA.
     Required,
-    /// One of a trusted authority that belongs to a node.
+    /// One of a trusted CA that belongs to a node.
     Nodes,
 }
 
@@ -44,7 +45,7 @@ pub enum ClientAuth {
 pub struct PortRules {
     /// The certificates that are requested.
     pub client_auth: ClientAuth,
-    /// The protocols that are spoken there, the preferred one first.
+    /// The protocols that it serves, the preferred one first.
     pub protocols: &'static [Protocol],
     /// Whether connections without encryption are served as well.
     pub accepts_plain: bool,
@@ -56,7 +57,7 @@ struct Shared {
     entrance: Entrance,
 }
 
-/// The encryption of a port. Clones share it.
+/// The TLS configuration of a port. Clones share it.
 #[derive(Clone)]
 pub struct ServerTls(Arc<Shared>);
 
@@ -67,10 +68,10 @@ impl std::fmt::Debug for ServerTls {
 }
 
 impl ServerTls {
-    /// Creates the encryption of a port whose server shows the certificate of `keyring`.
+    /// Creates the TLS configuration of a port whose server presents the certificate of `keyring`.
     ///
     /// # Panics
-    /// If the keyring was loaded without demands on a server, and has no certificate.
+    /// If the keyring was loaded without the requirements of a server, and has no certificate.
     pub fn new(keyring: &Arc<Keyring>, rules: PortRules) -> Self {
         assert!(keyring.material().key.is_some(), "a server needs a certificate");
         Self(Arc::new(Shared { keyring: keyring.clone(), rules, entrance: Entrance::default() }))
@@ -86,7 +87,7 @@ impl ServerTls {
         Self(Arc::new(Shared { keyring: self.0.keyring.clone(), rules: self.0.rules, entrance }))
     }
 
-    /// Makes the handshake of a connection, or refuses it.
+    /// Performs the handshake of a connection, or refuses it.
     pub(crate) async fn establish(&self, carrier: Carrier, ends: Ends) -> io::Result<Established> {
         let from = ends.remote;
         let begun = timeout(OPENING_MAX, self.begin(carrier, ends)).await;
@@ -102,7 +103,7 @@ impl ServerTls {
         let command = if is_for_nodes { problems::FOR_NODE } else { problems::FOR_CLIENT };
         let error = io::Error::new(error.kind(), problems::of_client(&error, command));
         match error.kind() {
-            // Probes of load balancers connect and leave.
+            // Probes of load balancers connect and disconnect.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {}
             _ => {
                 self.0.keyring.refused.fetch_add(1, Ordering::Relaxed);
@@ -110,49 +111,49 @@ impl ServerTls {
             }
         }
         if let Some(carrier) = carrier {
-            plain::part(carrier).await;
+            plain::close_gracefully(carrier).await;
         }
         Err(error)
     }
 
-    /// Makes the handshake. An error comes with the connection if the other end is still there.
+    /// Performs the handshake. An error comes with the connection if the other end is still there.
     async fn begin(
         &self,
         carrier: Carrier,
         ends: Ends,
     ) -> Result<Established, (io::Error, Option<Carrier>)> {
-        let mut ahead = Ahead::new(carrier);
-        let first = ahead.first().await.map_err(|error| (error, None))?;
+        let mut buffered = ReadAhead::new(carrier);
+        let first = buffered.first().await.map_err(|error| (error, None))?;
         if first != HANDSHAKE {
             if self.0.rules.accepts_plain {
-                return Ok((Carrier::Other(Box::new(ahead)), ends, None));
+                return Ok((Carrier::Other(Box::new(buffered)), ends, None));
             }
-            plain::refuse(&mut ahead).await.map_err(|error| (error, None))?;
+            plain::refuse(&mut buffered).await.map_err(|error| (error, None))?;
             let problem = "it is not encrypted; the client must use --ca or https://";
             let problem = io::Error::new(io::ErrorKind::InvalidData, problem);
-            return Err((problem, Some(ahead.into_carrier())));
+            return Err((problem, Some(buffered.into_carrier())));
         }
-        let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), ahead);
+        let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), buffered);
         let hello = match (&mut acceptor).await {
             Ok(hello) => hello,
-            Err(error) => return Err((error, acceptor.take_io().map(Ahead::into_carrier))),
+            Err(error) => return Err((error, acceptor.take_io().map(ReadAhead::into_carrier))),
         };
-        let (judge, directory) = self.judge(hello.client_hello().server_name());
-        let made = hello.into_stream(judge.config()).into_fallible().await;
-        let stream = made.map_err(|(error, ahead)| (error, Some(ahead.into_carrier())))?;
+        let (verifier, directory) = self.verifier(hello.client_hello().server_name());
+        let made = hello.into_stream(verifier.config()).into_fallible().await;
+        let stream = made.map_err(|(error, buffered)| (error, Some(buffered.into_carrier())))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let (proven, shown) = self.client(&judge, chain);
-        let handshake = judge.handshake();
-        let tenant = handshake.certified.as_ref().or(judge.selected.as_ref());
+        let (proven, peer) = self.client(&verifier, chain);
+        let handshake = verifier.handshake();
+        let tenant = handshake.certified.as_ref().or(verifier.selected.as_ref());
         let tenancy = tenant.map(|tenant| Tenancy::open(tenant, &handshake).map(Arc::new));
         let tenancy = tenancy.transpose().map_err(|error| (io::Error::other(error), None))?;
-        judge.tenants.note(handshake, &shown, &directory);
-        let stream = Encrypted::new(TlsStream::from(stream), Some(shown), &judge.material);
+        verifier.tenants.note(handshake, &peer, &directory);
+        let stream = Encrypted::new(TlsStream::from(stream), Some(peer), &verifier.material);
         Ok((Carrier::Tls(Box::new(stream)), Ends { is_encrypted: true, proven, ..ends }, tenancy))
     }
 
-    /// Returns the judge of a client that has dialed `server_name`, and the current tenants.
-    fn judge(&self, server_name: Option<&str>) -> (Arc<Judge>, Arc<Directory>) {
+    /// Returns the verifier for a client that has dialed `server_name`, and the current tenants.
+    fn verifier(&self, server_name: Option<&str>) -> (Arc<ClientVerifier>, Arc<Directory>) {
         let Shared { keyring, rules, entrance } = &*self.0;
         let server_name = server_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         let server_name =
@@ -166,7 +167,7 @@ impl ServerTls {
         let is_shared = entrance.admits_tenants && entrance.keyspace.is_none();
         let asks_for_any =
             selected.is_some() || is_shared && directory.has_unaddressed(&keyring.dedicated.lock());
-        let judge = Judge {
+        let verifier = ClientVerifier {
             material,
             rules: *rules,
             tenants,
@@ -176,29 +177,30 @@ impl ServerTls {
             certified: OnceLock::new(),
             is_ignored: AtomicBool::new(false),
         };
-        (Arc::new(judge), directory)
+        (Arc::new(verifier), directory)
     }
 
-    /// Returns the facts that an accepted `chain` proves, and a handle to close the connection.
+    /// Returns the identity in an accepted `chain`, and a handle to close the connection.
     fn client(
         &self,
-        judge: &Judge,
+        verifier: &ClientVerifier,
         chain: &[CertificateDer<'static>],
-    ) -> (Option<Arc<Proven>>, Arc<Shown>) {
+    ) -> (Option<Arc<Proven>>, Arc<PeerCertificate>) {
         let client_auth = self.0.rules.client_auth;
-        if judge.certified.get().is_some() {
-            return (proven(Some(chain), None), Arc::new(Shown::of_client(chain)));
+        if verifier.certified.get().is_some() {
+            return (proven(Some(chain), None), Arc::new(PeerCertificate::of_client(chain)));
         }
-        if chain.is_empty() || judge.is_ignored.load(Ordering::Relaxed) {
-            return (None, Arc::new(Shown::of_client(chain)));
+        if chain.is_empty() || verifier.is_ignored.load(Ordering::Relaxed) {
+            return (None, Arc::new(PeerCertificate::of_client(chain)));
         }
         let are_nodes = client_auth == ClientAuth::Nodes;
-        let shown = self.0.keyring.note(chain, None, &judge.material, are_nodes);
-        (proven(Some(chain), Some(&judge.material.nodes)), shown)
+        let peer = self.0.keyring.note(chain, None, &verifier.material, are_nodes);
+        (proven(Some(chain), Some(&verifier.material.nodes)), peer)
     }
 }
 
-/// Logs that a client began a handshake on a port without encryption, if `first` says so.
+/// Logs that a client began a handshake on a port without encryption, if its `first` byte shows
+/// that.
 pub(crate) fn note_stray(from: SocketAddr, first: u8) {
     if first == HANDSHAKE {
         let problem = "it uses TLS, but this port does not: set tls.dir, or connect without TLS";

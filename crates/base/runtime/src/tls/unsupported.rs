@@ -1,4 +1,4 @@
-//! The reason why a valid certificate is of a kind that `rustls` cannot use with `ring`.
+//! Explains why `rustls` with `ring` cannot use a valid certificate, such as one with a P-521 key.
 //!
 //! The library reports many of these as a bad signature, like a certificate of another CA. This
 //! module only explains: it never accepts a certificate, and never rejects one.
@@ -40,8 +40,8 @@ const BASIC_CONSTRAINTS: &str = "2.5.29.19";
 pub(super) const AUTHORITY_KEY_ID: &str = "2.5.29.35";
 const RSA_PSS: &str = "1.2.840.113549.1.1.10";
 
-/// The property of a certificate, or of one of its CAs, that is not supported. The text follows a
-/// name for the certificate.
+/// The property of a certificate, or of one of its CAs, that is not supported. The text continues a
+/// sentence that starts with the certificate's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}")]
 pub struct Unsupported {
@@ -189,21 +189,21 @@ fn of_issuers(
 ) -> Option<String> {
     let mut issuer = own.issuer;
     for _ in 0..CHAIN_MAX {
-        let told = |problem: String| {
+        let describe = |problem: String| {
             let name = common_name(issuer).unwrap_or_default();
             let name: String = name.chars().take(QUOTED_MAX).collect();
             format!("depends on the CA {name:?}, and that CA {problem}")
         };
         let mut named = roots.iter().filter(|root| *root.subject == *issuer.content).peekable();
         if named.peek().is_some() {
-            return named.find_map(|root| of_key(&root.subject_public_key_info)).map(told);
+            return named.find_map(|root| of_key(&root.subject_public_key_info)).map(describe);
         }
         let next = others.iter().find(|other| other.subject == issuer)?;
         if next.issuer == next.subject {
-            return of_key(next.key).map(told);
+            return of_key(next.key).map(describe);
         }
         if let Some(problem) = next.problem() {
-            return Some(told(problem));
+            return Some(describe(problem));
         }
         issuer = next.issuer;
     }
@@ -295,16 +295,16 @@ mod tests {
         extension.set_criticality(true);
         params.custom_extensions.push(extension);
         let whole = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
-        let told = |der: &[u8]| {
+        let describe = |der: &[u8]| {
             Unsupported::of_chain(der, &[der.into()], &[]).map(|found| found.to_string())
         };
-        assert!(told(&whole).unwrap().starts_with("has the critical extension 1.2.3.4,"));
+        assert!(describe(&whole).unwrap().starts_with("has the critical extension 1.2.3.4,"));
         for at in 0..whole.len() {
-            assert_eq!(told(&whole[..at]), None);
+            assert_eq!(describe(&whole[..at]), None);
             for bit in 0..8 {
                 let mut changed = whole.clone();
                 changed[at] ^= 1 << bit;
-                assert!(told(&changed).unwrap_or_default().len() < 1_000);
+                assert!(describe(&changed).unwrap_or_default().len() < 1_000);
             }
         }
     }

@@ -152,10 +152,10 @@ fn orders<'a>(lists: &[&'a List]) -> Vec<Vec<&'a List>> {
             known.push(&list.key);
         }
     }
-    let order = |turn: usize| {
+    let order = |rank: usize| {
         let mut order = lists.to_vec();
         order.sort_by_key(|list| {
-            let first = keys.get(list.issuer.as_slice()).and_then(|known| known.get(turn));
+            let first = keys.get(list.issuer.as_slice()).and_then(|known| known.get(rank));
             first != Some(&list.key.as_slice())
         });
         order

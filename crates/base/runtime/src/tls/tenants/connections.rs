@@ -1,4 +1,5 @@
-//! The open connections: their number for each tenant, and closing them when tenants change.
+//! Counts the open connections of each *tenant* (a group of clients with a CA and a keyspace of
+//! their own) against its limit, and closes those that a changed tenant no longer accepts.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,7 +9,7 @@ use holdfast_env::lock::Mutex;
 
 use super::{Directory, Entrance, Tenant};
 use crate::tls::Error;
-use crate::tls::open::{Shown, prune};
+use crate::tls::open::{PeerCertificate, prune};
 use crate::tls::verifier::Verifier;
 
 /// Connections above a tenant's limit that stay open for long enough to receive the reason.
@@ -58,7 +59,7 @@ pub struct TenantUsage {
 }
 
 /// The connections of a tenant. Anyone can dial its name, so those without its certificate are
-/// counted apart, and cannot lock its clients out.
+/// counted separately, and cannot lock its clients out.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     /// By [`Tenancy::is_certified`].
@@ -67,11 +68,11 @@ pub(super) struct Counts {
     refused: AtomicU64,
 }
 
-/// The facts of a handshake that must remain true while its connection is open.
+/// The results of a handshake that must remain true while its connection is open.
 #[derive(Clone)]
 pub(in crate::tls) struct Handshake {
     pub entrance: Entrance,
-    /// The ID of the tenant that the entrance selected.
+    /// The ID of the tenant that the server name or the port selected.
     pub selected: Option<u64>,
     /// The tenant that has accepted the client's certificate.
     pub certified: Option<Arc<Tenant>>,
@@ -81,7 +82,7 @@ pub(in crate::tls) struct Handshake {
 
 /// The open connections of all ports, and some that have been closed since.
 #[derive(Default)]
-pub(super) struct Connections(Mutex<Vec<(Weak<Shown>, Arc<Handshake>)>>);
+pub(super) struct Connections(Mutex<Vec<(Weak<PeerCertificate>, Arc<Handshake>)>>);
 
 impl Tenancy {
     /// Counts a connection of `tenant`.
@@ -92,13 +93,13 @@ impl Tenancy {
         let Tenant { name, id, connections_max, counts, .. } = tenant;
         let is_certified = handshake.certified.is_some();
         let mut refusal = None;
-        if !take(&counts.open[usize::from(is_certified)], *connections_max) {
+        if !try_increment(&counts.open[usize::from(is_certified)], *connections_max) {
             counts.refused.fetch_add(1, Ordering::Relaxed);
             let reason = format!(
                 "the tenant has reached its limit of {connections_max} connections to this node; \
                  close some, or raise the limit with `holdfast tenant alter {name} --connections`"
             );
-            if !take(&counts.excess, EXCESS_MAX) {
+            if !try_increment(&counts.excess, EXCESS_MAX) {
                 return Err(Error(reason));
             }
             refusal = Some(reason);
@@ -148,17 +149,17 @@ impl TenantUsage {
 
 impl Handshake {
     /// Whether the handshake would have had the same result under `directory`.
-    pub(super) fn holds(&self, shown: &Shown, directory: &Directory) -> bool {
+    pub(super) fn holds(&self, peer: &PeerCertificate, directory: &Directory) -> bool {
         if directory.selected(&self.entrance).map(|tenant| tenant.id) != self.selected {
             return false;
         }
-        let Some(chain) = shown.chain.split_first() else { return true };
+        let Some(chain) = peer.chain.split_first() else { return true };
         if let Some(tenant) = &self.certified
             && directory.get(&tenant.name).is_some_and(|now| Arc::ptr_eq(now, tenant))
         {
             return true;
         }
-        let verified = directory.verify(chain, &self.entrance, self.verifier.roots(), shown.since);
+        let verified = directory.verify(chain, &self.entrance, self.verifier.roots(), peer.since);
         verified.is_ok_and(|now| now.map(|tenant| tenant.id) == self.certified_id())
     }
 
@@ -168,26 +169,26 @@ impl Handshake {
 }
 
 impl Connections {
-    pub(super) fn add(&self, handshake: Handshake, shown: &Arc<Shown>) {
+    pub(super) fn add(&self, handshake: Handshake, peer: &Arc<PeerCertificate>) {
         let mut all = self.0.lock();
-        prune(&mut all, |(shown, _)| shown.strong_count() > 0);
-        all.push((Arc::downgrade(shown), Arc::new(handshake)));
+        prune(&mut all, |(peer, _)| peer.strong_count() > 0);
+        all.push((Arc::downgrade(peer), Arc::new(handshake)));
     }
 
     /// Closes the connections whose handshakes do not hold under `directory`.
-    pub(super) fn judge(&self, directory: &Directory) {
+    pub(super) fn verify_all(&self, directory: &Directory) {
         let mut open = Vec::new();
-        self.0.lock().retain(|(shown, handshake)| {
-            open.extend(shown.upgrade().map(|shown| (shown, handshake.clone())));
-            shown.strong_count() > 0
+        self.0.lock().retain(|(peer, handshake)| {
+            open.extend(peer.upgrade().map(|peer| (peer, handshake.clone())));
+            peer.strong_count() > 0
         });
         // Clients have many connections with the same certificate.
         let mut verdicts = HashMap::new();
         let mut count = 0;
-        for (shown, it) in open.iter().filter(|(shown, _)| shown.check().is_ok()) {
-            let key = (&shown.chain, &it.entrance, it.selected, it.certified_id());
-            if !*verdicts.entry(key).or_insert_with(|| it.holds(shown, directory)) {
-                shown.refuse();
+        for (peer, it) in open.iter().filter(|(peer, _)| peer.check().is_ok()) {
+            let key = (&peer.chain, &it.entrance, it.selected, it.certified_id());
+            if !*verdicts.entry(key).or_insert_with(|| it.holds(peer, directory)) {
+                peer.refuse();
                 count += 1;
             }
         }
@@ -198,7 +199,7 @@ impl Connections {
 }
 
 /// Increments `count` if it is below `limit`.
-fn take(count: &AtomicUsize, limit: usize) -> bool {
+fn try_increment(count: &AtomicUsize, limit: usize) -> bool {
     let next = |count: usize| (count < limit).then_some(count + 1);
     count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
 }

@@ -1,4 +1,5 @@
-//! All tenants at one time, and the choice of one for a connection.
+//! An immutable index of all *tenants* (groups of clients with a CA and a keyspace of their own),
+//! which finds the tenant of a connection by its server name, its port or its certificate.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::tls::problems::refusal;
 /// name, as those of kubeadm do, but the key identifier in a certificate leaves only one to try.
 const GUESSES_MAX: usize = 64;
 
-/// The way by which a connection has arrived.
+/// The port and the server name (SNI) through which a connection has arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::tls) struct Entrance {
     /// Whether the port serves tenants.
@@ -26,7 +27,7 @@ pub(in crate::tls) struct Entrance {
     pub server_name: Option<String>,
 }
 
-/// The tenants, by all that can select one.
+/// The tenants, indexed by name, by server name and by the key of their CAs.
 #[derive(Default)]
 pub(in crate::tls) struct Directory {
     by_name: BTreeMap<Arc<str>, Arc<Tenant>>,
@@ -74,7 +75,7 @@ impl Directory {
         })
     }
 
-    /// Returns the tenant that a connection asks for before it presents a certificate.
+    /// Returns the tenant that a connection selects before it presents a certificate.
     pub fn selected(&self, entrance: &Entrance) -> Option<&Arc<Tenant>> {
         let by_name = entrance.server_name.as_deref().and_then(|host| self.named(host));
         by_name.or_else(|| self.get(entrance.keyspace.as_deref()?))
@@ -122,13 +123,13 @@ impl Directory {
         let involved = self.involved(&links, selected, roots);
         let Some(&tenant) = involved.first() else {
             if self.has_retired(&links, roots) {
-                let why = "is of a previous CA of a tenant, which cannot be a CA of the cluster";
-                return Err(refusal(why.to_owned()));
+                let reason = "is of a previous CA of a tenant, which cannot be a CA of the cluster";
+                return Err(refusal(reason.to_owned()));
             }
             return Ok(None);
         };
         let name = &tenant.name;
-        let refused = |why: &str| Err(refusal(format!("belongs to tenant {name:?}, {why}")));
+        let refused = |reason: &str| Err(refusal(format!("belongs to tenant {name:?}, {reason}")));
         if let Some(other) = involved.iter().find(|other| other.name != *name) {
             return refused(&format!("but its chain also has a CA of tenant {:?}", other.name));
         }
@@ -143,7 +144,7 @@ impl Directory {
         Ok(Some(tenant))
     }
 
-    /// Returns the tenants whose CAs have a part in a chain, with repetitions.
+    /// Returns the tenants whose CAs appear in a chain, with repetitions.
     ///
     /// A tenant's CA can satisfy another verifier only as a link of the chain, or among `roots`.
     /// Both are always found. A client that misleads the rest of the search is merely refused.

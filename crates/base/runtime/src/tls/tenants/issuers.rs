@@ -5,7 +5,7 @@ use crate::tls::revocation::{bits, is_signed_with};
 use crate::tls::unsupported::{AUTHORITY_KEY_ID, Fields};
 
 const SUBJECT_KEY_ID: &str = "2.5.29.14";
-/// The tag of the key identifier within the identifier of an authority.
+/// The tag of the key identifier within the identifier of a CA.
 const KEY_ID: u8 = 0x80;
 
 /// One certificate of a chain.

@@ -4,9 +4,10 @@
 //! or the port can select a tenant's certificate, while the client's CA can select its keyspace.
 //!
 //! Invariants:
-//! * A chain in which a tenant's CA has a part is never a node's or a user's of the cluster, on any
-//!   port, even if the node's own files trust it. That lasts after the tenant has given up the CA.
-//! * A chain in which the CAs of two tenants have a part is refused.
+//! * A chain that involves a tenant's CA never authenticates a node or a user of the cluster, on
+//!   any port, even if the node's own files trust it. That holds even after the tenant has given up
+//!   the CA.
+//! * A chain that involves the CAs of two tenants is refused.
 //! * A connection is closed when a new handshake would be refused, or select another tenant.
 
 mod connections;
@@ -26,7 +27,7 @@ pub(super) use connections::Handshake;
 pub(super) use directory::{Directory, Entrance};
 pub(super) use tenant::Tenant;
 
-use super::open::Shown;
+use super::open::PeerCertificate;
 use super::{Error, Keyring};
 use connections::Connections;
 
@@ -69,7 +70,7 @@ impl Tenants {
         }
         let directory = Arc::new(Directory::of(tenants, retired));
         *self.directory.lock() = directory.clone();
-        self.connections.judge(&directory);
+        self.connections.verify_all(&directory);
         // Only the node that stored a tenant has compared it with its own files.
         self.keyrings().iter().for_each(|keyring| keyring.compare_with(&directory));
     }
@@ -125,18 +126,19 @@ impl Tenants {
         self.directory.lock().clone()
     }
 
-    /// Notes an open connection, whose handshake began under `directory`.
+    /// Registers an open connection, whose handshake began under `directory`.
     pub(super) fn note(
         &self,
         handshake: Handshake,
-        shown: &Arc<Shown>,
+        peer: &Arc<PeerCertificate>,
         directory: &Arc<Directory>,
     ) {
-        self.connections.add(handshake.clone(), shown);
-        // If the tenants changed during the handshake, the others were judged without this one.
-        let present = self.directory();
-        if !Arc::ptr_eq(&present, directory) && !handshake.holds(shown, &present) {
-            shown.refuse();
+        self.connections.add(handshake.clone(), peer);
+        // If the tenants changed during the handshake, the others were verified again without this
+        // one.
+        let current = self.directory();
+        if !Arc::ptr_eq(&current, directory) && !handshake.holds(peer, &current) {
+            peer.refuse();
         }
     }
 }

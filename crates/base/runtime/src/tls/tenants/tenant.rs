@@ -1,4 +1,5 @@
-//! One tenant: the checks of its settings, and their form for handshakes.
+//! Validates the settings of one *tenant*, a group of clients with a CA and a keyspace of their
+//! own, and parses them for TLS handshakes.
 
 use std::sync::Arc;
 
@@ -202,9 +203,10 @@ impl TenantSettings<'_> {
             let problem = format!("server name {host:?} is in the certificate of a node");
             return Err(Error(format!("{problem}; choose another one")));
         }
-        match is_related(&certificates(CLIENT_CA, self.client_ca)?, &material) {
-            true => Err(shared("the cluster")),
-            false => Ok(()),
+        if is_related(&certificates(CLIENT_CA, self.client_ca)?, &material) {
+            Err(shared("the cluster"))
+        } else {
+            Ok(())
         }
     }
 
@@ -215,7 +217,7 @@ impl TenantSettings<'_> {
     }
 
     /// Whether one of the CAs has signed another. The upper one may then have signed the CAs of
-    /// strangers too, whose clients it admits.
+    /// third parties too, whose clients it admits.
     pub fn has_nested_cas(&self) -> bool {
         let trusted = certificates(CLIENT_CA, self.client_ca).unwrap_or_default();
         links(&trusted).any(|lower| {
@@ -275,7 +277,7 @@ fn links<'a>(certificates: &'a [CertificateDer<'_>]) -> impl Iterator<Item = Lin
 }
 
 fn certificates(what: &str, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = pem::sections(text, "CERTIFICATE").map_err(|why| bad(what, &why))?;
+    let found = pem::sections(text, "CERTIFICATE").map_err(|reason| bad(what, &reason))?;
     let count = found.len();
     if !(1..=CERTIFICATES_MAX).contains(&count) {
         let problem = format!("must have 1 to {CERTIFICATES_MAX} certificates in PEM format");
@@ -292,7 +294,7 @@ fn verifier(trusted: Vec<CertificateDer<'_>>, revoked: &[u8]) -> Result<Verifier
     for root in trusted {
         roots.add(root).map_err(|error| bad(CLIENT_CA, &problems::of_certificate(&error)))?;
     }
-    let lists = revocation::read(revoked, &roots.roots).map_err(|why| bad(REVOKED, &why))?;
+    let lists = revocation::read(revoked, &roots.roots).map_err(|reason| bad(REVOKED, &reason))?;
     // The wrong file would replace the right one, and make revoked certificates valid again.
     if !lists.iter().all(|list| roots.roots.iter().any(|root| *root.subject == *list.issuer)) {
         let remedy = "remove it, or add its intermediate CA to the client CA";
@@ -309,15 +311,15 @@ fn certified(
         return Ok(None);
     }
     let own = chain.first().ok_or_else(|| bad(KEY, "needs its certificate"))?;
-    let odd = Unsupported::of_key(own).or_else(|| Unsupported::of_own_key(own));
+    let unsupported = Unsupported::of_key(own).or_else(|| Unsupported::of_own_key(own));
     let key = PrivateKeyDer::from_pem_slice(key);
     let key = key.map_err(|_| bad(KEY, "must be in PEM format, without a password"))?;
-    match (CertifiedKey::from_der(chain, key, &provider()), odd) {
+    match (CertifiedKey::from_der(chain, key, &provider()), unsupported) {
         (Ok(certified), _) => Ok(Some(Arc::new(certified))),
         (Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)), _) => {
             Err(bad(KEY, "does not match the certificate; pass both together"))
         }
-        (Err(_), Some(odd)) => Err(bad(CERTIFICATE, &odd.to_string())),
+        (Err(_), Some(unsupported)) => Err(bad(CERTIFICATE, &unsupported.to_string())),
         (Err(error), None) => Err(bad(KEY, &format!("cannot be used: {error}"))),
     }
 }
