@@ -1,22 +1,23 @@
-//! Space in reserve on file systems that copy on write.
+//! A reserve of disk space that lets writes succeed on a full copy-on-write file system.
 //!
 //! btrfs, ZFS and bcachefs do not reserve the space that a file already has. To overwrite a block,
-//! they first write another one; the first becomes free some seconds later. Blocks of zeros that
-//! are compressed take no space at all. So on a full disk a write fails there that cannot fail on
-//! other file systems, and a node whose log cannot be written has to end. [`Ballast`] keeps what
-//! [`File::allocate`] promises:
+//! they write another one, and free the first some seconds later. Compressed blocks of zeros take
+//! no space at all. So on a full disk, a write into a preallocated file can fail, and a node that
+//! cannot write its log has to exit. [`Ballast`] keeps the promise of [`File::allocate`] in two
+//! ways:
 //!
-//! * A file of random bytes takes up some space. If a write into space that its file already has
-//!   finds the disk full, a part of the ballast is given up for it.
+//! * The *ballast*, a file of random bytes, occupies some space. If an overwrite finds the disk
+//!   full, a part of the ballast is released, and the write is retried.
 //! * [`File::fill`] writes random bytes as well, so that later writes there free as much space as
-//!   they take. Random bytes can be neither compressed nor shared.
+//!   they take. Random bytes can be neither compressed nor deduplicated.
 //!
 //! Invariants:
 //! * A file that grows never uses the ballast up: it gets the error of the full disk, as on other
 //!   file systems. So does a file that was created and not synced yet: nothing depends on it, and
 //!   those of an engine may be larger than any ballast.
 //! * The ballast only grows in [`Disk::keep_reserve`], by no more than the caller allows. A quota
-//!   may leave less room than the file system says: if a part does not fit, nothing of it stays.
+//!   may leave less space than the file system reports: if a part does not fit, nothing of it
+//!   stays.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -32,19 +33,19 @@ use crate::{Disk, DiskSpace, Entropy, File, FileLock, OpenMode};
 
 /// Name of the file that takes up the space.
 const NAME: &str = "BALLAST";
-/// Number of parts in which the ballast is given up and restored.
+/// Number of parts in which the ballast is released and restored.
 const PARTS: u64 = 16;
-/// Number of calls of [`Disk::keep_reserve`] that add nothing after the disk was full. Otherwise
-/// the ballast would take back the space that it has just given up if a quota leaves less room than
-/// the file system says.
-const RESTS: u32 = 60;
-/// Pause before a write is repeated, in case the space that was given up is not free yet.
+/// Number of calls of [`Disk::keep_reserve`] that add nothing after the disk was full. Otherwise,
+/// if a quota leaves less space than the file system reports, the ballast would take back the space
+/// that it has just released.
+const COOLDOWN_CALLS: u32 = 60;
+/// Pause before a write is repeated, in case the space that was released is not free yet.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Attempts to write while the disk is full. A pause follows at least every other one, so together
 /// they take half a minute or more.
 const ATTEMPTS_MAX: u32 = 600;
 
-/// A disk that copies on write, with a ballast; see the module.
+/// A disk with a copy-on-write file system, with a ballast; see the module.
 #[derive(Debug)]
 pub struct Ballast {
     disk: Arc<dyn Disk>,
@@ -58,21 +59,21 @@ struct Reserve {
     directory: PathBuf,
     bytes: u64,
     pause: fn(Duration),
-    /// The lock keeps the length of the file from changing while a part is added or given up.
-    held: Mutex<Held>,
+    /// The lock keeps the length of the file from changing while a part is added or released.
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct State {
     /// The file that takes up the space, once there is one.
     file: Option<Arc<dyn File>>,
-    /// Number of calls that will still add nothing; see [`RESTS`].
-    rests: u32,
+    /// Number of calls that will still add nothing; see [`COOLDOWN_CALLS`].
+    cooldown: u32,
 }
 
-/// An open file, whose space is defended by the ballast.
+/// An open file whose overwrites may use the ballast.
 #[derive(Debug)]
-struct Defended {
+struct ProtectedFile {
     file: Arc<dyn File>,
     /// Whether it was created through this handle, and not synced since.
     is_new: AtomicBool,
@@ -93,8 +94,8 @@ impl Ballast {
         let file = disk.open(&Self::path(directory), OpenMode::Write).ok();
         let reserved = disk.clone();
         let directory = directory.to_owned();
-        let held = Mutex::new(Held { file, rests: 0 });
-        let reserve = Reserve { disk: reserved, entropy, directory, bytes, pause, held };
+        let state = Mutex::new(State { file, cooldown: 0 });
+        let reserve = Reserve { disk: reserved, entropy, directory, bytes, pause, state };
         Self { disk, reserve: Arc::new(reserve) }
     }
 
@@ -105,14 +106,14 @@ impl Ballast {
 }
 
 impl Reserve {
-    /// Makes a change that needs no more space in the end, and gives up ballast for it while the
-    /// disk is full.
-    fn insist<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    /// Makes a change that needs no net space. While the disk is full, it releases ballast and
+    /// retries.
+    fn retry_with_ballast<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         for attempt in 0..ATTEMPTS_MAX {
             match change() {
                 Err(error) if is_full(&error) => {
-                    // Space that was given up may be free at once, or only after a pause.
-                    if attempt % 2 == 1 || !self.give_up() {
+                    // Space that was released may be free at once, or only after a pause.
+                    if attempt % 2 == 1 || !self.release_part() {
                         (self.pause)(PAUSE);
                     }
                 }
@@ -122,35 +123,36 @@ impl Reserve {
         change()
     }
 
-    /// Gives up a part of the ballast; returns `false` if there is none.
-    fn give_up(&self) -> bool {
-        let mut held = self.held.lock();
-        held.rests = RESTS;
-        let Some(file) = &held.file else { return false };
+    /// Releases a part of the ballast; returns `false` if there is none.
+    fn release_part(&self) -> bool {
+        let mut state = self.state.lock();
+        state.cooldown = COOLDOWN_CALLS;
+        let Some(file) = &state.file else { return false };
         let length = file.len().unwrap_or(0);
         length > 0 && file.set_len(length.saturating_sub(self.part())).is_ok()
     }
 
     /// Adds a part to the ballast, unless it is complete or there is no `room` for a part.
     fn restore(&self, room: u64) -> io::Result<()> {
-        let mut held = self.held.lock();
-        if held.rests > 0 || room < self.part() {
-            held.rests = held.rests.saturating_sub(1);
+        let mut state = self.state.lock();
+        if state.cooldown > 0 || room < self.part() {
+            state.cooldown = state.cooldown.saturating_sub(1);
             return Ok(());
         }
-        let file = match held.file.clone() {
+        let file = match state.file.clone() {
             Some(file) => file,
             None => self.disk.open(&Ballast::path(&self.directory), OpenMode::CreateOrOpen)?,
         };
-        held.file = Some(file.clone());
+        state.file = Some(file.clone());
         let length = file.len()?;
         let part = self.bytes.saturating_sub(length).min(self.part());
         if part == 0 {
             return Ok(());
         }
-        let added = file.write_all_at(&self.noise(part)?, length).and_then(|()| file.sync_data());
+        let added =
+            file.write_all_at(&self.random_bytes(part)?, length).and_then(|()| file.sync_data());
         if added.is_err() {
-            held.rests = RESTS;
+            state.cooldown = COOLDOWN_CALLS;
             file.set_len(length)?;
         }
         added
@@ -161,7 +163,7 @@ impl Reserve {
     }
 
     /// Returns bytes that can be neither compressed nor shared with other files.
-    fn noise(&self, length: u64) -> io::Result<Vec<u8>> {
+    fn random_bytes(&self, length: u64) -> io::Result<Vec<u8>> {
         let length = usize::try_from(length).map_err(io::Error::other)?;
         let mut state = self.entropy.u64();
         let mut bytes = Vec::with_capacity(length + 8);
@@ -177,17 +179,19 @@ impl Reserve {
     }
 }
 
-impl Defended {
+impl ProtectedFile {
     /// Writes into the file. `end` is the offset after the last byte.
     fn write(&self, end: u64, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match write() {
-            Err(error) if is_full(&error) && self.has(end) => self.reserve.insist(write),
+            Err(error) if is_full(&error) && self.is_allocated(end) => {
+                self.reserve.retry_with_ballast(write)
+            }
             done => done,
         }
     }
 
     /// Whether the file was promised the space up to `end`.
-    fn has(&self, end: u64) -> bool {
+    fn is_allocated(&self, end: u64) -> bool {
         let is_new = self.is_new.load(Ordering::Relaxed);
         !is_new && self.file.len().is_ok_and(|length| end <= length)
     }
@@ -200,7 +204,7 @@ impl Defended {
     }
 }
 
-impl File for Defended {
+impl File for ProtectedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_at(buffer, offset)
     }
@@ -232,7 +236,7 @@ impl File for Defended {
 
     /// Fails if the disk is full: this is how a file learns that it cannot have the space.
     fn fill(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.file.write_all_at(&self.reserve.noise(length)?, offset)
+        self.file.write_all_at(&self.reserve.random_bytes(length)?, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -244,13 +248,14 @@ impl File for Defended {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        match self.file.len()? < length {
-            true => self.file.set_len(length),
-            false => self.reserve.insist(|| self.file.set_len(length)),
+        if self.file.len()? < length {
+            self.file.set_len(length)
+        } else {
+            self.reserve.retry_with_ballast(|| self.file.set_len(length))
         }
     }
 
-    /// Checks the free space itself: ZFS only sets the length, and btrfs asks again for the space
+    /// Checks the free space itself: ZFS only sets the length, and btrfs requests again the space
     /// that the file already has.
     fn allocate(&self, length: u64) -> io::Result<()> {
         let more = length.saturating_sub(self.file.len()?);
@@ -276,7 +281,7 @@ impl Disk for Ballast {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
         let is_new = AtomicBool::new(file.is_empty()?);
-        Ok(Arc::new(Defended { file, is_new, reserve: self.reserve.clone() }))
+        Ok(Arc::new(ProtectedFile { file, is_new, reserve: self.reserve.clone() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -284,7 +289,7 @@ impl Disk for Ballast {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.reserve.insist(|| self.disk.rename(from, to))
+        self.reserve.retry_with_ballast(|| self.disk.rename(from, to))
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -292,11 +297,11 @@ impl Disk for Ballast {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.reserve.insist(|| self.disk.remove_file(path))
+        self.reserve.retry_with_ballast(|| self.disk.remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.reserve.insist(|| self.disk.remove_dir_all(path))
+        self.reserve.retry_with_ballast(|| self.disk.remove_dir_all(path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {

@@ -1,8 +1,9 @@
-//! Points at which a simulation may disturb the code that passes them.
+//! Fault injection points, at which a simulation may delay or fail the code that passes them.
 //!
-//! Faults that are scheduled by time rarely hit a window of a millisecond, so the code reports its
-//! windows itself. Every [`sometimes!`](crate::sometimes) is such a point; [`delay`] marks the gap
-//! between a read and the write that depends on it, and [`fails`] a step that may lack a resource.
+//! Faults that are scheduled by time rarely hit a window of a millisecond, so the code marks its
+//! critical windows itself. Every [`sometimes!`](crate::sometimes) is such a point. [`delay`] marks
+//! the gap between a read and the write that depends on it, and [`fails`] a step that may lack a
+//! resource.
 //!
 //! Invariants:
 //! * Outside a simulation a point does nothing, and costs one relaxed load.
@@ -21,8 +22,8 @@ use crate::marks::Mark;
 /// A behaviour that is correct, but that production has no reason to choose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variant {
-    /// The journal's writer yields between its write and its sync, so that time passes while data
-    /// is not durable. A thread needs no such help.
+    /// The writer of the node's log yields between its write and its sync, so that time passes
+    /// while data is not durable. A thread needs no such help.
     SlowSync,
     /// The buffer of a watch holds a single revision.
     TinyWatchBuffer,

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Two clocks: one to measure with, one to compare with people's and other machines' time.
+/// Two clocks: a monotonic one for measuring durations, and the wall clock.
 pub trait Clock: Send + Sync + Debug {
     /// Time since an arbitrary start; never goes back and counts the time a process is paused
     /// or the machine sleeps (CLOCK_BOOTTIME). Cost: one vDSO or system call.

@@ -1,16 +1,16 @@
-//! Seeded defects: mistakes built in on purpose, to show that the tests notice them.
+//! Seeded defects: deliberate bugs that can be switched on, to prove that the tests detect them.
 //!
-//! Code asks `if holdfast_env::defect!(SKIP_DIRECTORY_FSYNC) { … }` where it could go wrong.
+//! Code checks `if holdfast_env::defect!(SKIP_DIRECTORY_FSYNC) { … }` where it could go wrong.
 //! Without the feature `defects` this is a constant `false` and leaves no code behind. With the
-//! feature it looks at a set of the process that is filled at run time, by [`enable`] and by the
+//! feature it reads a process-wide set that is filled at run time, by [`enable`] and by the
 //! variable `HOLDFAST_DEFECTS` (names separated by commas).
 //!
-//! The set of defects whose place was reached is kept as well ([`reached`]): a run that never comes
-//! there cannot show the defect.
+//! The process also records which checks were executed ([`reached`]), because a run that never
+//! reaches a defect cannot detect it.
 //!
-//! To add one: a line in the table below, `defect!` at the place, the crate's own
-//! feature `defects = ["holdfast-env/defects"]`, and a line in the table of
-//! `tests/campaigns/defects` with the scenario that catches it.
+//! To add one, add a line to the table below, the `defect!` check, the feature `defects =
+//! ["holdfast-env/defects"]` of its crate, and a line in the table of `tests/campaigns/defects`
+//! with the scenario that catches it.
 //!
 //! Invariants:
 //! * No default feature and no ordinary dependency switches the feature on (`crates/dev/tidy`).
@@ -19,17 +19,17 @@
 /// The environment variable with the names of defects that are switched on at the first check.
 pub const VARIABLE: &str = "HOLDFAST_DEFECTS";
 
-/// Whether this program can have defects at all.
+/// Whether this binary can have defects at all.
 pub const COMPILED_IN: bool = cfg!(feature = "defects");
 
-/// One mistake that can be switched on.
+/// One bug that can be switched on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defect {
     /// The name that [`enable`] and [`VARIABLE`] use.
     pub name: &'static str,
-    /// The mistake, in one sentence.
+    /// The bug, in one sentence.
     pub sentence: &'static str,
-    /// The part of the product that makes the mistake.
+    /// The part of the product that has the bug.
     pub part: Part,
     number: u32,
 }
@@ -43,7 +43,7 @@ pub enum Part {
     Range,
     /// A replica: consensus, reads, watches.
     Replica,
-    /// A node: founding, the replicas it hosts, the nodes it talks to.
+    /// A node: bootstrap, the replicas it hosts, the nodes it talks to.
     Node,
     /// Nodes that come and go, and replicas that move.
     Moves,
@@ -57,12 +57,9 @@ pub enum Part {
     Transactions,
 }
 
-/// A name that no defect has, or a defect requested from a program built without them.
+/// A name that no defect has, or a defect requested from a binary built without them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unknown(
-    /// The name.
-    pub String,
-);
+pub struct Unknown(pub String);
 
 impl std::fmt::Display for Unknown {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -472,7 +469,7 @@ pub fn disable(name: &str) -> Result<(), Unknown> {
     Ok(())
 }
 
-/// The defects whose place the process has reached so far, on or off; none without the feature.
+/// The defects whose check the process has reached so far, on or off; none without the feature.
 pub fn reached() -> impl Iterator<Item = Defect> {
     ALL.iter().copied().filter(|defect| set::was_reached(*defect))
 }
@@ -484,7 +481,7 @@ pub fn is_on(defect: Defect) -> bool {
     set::is_on(defect)
 }
 
-/// Whether `defect` is switched on: never, in a program built without the feature.
+/// Whether `defect` is switched on: never, in a binary built without the feature.
 #[cfg(not(feature = "defects"))]
 #[inline(always)]
 pub const fn is_on(_: Defect) -> bool {

@@ -1,7 +1,8 @@
-//! Work that must not fail for want of a file descriptor.
+//! Retries the opening of files while the process is out of file descriptors.
 //!
-//! A process without a free descriptor usually has one again within moments. Most work fails
-//! meanwhile and is repeated. Some cannot be: it waits instead, and holds up its thread.
+//! Such a process usually has a free descriptor again within moments. Most work fails meanwhile,
+//! and its caller retries. Work that must not fail runs in [`with_patience`], and blocks its thread
+//! instead.
 #![allow(clippy::disallowed_methods)]
 
 use std::cell::Cell;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use crate::lacks_descriptor;
 
-/// Pauses that patient work makes at most; together they take a minute.
+/// Maximum number of pauses within one [`with_patience`]; together they take a minute.
 const PAUSES_MAX: u32 = 6_000;
 /// Pause between two attempts to open a file.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -20,21 +21,22 @@ thread_local! {
     static PAUSES_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Ends the patience of its thread, or restores that of the work around it.
-struct Patience {
+/// Restores the thread's previous budget of pauses when dropped.
+struct BudgetGuard {
     before: u32,
 }
 
-impl Drop for Patience {
+impl Drop for BudgetGuard {
     fn drop(&mut self) {
         PAUSES_LEFT.set(self.before);
     }
 }
 
 /// Runs `work`, whose calls of [`open_patiently`] wait for a file descriptor, together for a minute
-/// at most. Never use this on a reactor: connections that hold descriptors could not end meanwhile.
+/// at most. Never use this on the thread of an async runtime: connections that hold descriptors
+/// could not close meanwhile.
 pub fn with_patience<T>(work: impl FnOnce() -> T) -> T {
-    let _patience = Patience { before: PAUSES_LEFT.replace(PAUSES_MAX) };
+    let _guard = BudgetGuard { before: PAUSES_LEFT.replace(PAUSES_MAX) };
     work()
 }
 

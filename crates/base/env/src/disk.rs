@@ -84,15 +84,15 @@ pub trait File: Send + Sync + Debug {
     }
 
     /// Announces that `length` bytes at `offset` will be read soon, so that they can be fetched
-    /// while the caller does something else. Only advice, so it cannot fail.
+    /// while the caller does something else. Only a hint, so it cannot fail.
     fn will_read(&self, _offset: u64, _length: u64) {}
 
     /// Drops the synced content from the page cache, so that the next read reaches the device. Only
-    /// advice, so it cannot fail.
+    /// a hint, so it cannot fail.
     fn evict(&self) {}
 
     /// Makes the device begin to write the data there, so that a later sync finds little left to
-    /// do. Only advice: nothing is durable afterwards, and it cannot fail.
+    /// do. Only a hint: nothing is durable afterwards, and it cannot fail.
     fn write_out(&self, _offset: u64, _length: u64) {}
 
     /// Writes all of `bytes` at `offset`, growing the file if needed.
@@ -108,8 +108,8 @@ pub trait File: Send + Sync + Debug {
         Ok(())
     }
 
-    /// Writes `length` bytes without a meaning at `offset`, so that later writes there change no
-    /// metadata and take no further space. All of them are in memory meanwhile.
+    /// Writes `length` arbitrary bytes at `offset`, so that later writes there change no metadata
+    /// and take no further space. All of them are in memory meanwhile.
     fn fill(&self, offset: u64, length: u64) -> io::Result<()> {
         self.write_all_at(&vec![0; usize::try_from(length).map_err(io::Error::other)?], offset)
     }
@@ -120,7 +120,7 @@ pub trait File: Send + Sync + Debug {
     /// Makes content and all metadata durable.
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Cuts or grows (with zeros) the file to `length` bytes.
+    /// Truncates or extends (with zeros) the file to `length` bytes.
     fn set_len(&self, length: u64) -> io::Result<()>;
 
     /// Reserves space for `[0, length)` and grows the file to `length`, reading as zeros.
@@ -174,7 +174,7 @@ pub trait Disk: Send + Sync + Debug {
 
     /// Puts some space in reserve for writes into space that files already have, if the file system
     /// would refuse them when it is full; does nothing on others. Takes at most `room` bytes. Call
-    /// it now and then, with the free space that nothing else needs.
+    /// it periodically, with the free space that nothing else needs.
     fn keep_reserve(&self, _room: u64) -> io::Result<()> {
         Ok(())
     }
@@ -220,7 +220,7 @@ pub fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     }
     let existed = disk.exists(dir)?;
     disk.create_dir_all(dir)?;
-    // Existing directories are synced too: the process that created one may have ended before its
+    // Existing directories are synced too: the process that created one may have exited before its
     // name was durable.
     for path in above.into_iter().rev() {
         let parent = path.parent().map_or(path, |parent| {
@@ -243,7 +243,7 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
 }
 
 /// Whether `error` means that the file system is full, or that there is no file descriptor left:
-/// both pass, and neither says anything about the data on the disk.
+/// both are temporary, and neither says anything about the data on the disk.
 pub fn lacks_room(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptor(error)
 }

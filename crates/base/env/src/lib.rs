@@ -1,13 +1,18 @@
-//! The synchronous interfaces to the world: time, disk and randomness, real and simulated.
+//! Time, disk and randomness behind synchronous interfaces, with real and simulated
+//! implementations.
 //!
-//! Owns: [`Clock`], [`Disk`], [`Entropy`] as object-safe traits, their real implementations
-//! ([`real`]) and the simulated ones ([`sim`]); the switches of seeded [`defects`]; [`marks`] of
-//! rare states; limits that simulations [`squeeze`], and points at which they [`buggify`]; the
-//! [`lock`]s whose holders survive no panic; the [`Ballast`] of disks that copy on write; waits for
-//! file descriptors; the [`TokenBucket`] of rate limits.
+//! Owns:
+//! * [`Clock`], [`Disk`] and [`Entropy`] as object-safe traits, with [`real`] and simulated
+//!   ([`sim`]) implementations.
+//! * Hooks for tests: deliberate bugs ([`defects`]), coverage of rare states ([`marks`]), limits
+//!   that a simulation shrinks ([`squeeze`]), and fault injection points ([`buggify`]).
+//! * [`lock`]s that show whether a panic happened under one; the reserve of space on copy-on-write
+//!   disks ([`Ballast`]); waits for file descriptors; the [`TokenBucket`] of rate limits.
+//!
 //! Must never know: tokio, what the bytes mean.
 //! Invariants:
-//! * Nothing below `server` and `cli` reaches the world except through these interfaces.
+//! * Nothing below `server` and `cli` uses time, files or randomness except through these
+//!   interfaces.
 //! * A `sync_*` call that returns `Ok` promises durability, nothing less.
 //! * Disks and simulations need the feature `server`, and Linux. The SDK uses only the rest, which
 //!   also builds on macOS.

@@ -2,7 +2,7 @@
 //!
 //! A panic does not poison these locks, just as it does not poison parking_lot's: the next thread
 //! finds data that may be half changed. A process that survives the panic of a request must
-//! therefore know whether the thread held a lock at that moment ([`is_held`]), and must end if it
+//! therefore know whether the thread held a lock at that moment ([`is_held`]), and must exit if it
 //! did. All data that requests share with each other or with the state machine is guarded by these
 //! locks, or by a [`Held`] beside a lock of another library.
 
@@ -57,7 +57,7 @@ pub struct MutexGuard<'a, T: ?Sized> {
 }
 
 impl<T> Mutex<T> {
-    /// A free lock.
+    /// Creates an unlocked mutex.
     pub const fn new(value: T) -> Self {
         Self(parking_lot::Mutex::new(value))
     }

@@ -1,9 +1,9 @@
-//! Rare states, marked in the code that passes through them, to show that a campaign reached them.
+//! *Marks*: coverage counters for rare states, which show that a test campaign has reached them.
 //!
 //! Code calls `holdfast_env::sometimes!(SNAPSHOT_INSTALLED)` where something happens that tests
-//! must reach now and then. An ordinary process has no listener: all that is left is one relaxed
-//! load of a counter that stays 0, on paths that are rare. A simulation [`listen`]s on its own
-//! thread, on which all of it runs, and may inject a fault at a mark ([`buggify`](crate::buggify)).
+//! must reach occasionally. An ordinary process has no listener, so a mark costs one relaxed load,
+//! on a path that is rare anyway. A simulation runs on one thread and [`listen`]s there. It may
+//! also inject a fault at a mark ([`buggify`](crate::buggify)).
 //!
 //! Invariants:
 //! * Every name is in [`ALL`], once, with a sentence that says what happened.
@@ -145,7 +145,7 @@ table! {
 }
 
 /// The marks that campaigns against the storage must pass, since simulations cannot: each of their
-/// jobs begins and ends at one moment.
+/// jobs runs in a single instant.
 pub const OF_STORAGE: &[Mark] = &[JOB_VOID];
 
 /// The number of listeners in the process.

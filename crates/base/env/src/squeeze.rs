@@ -1,12 +1,13 @@
-//! Limits and long times that a simulation makes small, to reach the code behind them.
+//! Lets a simulation shrink, or *squeeze*, limits and timeouts, so that it reaches the code that
+//! handles them.
 //!
-//! Code uses `holdfast_env::squeezed!("disk pool", 4_096, 4)` as a limit. This is the usual value
-//! everywhere but in a simulation that [`begin`]s to squeeze: on its thread the small value
-//! replaces it in half of all seeds, for each name independently.
+//! Code uses `holdfast_env::squeezed!("disk pool", 4_096, 4)` as a limit. This is 4,096 everywhere
+//! except on the thread of a simulation that has called [`begin`]. There it is 4 for half of all
+//! seeds, chosen independently for each name.
 //!
 //! Invariants:
 //! * An ordinary process always gets the usual value; it pays one relaxed load.
-//! * One name gives one answer for as long as a simulation runs: replicas on one thread agree.
+//! * One name gives one value for as long as a simulation runs: replicas on one thread agree.
 //! Source: the knobs of FoundationDB, which its simulation sets to extreme values.
 
 use std::cell::Cell;

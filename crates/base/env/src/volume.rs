@@ -1,4 +1,5 @@
-//! The entries that file systems, storage appliances and desktops add to a directory.
+//! Recognizes the entries that file systems, storage appliances and desktops add to a directory,
+//! such as `lost+found`, so that a new volume counts as empty.
 
 use std::path::Path;
 

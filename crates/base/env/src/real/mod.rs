@@ -1,4 +1,4 @@
-//! The real world: the kernel's clocks, files and random bytes.
+//! The production implementations: the kernel's clocks, files and random bytes.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 #[cfg(all(feature = "server", target_os = "linux"))]
@@ -47,7 +47,7 @@ pub struct RealEntropy;
 impl Entropy for RealEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         if let Err(error) = fill(buffer) {
-            // Without randomness identities would collide; there is no safe way on.
+            // Without randomness identities would collide; it is not safe to continue.
             panic!("cannot get random bytes from the kernel: {error}");
         }
     }

@@ -62,14 +62,14 @@ impl Reading {
     /// Returns the time that has passed on this clock since the last change.
     fn passed(&self, now: Duration) -> Duration {
         let elapsed = now.saturating_sub(self.at);
-        let stands = self.frozen || self.paused;
-        if stands { Duration::ZERO } else { scaled(elapsed, self.rate_permille) }
+        let is_stopped = self.frozen || self.paused;
+        if is_stopped { Duration::ZERO } else { scaled(elapsed, self.rate_permille) }
     }
 
     /// Brings the reading up to `now`, so that a change takes effect from here on.
-    fn touch(&mut self, now: Duration) {
+    fn catch_up(&mut self, now: Duration) {
         if self.paused {
-            // The time that passes meanwhile is made up for in one leap.
+            // The time that passes meanwhile is added in one step.
             return;
         }
         let passed = self.passed(now);
@@ -146,7 +146,8 @@ impl SimClock {
         self.change(|reading| reading.wall = reading.wall.saturating_sub(by));
     }
 
-    /// Stops both clocks, as on a broken machine. This is not a paused process, whose clocks go on.
+    /// Stops both clocks, as on a broken machine. This is not a paused process, whose clocks run
+    /// on.
     pub fn freeze(&self) {
         self.change(|reading| reading.frozen = true);
     }
@@ -162,14 +163,14 @@ impl SimClock {
         self.change(|reading| reading.paused = true);
     }
 
-    /// Lets the process go on. Its clocks have gone on as well, so it sees them leap ahead.
+    /// Resumes the process. Its clocks have run on meanwhile, so it sees them jump ahead.
     pub fn resume(&self) {
         self.reading.lock().paused = false;
     }
 
     fn change(&self, change: impl FnOnce(&mut Reading)) {
         let mut reading = self.reading.lock();
-        reading.touch(self.time.elapsed());
+        reading.catch_up(self.time.elapsed());
         change(&mut reading);
     }
 }

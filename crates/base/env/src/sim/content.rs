@@ -1,4 +1,4 @@
-//! The bytes of one simulated file: the content that readers see, the content on the platter, and
+//! The bytes of one simulated file: the content that readers see, the content on the device, and
 //! every state in between that a power cut may leave.
 //!
 //! A page cache writes pages back whole and in any order, so the un-synced state of a file is not a
@@ -8,7 +8,7 @@
 //! of a record without the first, which no disk does.)
 //!
 //! Lengths change in order, as in metadata journals: a crash keeps a prefix of the changes. Bytes
-//! that were cut off come back only if the cut itself was lost.
+//! that were truncated come back only if the truncation itself was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub const SECTOR_BYTES: u64 = 512;
 /// Un-synced versions remembered per page; the oldest is forgotten first.
 const VERSIONS_MAX: usize = 4;
 
-/// Un-synced lengths remembered per file; of two growths in a row the older is forgotten first.
+/// Un-synced lengths remembered per file; of two extensions in a row the older is forgotten first.
 const LENGTHS_MAX: usize = 16;
 
 const PAGE: usize = PAGE_BYTES as usize;
@@ -35,10 +35,11 @@ type Page = Option<Arc<[u8; PAGE]>>;
 #[derive(Clone, Debug)]
 struct Version {
     page: Page,
-    /// The number of un-synced cuts of the file before it; it survives only together with them.
-    cuts: usize,
-    /// Whether a cut created the version: then it survives exactly if the cut does.
-    is_cut: bool,
+    /// The number of un-synced truncations of the file before it; it survives only together with
+    /// them.
+    truncations: usize,
+    /// Whether a truncation created the version: then it survives exactly if the truncation does.
+    is_truncation: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -51,7 +52,7 @@ struct Slot {
 #[derive(Clone, Copy, Debug)]
 struct Length {
     bytes: u64,
-    is_cut: bool,
+    is_truncation: bool,
 }
 
 /// The content of a file.
@@ -63,8 +64,8 @@ pub(super) struct Content {
     length: u64,
     length_durable: u64,
     lengths: Vec<Length>,
-    /// Cuts among `lengths`.
-    cuts: usize,
+    /// Truncations among `lengths`.
+    truncations: usize,
     /// Sectors that cannot be read until they are written again.
     bad: BTreeSet<u64>,
 }
@@ -125,11 +126,11 @@ impl Content {
             self.bad.remove(&sector);
         }
         for (index, within, part) in pieces(offset, bytes.len()) {
-            let cuts = self.cuts;
+            let truncations = self.truncations;
             let slot = self.slots.entry(index).or_default();
             let mut page = slot.live.as_deref().copied().unwrap_or([0; PAGE]);
             page[within..within + part.len()].copy_from_slice(&bytes[part]);
-            slot.push(Version { page: Some(Arc::new(page)), cuts, is_cut: false });
+            slot.push(Version { page: Some(Arc::new(page)), truncations, is_truncation: false });
             self.dirty.insert(index);
         }
         if end > self.length {
@@ -137,7 +138,7 @@ impl Content {
         }
     }
 
-    /// Cuts the file, or grows it with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, length: u64) {
         if length > self.length {
             self.grow(length);
@@ -148,9 +149,10 @@ impl Content {
 
     fn grow(&mut self, length: u64) {
         self.length = length;
-        self.lengths.push(Length { bytes: length, is_cut: false });
+        self.lengths.push(Length { bytes: length, is_truncation: false });
         if self.lengths.len() > LENGTHS_MAX {
-            let older = self.lengths.windows(2).position(|w| !w[0].is_cut && !w[1].is_cut);
+            let older =
+                self.lengths.windows(2).position(|w| !w[0].is_truncation && !w[1].is_truncation);
             if let Some(index) = older {
                 self.lengths.remove(index);
             }
@@ -159,13 +161,13 @@ impl Content {
 
     fn cut(&mut self, length: u64) {
         self.length = length;
-        self.lengths.push(Length { bytes: length, is_cut: true });
-        self.cuts += 1;
-        let cuts = self.cuts;
+        self.lengths.push(Length { bytes: length, is_truncation: true });
+        self.truncations += 1;
+        let truncations = self.truncations;
         let first = length / PAGE_BYTES;
         for (index, slot) in self.slots.range_mut(first..) {
-            let page = cut_page(&slot.live, *index, length);
-            slot.push(Version { page, cuts, is_cut: true });
+            let page = truncate_page(&slot.live, *index, length);
+            slot.push(Version { page, truncations, is_truncation: true });
             self.dirty.insert(*index);
         }
     }
@@ -200,7 +202,7 @@ impl Content {
 
     fn forget_lengths(&mut self) {
         self.lengths.clear();
-        self.cuts = 0;
+        self.truncations = 0;
     }
 
     /// Returns the file as a power cut may leave it: every block of `block_bytes` (512 or 4,096)
@@ -212,11 +214,11 @@ impl Content {
         block_bytes: u64,
         random: &mut Random,
     ) -> Self {
-        let (length, cuts) = self.surviving_length(keep_percent, block_bytes, random);
+        let (length, truncations) = self.surviving_length(keep_percent, block_bytes, random);
         let mut slots = BTreeMap::new();
         for (index, slot) in self.slots.range(..length.div_ceil(PAGE_BYTES)) {
-            let page = slot.surviving_page(keep_percent, block_bytes, cuts, random);
-            let page = cut_page(&page, *index, length);
+            let page = slot.surviving_page(keep_percent, block_bytes, truncations, random);
+            let page = truncate_page(&page, *index, length);
             if page.is_some() {
                 slots.insert(*index, Slot { durable: page.clone(), live: page, ..Slot::default() });
             }
@@ -225,18 +227,19 @@ impl Content {
         Self { slots, length, length_durable: length, bad, ..Self::default() }
     }
 
-    /// Returns the length after some prefix of the changes, and the number of cuts in that prefix.
+    /// Returns the length after some prefix of the changes, and the number of truncations in that
+    /// prefix.
     fn surviving_length(&self, keep: u8, block_bytes: u64, random: &mut Random) -> (u64, usize) {
         let kept = (0..self.lengths.len()).rev().find(|_| random.chance(keep));
         let survivors = kept.map_or(0, |newest| newest + 1);
         let (prefix, lost) = self.lengths.split_at(survivors);
         let mut length = prefix.last().map_or(self.length_durable, |l| l.bytes);
         // A large write grows the file block by block; the power cut may come between two of them.
-        if let Some(next) = lost.first().filter(|next| !next.is_cut && random.chance(keep)) {
+        if let Some(next) = lost.first().filter(|next| !next.is_truncation && random.chance(keep)) {
             let blocks = next.bytes.saturating_sub(length) / block_bytes;
             length += random.below(blocks + 1) * block_bytes;
         }
-        (length, prefix.iter().filter(|l| l.is_cut).count())
+        (length, prefix.iter().filter(|l| l.is_truncation).count())
     }
 
     /// Damages the file without the knowledge of its readers: the live content becomes
@@ -260,15 +263,22 @@ impl Slot {
     fn push(&mut self, version: Version) {
         self.live.clone_from(&version.page);
         if self.versions.len() >= VERSIONS_MAX {
-            let oldest = self.versions.iter().position(|v| !v.is_cut).unwrap_or(0);
+            let oldest = self.versions.iter().position(|v| !v.is_truncation).unwrap_or(0);
             self.versions.remove(oldest);
         }
         self.versions.push(version);
     }
 
-    fn surviving_page(&self, keep: u8, block: u64, cuts: usize, random: &mut Random) -> Page {
-        let eligible: Vec<&Version> = self.versions.iter().filter(|v| v.cuts <= cuts).collect();
-        let cut = eligible.iter().rposition(|v| v.is_cut);
+    fn surviving_page(
+        &self,
+        keep: u8,
+        block: u64,
+        truncations: usize,
+        random: &mut Random,
+    ) -> Page {
+        let eligible: Vec<&Version> =
+            self.versions.iter().filter(|v| v.truncations <= truncations).collect();
+        let cut = eligible.iter().rposition(|v| v.is_truncation);
         let base = cut.map_or(&self.durable, |i| &eligible[i].page);
         let candidates = &eligible[cut.map_or(0, |i| i + 1)..];
         if candidates.is_empty() {
@@ -289,7 +299,7 @@ impl Slot {
 }
 
 /// Returns `page` with zeros from byte `length` of the file on.
-fn cut_page(page: &Page, index: u64, length: u64) -> Page {
+fn truncate_page(page: &Page, index: u64, length: u64) -> Page {
     let kept = length.saturating_sub(index * PAGE_BYTES);
     match page {
         Some(page) if kept >= PAGE_BYTES => Some(page.clone()),

@@ -1,8 +1,9 @@
-//! A file system in memory that keeps exactly the promises of a real one.
+//! An in-memory file system for simulations, which keeps only the data that a real one guarantees
+//! to keep.
 //!
-//! [`SimDisk::crash`] returns the image that a power cut leaves, [`SimDisk::kill`] the one
-//! that the end of a process leaves. Either way the old disk fails from then on, so that
-//! no late write reaches the image.
+//! [`SimDisk::crash`] returns the disk as a power cut leaves it, and [`SimDisk::kill`] as the death
+//! of the process leaves it. Either way, the old disk fails from then on, so that no late write
+//! reaches the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -67,7 +68,7 @@ pub struct DiskCounters {
     pub bytes_written: u64,
     /// Bytes whose writing was begun before a sync asked for it.
     pub bytes_written_out: u64,
-    /// Calls refused because the disk had no room.
+    /// Calls refused because the disk had no space.
     pub refused_full: u64,
 }
 
@@ -114,7 +115,7 @@ pub(super) struct State {
     pub(super) locked: BTreeSet<Inode>,
 }
 
-/// The way in which a call goes on after power and faults were checked.
+/// The way in which a call continues after power and faults were checked.
 pub(super) enum Verdict {
     Proceed,
     /// The power fails during this call: a sync does not happen, any other call may or may not.
@@ -154,13 +155,13 @@ impl State {
         }
     }
 
-    /// Fails if the disk has no room for the file to grow to `length`.
-    pub(super) fn check_room(&mut self, inode: Inode, length: u64) -> io::Result<()> {
+    /// Fails if the disk has no space for the file to grow to `length`.
+    pub(super) fn check_space(&mut self, inode: Inode, length: u64) -> io::Result<()> {
         let present = self.tree.content(inode)?.pages();
         self.check_pages(length.div_ceil(PAGE_BYTES).saturating_sub(present))
     }
 
-    /// Fails if the disk has no room for `pages` more.
+    /// Fails if the disk has no space for `pages` more.
     fn check_pages(&mut self, pages: u64) -> io::Result<()> {
         let Some(capacity) = self.capacity_bytes else { return Ok(()) };
         if pages == 0 || self.used_bytes() + pages * PAGE_BYTES <= capacity {
@@ -191,10 +192,10 @@ impl State {
     pub(super) fn write(&mut self, inode: Inode, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         if self.is_copying && !is_zero(bytes) {
-            // The pages are written elsewhere before the current ones are given up.
+            // The pages are written elsewhere before the current ones are freed.
             self.check_pages(end.div_ceil(PAGE_BYTES) - offset / PAGE_BYTES)?;
         } else {
-            self.check_room(inode, end)?;
+            self.check_space(inode, end)?;
         }
         self.tree.content(inode)?.write(bytes, offset);
         Ok(())
@@ -264,10 +265,10 @@ impl SimDisk {
     pub fn crash(&self, keep_percent: u8, seed: u64) -> Self {
         let mut random = Random::new(seed);
         let block_bytes = if random.chance(50) { SECTOR_BYTES } else { PAGE_BYTES };
-        self.succeed(|tree| tree.after_crash(keep_percent, block_bytes, &mut random))
+        self.successor(|tree| tree.after_crash(keep_percent, block_bytes, &mut random))
     }
 
-    /// Returns the disk as [`SimDisk::crash`] would leave it, while this one goes on.
+    /// Returns the disk as [`SimDisk::crash`] would leave it, while this one continues.
     pub fn image(&self, keep_percent: u8, seed: u64) -> Self {
         let mut random = Random::new(seed);
         let block_bytes = if random.chance(50) { SECTOR_BYTES } else { PAGE_BYTES };
@@ -301,14 +302,14 @@ impl SimDisk {
         }
     }
 
-    /// Ends the process that uses the disk: its handles and locks are gone, while
-    /// everything written, synced or not, is still in the page cache of the returned disk
-    /// and can still be lost by a crash.
+    /// Kills the process that uses the disk: its handles and locks are gone, while everything
+    /// written, synced or not, is still in the page cache of the returned disk and can still be
+    /// lost by a crash.
     pub fn kill(&self) -> Self {
-        self.succeed(Tree::after_kill)
+        self.successor(Tree::after_kill)
     }
 
-    fn succeed(&self, tree: impl FnOnce(&Tree) -> Tree) -> Self {
+    fn successor(&self, tree: impl FnOnce(&Tree) -> Tree) -> Self {
         let mut state = self.state.lock();
         state.is_cut = true;
         Self::holding(&state, tree(&state.tree))
@@ -329,23 +330,23 @@ impl SimDisk {
         self.state.lock().faults.inject(fault)
     }
 
-    /// Ends a fault; its count stays.
+    /// Removes a fault; its count stays.
     pub fn remove_fault(&self, id: FaultId) {
         self.state.lock().faults.remove(id);
     }
 
-    /// Ends all faults; their counts stay.
+    /// Removes all faults; their counts stay.
     pub fn remove_faults(&self) {
         self.state.lock().faults.remove_all();
     }
 
-    /// Returns the number of calls that the fault has struck. A test whose fault struck
-    /// none has shown nothing.
+    /// Returns the number of calls that the fault has affected. A test whose fault affected none
+    /// has shown nothing.
     pub fn fault_struck(&self, id: FaultId) -> u64 {
         self.state.lock().faults.struck(id)
     }
 
-    /// Flips bit `bit` (0–7) of the byte at `offset`, on the platter.
+    /// Flips bit `bit` (0–7) of the byte at `offset`, on the device.
     ///
     /// # Errors
     /// `NotFound`; `InvalidInput` if the file is shorter.
@@ -357,7 +358,7 @@ impl SimDisk {
         })
     }
 
-    /// Swaps two aligned blocks of `block_bytes`, numbered from 0, on the platter.
+    /// Swaps two aligned blocks of `block_bytes`, numbered from 0, on the device.
     ///
     /// # Errors
     /// `NotFound`; `InvalidInput` if the file does not hold both blocks whole.
@@ -371,7 +372,7 @@ impl SimDisk {
         })
     }
 
-    /// Cuts the file to `length` on the platter.
+    /// Truncates the file to `length` on the device.
     ///
     /// # Errors
     /// `NotFound`; `InvalidInput` if the file is shorter.

@@ -1,7 +1,7 @@
-//! Faults of a disk that still has power.
+//! Injected I/O faults of a simulated disk, other than power cuts.
 //!
-//! A fault names the operation and the path that it strikes, the number of matching calls that
-//! pass before, and the number that it strikes. It counts its strikes: a test whose fault
+//! A fault names an operation and a path, the number of matching calls that succeed first, and the
+//! number that it then *strikes*, or affects. It counts its strikes, because a test whose fault
 //! never struck has shown nothing.
 
 use std::fmt;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 /// A call on a disk or on an open file, as faults and counters see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// Opening an existing file, listing, asking for names, lengths or space.
+    /// Opening an existing file, listing, querying names, lengths or space.
     Look,
     /// Reading bytes.
     Read,
@@ -61,19 +61,19 @@ pub enum Effect {
         /// The number of bytes written.
         bytes: usize,
     },
-    /// Write: reported as done, yet readers and the platter keep the old bytes.
+    /// Write: reported as done, yet readers and the device keep the old bytes.
     PhantomWrite,
     /// Write: lands `distance` bytes further on in the same file.
     MisdirectedWrite {
         /// The distance from the right offset, bytes.
         distance: u64,
     },
-    /// Read: bit `bit` of the answer is flipped, this time only.
+    /// Read: bit `bit` of the result is flipped, this time only.
     FlipBit {
-        /// Counted from bit 0 of the first byte read; past the end of the answer nothing happens.
+        /// Counted from bit 0 of the first byte read; past the end of the result nothing happens.
         bit: usize,
     },
-    /// File sync: fails with EIO, and un-synced data never reaches the platter, though later syncs
+    /// File sync: fails with EIO, and un-synced data never reaches the device, though later syncs
     /// succeed (the kernel marks such pages clean).
     SyncFails,
     /// Sync: reported as done, nothing is durable.

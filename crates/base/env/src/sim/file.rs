@@ -36,7 +36,7 @@ impl SimFile {
         self.check_writable()?;
         self.disk.change(Operation::Resize, &self.path, |state| {
             let length = length(state.tree.content(self.inode)?.len());
-            state.check_room(self.inode, length)?;
+            state.check_space(self.inode, length)?;
             state.tree.content(self.inode)?.set_len(length);
             Ok(())
         })
@@ -59,8 +59,8 @@ impl File for SimFile {
         Ok(count)
     }
 
-    /// There is no page cache, except in simulations that squeeze: there, it holds what begins at
-    /// an even offset. Faults of the device do not reach it.
+    /// There is no page cache, except in simulations that shrink limits (`squeeze`): there, it
+    /// holds what begins at an even offset. Faults of the device do not reach it.
     fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
         if !crate::squeezed!("page cache", false, true) || !offset.is_multiple_of(2) {
             return false;
@@ -125,7 +125,7 @@ impl File for SimFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.resize(|present| present.max(length))
+        self.resize(|current| current.max(length))
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -29,7 +29,7 @@ const ROOT: Inode = Inode(0);
 
 /// A name in a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Location {
     directory: Inode,
     name: OsString,
 }
@@ -38,19 +38,19 @@ struct Place {
 #[derive(Clone, Debug)]
 struct Change {
     inode: Inode,
-    from: Option<Place>,
-    to: Option<Place>,
+    from: Option<Location>,
+    to: Option<Location>,
 }
 
 impl Change {
     /// Returns the directory whose sync makes the change durable: the one that gains the name,
     /// or else the one that loses it.
     fn durable_with(&self) -> Option<Inode> {
-        self.to.as_ref().or(self.from.as_ref()).map(|place| place.directory)
+        self.to.as_ref().or(self.from.as_ref()).map(|location| location.directory)
     }
 
     /// The names that disappear or appear.
-    fn places(&self) -> impl Iterator<Item = &Place> {
+    fn places(&self) -> impl Iterator<Item = &Location> {
         self.from.iter().chain(&self.to)
     }
 }
@@ -60,7 +60,7 @@ impl Change {
 #[derive(Default)]
 struct Touched<'a> {
     inodes: BTreeSet<Inode>,
-    places: BTreeSet<&'a Place>,
+    places: BTreeSet<&'a Location>,
 }
 
 impl<'a> Touched<'a> {
@@ -71,7 +71,7 @@ impl<'a> Touched<'a> {
 
     fn is_entangled_with(&self, change: &Change) -> bool {
         self.inodes.contains(&change.inode)
-            || change.places().any(|place| self.places.contains(place))
+            || change.places().any(|location| self.places.contains(location))
     }
 }
 
@@ -141,7 +141,7 @@ impl Tree {
 
     /// Creates an empty file at `path`, which must be free.
     pub(super) fn create_file(&mut self, path: &Path) -> io::Result<Inode> {
-        let to = self.place(path)?;
+        let to = self.location(path)?;
         if self.at(&to).is_some() {
             return Err(Errno::EXIST.into());
         }
@@ -152,7 +152,7 @@ impl Tree {
     pub(super) fn create_dir_all(&mut self, path: &Path) -> io::Result<()> {
         let mut directory = ROOT;
         for name in names(path) {
-            let to = Place { directory, name: name.to_owned() };
+            let to = Location { directory, name: name.to_owned() };
             self.directory(directory)?;
             directory = match self.at(&to) {
                 Some(inode) => inode,
@@ -164,8 +164,8 @@ impl Tree {
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let inode = self.find(from)?;
-        let from = self.place(from)?;
-        let to = self.place(to)?;
+        let from = self.location(from)?;
+        let to = self.location(to)?;
         match self.at(&to) {
             Some(target) if target == inode => return Ok(()),
             Some(target) => self.check_replaceable(inode, target)?,
@@ -177,7 +177,7 @@ impl Tree {
 
     pub(super) fn hard_link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let inode = self.find_file(from)?;
-        let to = self.place(to)?;
+        let to = self.location(to)?;
         if self.at(&to).is_some() {
             return Err(Errno::EXIST.into());
         }
@@ -196,7 +196,7 @@ impl Tree {
 
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
         let inode = self.find_file(path)?;
-        let from = self.place(path)?;
+        let from = self.location(path)?;
         self.change(Change { inode, from: Some(from), to: None });
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Tree {
                 self.remove_dir_all(&child)?;
             }
         }
-        let from = self.place(path)?;
+        let from = self.location(path)?;
         self.change(Change { inode: top, from: Some(from), to: None });
         Ok(())
     }
@@ -333,15 +333,15 @@ impl Tree {
         }
     }
 
-    fn place(&self, path: &Path) -> io::Result<Place> {
+    fn location(&self, path: &Path) -> io::Result<Location> {
         let name = path.file_name().ok_or(Errno::INVAL)?.to_owned();
         let directory = self.find(path.parent().unwrap_or(Path::new("")))?;
         self.directory(directory)?;
-        Ok(Place { directory, name })
+        Ok(Location { directory, name })
     }
 
-    fn at(&self, place: &Place) -> Option<Inode> {
-        self.directory(place.directory).ok()?.live.get(&place.name).copied()
+    fn at(&self, location: &Location) -> Option<Inode> {
+        self.directory(location.directory).ok()?.live.get(&location.name).copied()
     }
 
     fn check_replaceable(&self, inode: Inode, target: Inode) -> io::Result<()> {
@@ -353,7 +353,7 @@ impl Tree {
         }
     }
 
-    fn create(&mut self, to: Place, node: Node) -> Inode {
+    fn create(&mut self, to: Location, node: Node) -> Inode {
         let inode = Inode(self.next);
         self.next += 1;
         self.nodes.insert(inode, node);

@@ -1,4 +1,5 @@
-//! The same types for a build with `--cfg shuttle`: usable only inside `shuttle::check_*`.
+//! Locks and atomics for a build with `--cfg shuttle`, in which the model checker chooses the
+//! interleaving of threads. They are usable only inside `shuttle::check_*`.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -11,7 +12,7 @@ pub use shuttle::hint::spin_loop;
 /// A point at which another thread may run.
 pub fn interleave() {
     // Any use of one of shuttle's own atomics is such a point, and unlike a yield it does not
-    // suggest which thread should go on.
+    // suggest which thread should continue.
     shuttle::sync::atomic::AtomicBool::new(false).load(Ordering::SeqCst);
 }
 
@@ -26,7 +27,7 @@ const FAILED: &str = "a thread of the model failed while it held the lock";
 const WAITING: &str = "a guard that waits is not used";
 
 impl<T> Mutex<T> {
-    /// A free lock.
+    /// Creates an unlocked mutex.
     pub const fn new(value: T) -> Self {
         Self(shuttle::sync::Mutex::new(value))
     }
