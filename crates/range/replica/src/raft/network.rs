@@ -20,11 +20,11 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::Engine;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Term};
-use holdfast_runtime::{Deadline, sleep, timeout};
+use holdfast_runtime::{Backoff, Deadline, sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
-    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
+    NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{SnapshotResponse, TransferLeaderResponse};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
@@ -51,8 +51,8 @@ use crate::raft::types::{
 use crate::split::holds::SplitHolds;
 use crate::traffic::Traffic;
 
-/// Pauses after failed attempts to reach a peer; the last one repeats.
-const BACKOFF_MS: [u64; 6] = [50, 100, 200, 400, 800, 1_000];
+/// Pauses after failed attempts to reach a peer.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Log that is kept even for a follower that does not respond, bytes: two of the largest entries.
 const HELD_BYTES_MIN: u64 = 2 * PEER_MESSAGE_BYTES_MAX as u64;
@@ -275,10 +275,9 @@ pub(crate) fn rpc_error(
 }
 
 impl NetBackoff<TypeConfig> for Network {
-    fn backoff(&self) -> Option<Backoff> {
-        let last = BACKOFF_MS.last().copied().unwrap_or(1_000);
-        let pauses = BACKOFF_MS.into_iter().chain(std::iter::repeat(last));
-        Some(Backoff::new(pauses.map(Duration::from_millis)))
+    fn backoff(&self) -> Option<openraft::network::Backoff> {
+        let mut backoff = BACKOFF;
+        Some(openraft::network::Backoff::new(std::iter::repeat_with(move || backoff.advance())))
     }
 }
 

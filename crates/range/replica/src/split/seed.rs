@@ -26,7 +26,7 @@ use holdfast_lsm::{Engine, Verified};
 use holdfast_model::{
     NodeId, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Term,
 };
-use holdfast_runtime::{Deadline, Pool, Stop, sleep, stall_point};
+use holdfast_runtime::{Backoff, Deadline, Pool, Stop, sleep, stall_point};
 
 use super::child::Heritage;
 use super::{FLUSH_POLL, Relatives};
@@ -94,7 +94,7 @@ impl Machine {
     pub(crate) async fn seed_child(&self, entry: &LogEntry) -> io::Result<()> {
         let seeder = &self.seeder;
         let opening = Deadline::after(OPENING_MAX);
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         let waiting = self.progress.seed_wait.begin(seeder.clock.monotonic());
         loop {
             let attempt = seeder.stop.or(self.try_seed(entry)).await;
@@ -114,7 +114,8 @@ impl Machine {
             if is_late || !self.health.is_good() {
                 return Err(io::Error::other(error));
             }
-            if pause < RETRY_MAX && pause * 2 >= RETRY_MAX {
+            let pause = backoff.advance();
+            if pause < RETRY_MAX && backoff.peek() == RETRY_MAX {
                 tracing::warn!(
                     range = %seeder.group.range,
                     %error,
@@ -123,7 +124,6 @@ impl Machine {
                 );
             }
             seeder.stop.or(sleep(pause)).await;
-            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 
