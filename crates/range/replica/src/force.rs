@@ -233,6 +233,10 @@ pub(crate) async fn append(
     let term = force.term.max(highest_term(journal, group) + 1);
     let last = journal.log_state(group).last;
     let entries = entries(&force.commands, stamp, (group, node), term, last)?;
+    let is_membership = |entry: &Entry| codec::is_membership(&entry.payload);
+    assert!(entries.last().is_some_and(is_membership), "the membership is the last entry");
+    let first = entries.first().map(|entry| entry.position.index);
+    assert!(first > last.map(|last| last.index), "the whole log is kept");
     let end = entries.last().map(|entry| entry.position).unwrap_or_default();
     // The vote of a candidate that has led in `term`: openraft then holds an ordinary election.
     durably(|done| journal.save_vote(group, own_vote(group, term + 1), done)).await?;

@@ -228,12 +228,14 @@ impl RangeTime {
     pub(crate) fn now_ms(&mut self, monotonic: Duration, wall: Option<Duration>) -> u64 {
         let passed = nanos(monotonic.saturating_sub(self.seen));
         self.seen = self.seen.max(monotonic);
+        let before = self.nanos;
         self.nanos += passed;
         let gap = wall.map(|wall| nanos(wall) - self.nanos);
         if let Some(gap) = gap.filter(|gap| *gap <= nanos(CATCH_UP_MAX)) {
             let slew_max = passed / SLEW_DIVISOR;
             self.nanos += gap.clamp(-slew_max, slew_max);
         }
+        assert!(self.nanos >= before, "a leader's clock never goes back");
         millis(self.nanos)
     }
 

@@ -233,7 +233,12 @@ impl Inner {
                 return None;
             }
             let age = Age::of(&lease, now_ms)?;
-            renewals.push(age.renewal(&lease, now_ms, point.clock_ms)?);
+            let renewal = age.renewal(&lease, now_ms, point.clock_ms)?;
+            assert!(
+                renewal.expires_at_ms <= lease.expires_at_ms || defect!(RENEWAL_BEYOND_LOG),
+                "no response promises more time than the log holds"
+            );
+            renewals.push(renewal);
             if age.is_due(is_collecting) {
                 due.push(*id);
             }

@@ -158,6 +158,7 @@ impl RoundTask {
     /// Takes the reads of the next round, including those about to arrive; none once
     /// the replica stops.
     async fn join(&self, responders: &mut Vec<Responder>) {
+        assert!(responders.is_empty(), "each read joins one round, which starts after it arrived");
         let mut waiting = self.waiting.lock().await;
         let first = waiting.recv_many(responders, READS_PER_ROUND_MAX).await;
         if first == 0 || self.assurance != Assurance::Quorum {

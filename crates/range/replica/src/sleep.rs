@@ -245,6 +245,7 @@ impl Sleep {
     fn shared_heartbeats(&self, may_sleep: bool) -> Vec<(NodeId, peer::SleepingRange)> {
         let term = self.network.leadership.info().term;
         let mut idle = self.idle.lock();
+        assert!(idle.is_some() || !self.is_asleep(), "only the leader of an idle range sleeps");
         if !may_sleep || !self.wants_sleep(term) {
             self.wake(&mut idle);
             return Vec::new();

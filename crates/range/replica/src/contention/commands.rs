@@ -295,7 +295,7 @@ impl State {
                 || queued.attempt < Some(attempt) && claims.conflicts(&queued.claims)
         };
         self.aborted.contains(&attempt.id)
-            || self.activities.values().any(|activity| matches!(activity, Activity::Split))
+            || self.is_splitting()
             || self.queued.values().any(precedes)
     }
 }

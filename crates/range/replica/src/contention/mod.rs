@@ -101,6 +101,7 @@ impl Contention {
         let mut state = self.state.lock();
         let mut queues = std::mem::take(&mut state.queues);
         queues.retain(|attempt, queue| {
+            assert_eq!(queue.available_permits(), 0, "a queue gets one permit, when it is removed");
             let has_claims = state.has_claims(*attempt, reader);
             queue.add_permits(usize::from(!has_claims));
             has_claims
@@ -111,6 +112,8 @@ impl Contention {
     }
 
     fn begin(self: &Arc<Self>, state: &mut State, reader: &Reader, activity: Activity) -> Ticket {
+        let is_prepare = matches!(activity, Activity::Prepare(..));
+        assert!(!(is_prepare && state.is_splitting()), "no `Prepare` begins while a split waits");
         state.last_ticket += 1;
         state.activities.insert(state.last_ticket, activity);
         Ticket { contention: self.clone(), reader: reader.clone(), number: state.last_ticket }
@@ -133,6 +136,10 @@ impl State {
             Activity::Prepare(attempt, claims) => Some((*attempt, &**claims)),
             _ => None,
         })
+    }
+
+    fn is_splitting(&self) -> bool {
+        self.activities.values().any(|activity| matches!(activity, Activity::Split))
     }
 
     /// Whether a part of the attempt `id` is stored or in flight.

@@ -66,7 +66,8 @@ impl InFlight {
     }
 
     fn begin(self: &Arc<Self>) -> InFlightGuard {
-        self.entries.fetch_add(1, Ordering::AcqRel);
+        let before = self.entries.fetch_add(1, Ordering::AcqRel);
+        assert!(before < ENTRIES_IN_FLIGHT_MAX, "the entries in flight are limited");
         InFlightGuard(self.clone())
     }
 }
@@ -111,6 +112,7 @@ impl Batch {
     }
 
     fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> Encoded {
+        assert!(self.split.is_none() || self.count == 1, "a split has an entry of its own");
         let envelope = match &self.split {
             Some(proposed) => Envelope::pack_split(stamp_ms, lag_ms, &proposed.split),
             None => Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands),
@@ -289,6 +291,7 @@ impl Packer {
                 break;
             }
             if proposal.state.mark_proposed() {
+                assert!(proposal.gate.is_none(), "a mark is appended only after its gate opens");
                 keys_removed = removed;
                 let lifetimes = self.batch.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
                 self.batch.lifetime_ms = lifetimes.min();

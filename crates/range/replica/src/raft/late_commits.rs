@@ -43,6 +43,7 @@ impl LateCommits {
         if is_awaited || is_worth_it || commits_last(request) {
             *self = Self::default();
         } else if request.leader_commit.take().is_some() {
+            assert!(!request.entries.is_empty(), "only a request with entries has its commit held");
             self.since.get_or_insert(now);
         }
         self.bytes += request.entries.iter().map(weight).sum::<usize>();

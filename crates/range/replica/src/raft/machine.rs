@@ -472,6 +472,7 @@ impl Machine {
         split: EntryResponder<TypeConfig>,
     ) -> io::Result<()> {
         self.apply_batch(batch).await?;
+        assert!(batch.entries.is_empty(), "a seed has every entry before its split");
         let entry = codec::to_kv_entry(&split.0);
         batch.push(split);
         if defect!(SEED_AFTER_APPLY) {

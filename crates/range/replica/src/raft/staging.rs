@@ -463,6 +463,7 @@ impl StagingArea {
     fn put_back(&self, generation: u64, partial: Partial) {
         let mut state = self.state.lock();
         if state.generation == generation {
+            assert!(state.partial.is_none(), "only one transfer writes at a time");
             state.partial = Some(partial);
             state.touched = self.clock.monotonic();
         }
