@@ -41,7 +41,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()> {
-        Box::pin(self.0.shared.follower.look_for_keyspace(name, call.deadline))
+        Box::pin(self.0.context.follower.look_for_keyspace(name, call.deadline))
     }
 
     fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse> {
@@ -104,11 +104,11 @@ impl ClusterAdmin for Admin {
     }
 
     fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()> {
-        Box::pin(self.0.shared.follower.look_for_range(range, call.deadline))
+        Box::pin(self.0.context.follower.look_for_range(range, call.deadline))
     }
 
     fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()> {
-        Box::pin(self.0.shared.follower.catch_up(call.deadline))
+        Box::pin(self.0.context.follower.catch_up(call.deadline))
     }
 
     fn mark_suspended<'a>(
@@ -125,7 +125,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn known_users(&self) -> Option<AuthRecord> {
-        let records = self.0.shared.system_range.load();
+        let records = self.0.context.system_range.load();
         records.cluster.is_some().then(|| records.users())
     }
 

@@ -23,7 +23,7 @@ use crate::moves::{
 use crate::nodes::{NodeAdmission, RecordUpdater};
 use crate::quotas::{LiveDataCounter, Quotas};
 use crate::recovery::{Coordinator, Participant};
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::rounds::RoundTimer;
@@ -74,49 +74,46 @@ pub struct System {
     digests: Arc<DigestReader>,
     waits: Arc<Waits>,
     map_saver: MapSaver,
-    pub(crate) deps: SystemDeps,
-    pub(crate) shared: Shared,
+    pub(crate) context: Arc<Context>,
 }
 
 impl System {
     /// Creates the parts; their loops begin with [`System::start`].
-    pub fn new(all_deps: SystemDeps) -> Arc<Self> {
-        let services = Shared::new(&all_deps);
-        let (deps, shared) = (&all_deps, &services);
+    pub fn new(deps: SystemDeps) -> Arc<Self> {
+        let context = &Arc::new(Context::new(deps));
         let waits = Arc::new(Waits::default());
-        let moves = Arc::new(MoveStatus::new(deps, shared, &waits));
-        let splits = Arc::new(SplitStatus::new(deps, shared));
-        let participant = Arc::new(Participant::new(deps, shared));
+        let moves = Arc::new(MoveStatus::new(context, &waits));
+        let splits = Arc::new(SplitStatus::new(context));
+        let participant = Arc::new(Participant::new(context));
         let replacements = Arc::new(ReplacementProblems::default());
-        let digests = Arc::new(DigestReader::new(deps));
-        let verdicts = Arc::new(Verdicts::new(deps, shared));
-        let quotas = Arc::new(Quotas::new(deps, shared));
+        let digests = Arc::new(DigestReader::new(context));
+        let verdicts = Arc::new(Verdicts::new(context));
+        let quotas = Arc::new(Quotas::new(context));
         Arc::new(Self {
-            own: shared.own.clone(),
-            fitness: shared.fitness.clone(),
-            bootstrap: Arc::new(Bootstrap::new(deps, shared)),
-            users: Arc::new(Users::new(deps, shared)),
-            upgrades: Arc::new(Upgrades::new(deps, shared)),
-            backups: BackupSchedules::new(deps, shared),
-            cuts: Cuts::new(deps, shared),
-            transfers: Arc::new(Transfers::new(deps, shared)),
+            own: context.own.clone(),
+            fitness: context.fitness.clone(),
+            bootstrap: Arc::new(Bootstrap::new(context)),
+            users: Arc::new(Users::new(context)),
+            upgrades: Arc::new(Upgrades::new(context)),
+            backups: BackupSchedules::new(context),
+            cuts: Cuts::new(context),
+            transfers: Arc::new(Transfers::new(context)),
             health: Arc::new(Health::new(
-                deps,
-                shared,
+                context,
                 &moves,
                 &splits,
                 &verdicts,
                 &quotas,
                 &replacements,
             )),
-            admission: NodeAdmission::new(deps, shared),
-            keyspaces: Keyspaces::new(deps, shared),
-            recovery: Coordinator::new(deps, shared, &participant),
-            commands: MoveCommands::new(deps, shared),
-            split_commands: SplitCommands::new(deps, shared),
-            checker: Arc::new(Checker::new(deps, shared, &digests, &verdicts)),
-            creator: Arc::new(ReplicaCreator::new(deps, shared)),
-            map_saver: MapSaver::new(deps),
+            admission: NodeAdmission::new(context),
+            keyspaces: Keyspaces::new(context),
+            recovery: Coordinator::new(context, &participant),
+            commands: MoveCommands::new(context),
+            split_commands: SplitCommands::new(context),
+            checker: Arc::new(Checker::new(context, &digests, &verdicts)),
+            creator: Arc::new(ReplicaCreator::new(context)),
+            map_saver: MapSaver::new(context),
             quotas,
             moves,
             splits,
@@ -125,8 +122,7 @@ impl System {
             digests,
             replacements,
             waits,
-            deps: all_deps,
-            shared: services,
+            context: context.clone(),
         })
     }
 
@@ -136,36 +132,36 @@ impl System {
     /// # Panics
     /// On a second call.
     pub fn start(&self, kv: &Arc<dyn Kv>, tasks: &Tasks) {
-        let (deps, shared) = (&self.deps, &self.shared);
-        shared.system_range.attach(kv);
-        shared.follower.connect();
-        shared.own.set_phase(Phase::Serving);
+        let context = &self.context;
+        context.system_range.attach(kv);
+        context.follower.connect();
+        context.own.set_phase(Phase::Serving);
         let stop = || tasks.stop_signal();
         // A seed of the simulation replays the same run only if this order stays the same.
         tasks.spawn_until_stop(self.bootstrap.clone().resume());
-        tasks.spawn(RoundTimer::new(deps, shared).run(stop()));
-        tasks.spawn(shared.follower.clone().run(stop()));
-        tasks.spawn(UserConfirmation::new(deps, shared, &self.users).run(stop()));
-        tasks.spawn(UserMigration::new(deps, shared, &self.users).run(stop()));
-        tasks.spawn(MapDiscovery::new(deps, shared).run(stop()));
+        tasks.spawn(RoundTimer::new(context).run(stop()));
+        tasks.spawn(context.follower.clone().run(stop()));
+        tasks.spawn(UserConfirmation::new(context, &self.users).run(stop()));
+        tasks.spawn(UserMigration::new(context, &self.users).run(stop()));
+        tasks.spawn(MapDiscovery::new(context).run(stop()));
         tasks.spawn(self.map_saver.clone().run(stop()));
-        tasks.spawn(VersionFollower::new(deps, shared, &self.upgrades).run(stop()));
-        tasks.spawn(RecordUpdater::new(deps, shared).run(stop()));
-        tasks.spawn(RangeUpkeep::new(deps, shared, &self.quotas, &self.transfers).run(stop()));
-        let reconciler = KeyspaceReconciler::new(deps, shared, &self.creator, &self.replacements);
+        tasks.spawn(VersionFollower::new(context, &self.upgrades).run(stop()));
+        tasks.spawn(RecordUpdater::new(context).run(stop()));
+        tasks.spawn(RangeUpkeep::new(context, &self.quotas, &self.transfers).run(stop()));
+        let reconciler = KeyspaceReconciler::new(context, &self.creator, &self.replacements);
         tasks.spawn(reconciler.run(stop()));
-        tasks.spawn(ReplicaCleanup::new(deps, shared).run(stop()));
-        tasks.spawn(MovePlanner::new(deps, shared, &self.waits).run(stop()));
-        tasks.spawn(MoveExecutor::new(deps, shared, &self.waits).run(stop()));
-        tasks.spawn(JointMonitor::new(deps, shared, &self.waits).run(stop()));
-        tasks.spawn(CheckScheduler::new(deps, shared, &self.checker).run(stop()));
-        tasks.spawn(LiveDataCounter::new(deps, shared).run(stop()));
-        tasks.spawn(Joiner::new(deps, shared, &self.bootstrap).run(stop()));
-        tasks.spawn(SplitPlanner::new(deps, shared, &self.splits).run(stop()));
-        tasks.spawn(SplitExecutor::new(deps, shared, &self.creator, &self.splits).run(stop()));
-        tasks.spawn(KeySampler::new(deps, shared).run(stop()));
+        tasks.spawn(ReplicaCleanup::new(context).run(stop()));
+        tasks.spawn(MovePlanner::new(context, &self.waits).run(stop()));
+        tasks.spawn(MoveExecutor::new(context, &self.waits).run(stop()));
+        tasks.spawn(JointMonitor::new(context, &self.waits).run(stop()));
+        tasks.spawn(CheckScheduler::new(context, &self.checker).run(stop()));
+        tasks.spawn(LiveDataCounter::new(context).run(stop()));
+        tasks.spawn(Joiner::new(context, &self.bootstrap).run(stop()));
+        tasks.spawn(SplitPlanner::new(context, &self.splits).run(stop()));
+        tasks.spawn(SplitExecutor::new(context, &self.creator, &self.splits).run(stop()));
+        tasks.spawn(KeySampler::new(context).run(stop()));
         tasks.spawn_until_stop(self.health.clone().settle());
-        if !deps.founders.is_empty() {
+        if !context.founders.is_empty() {
             tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
         }
     }
@@ -190,7 +186,7 @@ impl SystemHandler for Arc<System> {
     }
 
     fn report(&self) -> wire::NodeReport {
-        self.shared.reporter.own_report()
+        self.context.reporter.own_report()
     }
 
     fn cut_step(&self, request: wire::CutStepRequest) -> BoxFuture<'static, wire::CutStepResponse> {
@@ -219,11 +215,11 @@ impl SystemHandler for Arc<System> {
     }
 
     fn map_revision(&self) -> u64 {
-        self.deps.map.peek().revision.0
+        self.context.map.peek().revision.0
     }
 
     fn cluster_map(&self) -> MapResponse {
-        MapResponse::from(&*self.deps.map.load())
+        MapResponse::from(&*self.context.map.load())
     }
 
     fn bootstrap_settings(&self) -> BootstrapSettings {
@@ -232,7 +228,7 @@ impl SystemHandler for Arc<System> {
 
     fn can_lead_more(&self) -> bool {
         self.own.phase() != Phase::Stopping
-            && !self.deps.registry.space().is_disk_silent
+            && !self.context.registry.space().is_disk_silent
             && !self.fitness.repels_leaderships()
     }
 

@@ -15,52 +15,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeDescriptor, NodeId};
-use holdfast_runtime::{Deadline, Pool, Stop};
+use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::ClusterVersion;
 
-use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 use crate::system_range::layout::VERSION;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
-use crate::versions::{AnnouncedVersions, OLDEST, REACHED_RECORD, Versions};
+use crate::system_range::{ATTEMPTS_MAX, BUSY};
+use crate::versions::{AnnouncedVersions, OLDEST, REACHED_RECORD};
 
 /// Pause before asking again those nodes that have not followed an upgrade or do not answer.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
 /// Reports and raises the cluster's version.
 pub struct Upgrades {
-    transport: Arc<dyn OtherNodes>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl Upgrades {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            transport: deps.transport.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Returns the version that the cluster is at, as far as this node knows. The node itself
     /// follows a moment later.
     pub fn cluster_version(&self) -> u32 {
-        self.system_range.peek().cluster_version().max(self.versions.current())
+        self.context.system_range.peek().cluster_version().max(self.context.versions.current())
     }
 
     /// Returns the version that all nodes are known to have reached.
     pub fn common_version(&self) -> u32 {
-        self.versions.common()
+        self.context.versions.common()
     }
 
     /// Raises the cluster to the newest version that any node supports; returns that version. The
@@ -74,7 +62,7 @@ impl Upgrades {
         // decisions win each time.
         let mut answers = BTreeMap::new();
         for _ in 0..ATTEMPTS_MAX {
-            let records = self.system_range.current_records(true, deadline).await?;
+            let records = self.context.system_range.current_records(true, deadline).await?;
             let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
             answers.retain(|node, _| map.nodes.contains_key(node));
             let unasked = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
@@ -94,7 +82,7 @@ impl Upgrades {
                 known,
                 &ClusterVersion { version, reached: 0 },
             );
-            if self.system_range.commit(&records, transaction, deadline).await? {
+            if self.context.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(version);
             }
         }
@@ -102,48 +90,33 @@ impl Upgrades {
     }
 
     async fn versions_of(&self, node: &NodeDescriptor) -> Result<AnnouncedVersions, String> {
-        if node.id == self.own.id() {
-            return Ok(self.versions.announced());
+        if node.id == self.context.own.id() {
+            return Ok(self.context.versions.announced());
         }
-        let answer = self.transport.probe_member(node.id, &node.peer_address).await?;
+        let answer = self.context.transport.probe_member(node.id, &node.peer_address).await?;
         Ok(AnnouncedVersions::from(&answer))
     }
 }
 
 /// The loop that keeps this node at the cluster's version.
 pub(crate) struct VersionFollower {
-    files: Arc<dyn NodeFiles>,
-    transport: Arc<dyn OtherNodes>,
-    map: Arc<MapCache>,
-    pool: Pool,
-    versions: Versions,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     upgrades: Arc<Upgrades>,
 }
 
 impl VersionFollower {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, upgrades: &Arc<Upgrades>) -> Self {
-        Self {
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            map: deps.map.clone(),
-            pool: deps.pool.clone(),
-            versions: deps.versions.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            upgrades: upgrades.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, upgrades: &Arc<Upgrades>) -> Self {
+        Self { context: context.clone(), upgrades: upgrades.clone() }
     }
 
     /// Keeps this node at the cluster's version until the node stops.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         while !stop.is_wanted() {
-            let wanted = self.system_range.peek().cluster_version();
-            let versions = &self.versions;
+            let wanted = self.context.system_range.peek().cluster_version();
+            let versions = &self.context.versions;
             if let Some(problem) = versions.outdated(wanted) {
-                self.transport.outdated(problem);
+                self.context.transport.outdated(problem);
                 return;
             }
             let mut is_late = false;
@@ -167,22 +140,27 @@ impl VersionFollower {
     /// Raises this node to `version`, which cannot be undone. Refuses while another node runs a
     /// program that does not support `version`, since that node would be cut off.
     async fn raise(&self, version: u32) -> Result<(), String> {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let announced =
             join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
         if let Some(older) = announced.iter().flatten().find(|peer| peer.newest < version) {
             return Err(format!("another node only supports up to version {}", older.newest));
         }
-        let files = self.files.clone();
-        self.pool.run(move || files.raise(version)).await.map_err(|error| error.to_string())?
+        let files = self.context.files.clone();
+        self.context
+            .pool
+            .run(move || files.raise(version))
+            .await
+            .map_err(|error| error.to_string())?
     }
 
     /// Records that all nodes have reached this node's version; returns false if some have not.
     async fn look_around(&self) -> bool {
-        let versions = &self.versions;
-        let map = self.map.load();
+        let versions = &self.context.versions;
+        let map = self.context.map.load();
         let current = versions.current();
-        let recorded = self.system_range.peek().version.as_ref().map_or(0, |of| of.value.reached);
+        let recorded =
+            self.context.system_range.peek().version.as_ref().map_or(0, |of| of.value.reached);
         versions.all_reached(current.min(recorded));
         if versions.common() < current {
             let announced =
@@ -201,7 +179,7 @@ impl VersionFollower {
     /// Records in range 0 that all nodes have reached `version`. Without the record, a node that
     /// restarts while another one is down would refuse backups until that one is back.
     async fn record_reached(&self, version: u32) -> bool {
-        let records = self.system_range.load();
+        let records = self.context.system_range.load();
         // A copy that is too old is followed by a newer one, which begins another round.
         let known = records.version.as_ref().filter(|known| known.value.version == version);
         let Some(known) = known else { return true };
@@ -209,7 +187,7 @@ impl VersionFollower {
         let record = ClusterVersion { version, reached: version };
         transaction.put(Bytes::from_static(VERSION), known.revision, &record);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        self.system_range.commit(&records, transaction, deadline).await == Ok(true)
+        self.context.system_range.commit(&records, transaction, deadline).await == Ok(true)
     }
 }
 

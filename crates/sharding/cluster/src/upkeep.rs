@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Condition, Configure};
 use holdfast_kv::{Command, Operation};
@@ -21,17 +20,14 @@ use holdfast_wire::system::v1::RangeRecord;
 use prost::Message;
 
 use crate::consistency::Quarantine;
-use crate::deps::{LocalReplicas, SystemDeps};
 use crate::leaders::{Balancer, Evacuation, Transfers};
 use crate::quotas::Quotas;
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::{LOOK, Rounds};
-use crate::system_range::SystemRange;
-use crate::system_range::follow::Follower;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
+use crate::shared::rounds::LOOK;
 use crate::system_range::layout::{self, Records, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, put};
-use crate::versions::{APPLY_SPLITS, Versions};
+use crate::versions::APPLY_SPLITS;
 
 /// The shortest pause between two rounds, even if many changes arrive.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -42,13 +38,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The loop that maintains the ranges that this node leads.
 pub(crate) struct RangeUpkeep {
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     quotas: Arc<Quotas>,
     evacuation: Evacuation,
     quarantine: Quarantine,
@@ -57,50 +47,43 @@ pub(crate) struct RangeUpkeep {
 
 impl RangeUpkeep {
     pub(crate) fn new(
-        deps: &SystemDeps,
-        shared: &Shared,
+        context: &Arc<Context>,
         quotas: &Arc<Quotas>,
         transfers: &Arc<Transfers>,
     ) -> Self {
         Self {
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
-            rounds: shared.rounds.clone(),
+            context: context.clone(),
             quotas: quotas.clone(),
-            evacuation: Evacuation::new(deps, shared, transfers),
-            quarantine: Quarantine::new(deps, shared, transfers),
-            balancer: Balancer::new(deps, shared, transfers),
+            evacuation: Evacuation::new(context, transfers),
+            quarantine: Quarantine::new(context, transfers),
+            balancer: Balancer::new(context, transfers),
         }
     }
 
     /// Looks after this node's ranges until the node stops.
     pub(crate) async fn run(mut self, stop: Stop) {
         let mut leaders = BTreeMap::new();
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         while !stop.is_wanted() {
             // A change of range 0 does not wait for the next look.
             let woken = async {
                 tokio::select! {
                     biased;
-                    () = self.follower.changed() => {}
+                    () = self.context.follower.changed() => {}
                     () = rounds.due() => {}
                 }
             };
             if stop.or(woken).await.is_none() {
                 return;
             }
-            if self.own.phase() != Phase::Serving {
+            if self.context.own.phase() != Phase::Serving {
                 continue;
             }
             self.note_leaders(&mut leaders);
             if stop.or(self.round()).await.is_none() {
                 return;
             }
-            let replicas = u32::try_from(self.registry.hosted().len()).unwrap_or(u32::MAX);
+            let replicas = u32::try_from(self.context.registry.hosted().len()).unwrap_or(u32::MAX);
             let pause = (PAUSE_PER_REPLICA * replicas).clamp(PAUSE, LOOK);
             stop.or(holdfast_runtime::sleep(pause)).await;
         }
@@ -108,7 +91,7 @@ impl RangeUpkeep {
 
     /// Logs the leader of each of this node's ranges when it changes.
     fn note_leaders(&self, known: &mut BTreeMap<RangeId, LeaderInfo>) {
-        for (range, hosted) in &*self.registry.hosted() {
+        for (range, hosted) in &*self.context.registry.hosted() {
             let now = hosted.replica.leader();
             if known.get(range) != Some(&now) {
                 let leader = now.leader.map(|(_, node)| node.0);
@@ -116,21 +99,21 @@ impl RangeUpkeep {
                 known.insert(*range, now);
             }
         }
-        known.retain(|range, _| self.registry.hosted().contains_key(range));
+        known.retain(|range, _| self.context.registry.hosted().contains_key(range));
     }
 
     async fn round(&mut self) {
         // These come first: the later steps may write to ranges that refuse writes now.
         self.quotas.refuse_growth_without_room();
         self.evacuation.evacuate().await;
-        let records = self.system_range.load();
+        let records = self.context.system_range.load();
         self.quarantine.enforce(&records).await;
-        if self.registry.space().does_disk_hang {
+        if self.context.registry.space().does_disk_hang {
             // Nothing that follows can be written here, and waiting for it would keep the ranges
             // that are still led here from their next leader.
             return;
         }
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let leading = hosted.values().filter(|h| h.leads());
         join_all(leading.clone().map(|hosted| self.configure(hosted, &records))).await;
         join_all(leading.map(|hosted| self.quotas.release_marks_without_room(hosted))).await;
@@ -149,7 +132,7 @@ impl RangeUpkeep {
         let wanted = wanted.and_then(|h| History::try_from(h).ok()).unwrap_or_default();
         let config = hosted.range_config();
         let given = config.map_or(0, |config| config.apply_version);
-        let apply_version = self.versions.apply_version().max(given);
+        let apply_version = self.context.versions.apply_version().max(given);
         let may_split = apply_version >= APPLY_SPLITS && self.may_split(hosted, records);
         let settings = (wanted, apply_version, may_split);
         // After a split in the meantime, the range refuses the command: its epoch is an older one.
@@ -164,7 +147,7 @@ impl RangeUpkeep {
             .with_apply_version(apply_version)
             .with_may_split(may_split);
         let command = Command::single(Operation::Configure(configure));
-        self.rounds.go_on();
+        self.context.rounds.go_on();
         let proposed = hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await;
         if let Err(error) = proposed {
             tracing::debug!(range = %range.id, %error, "range is not configured now");
@@ -182,6 +165,7 @@ impl RangeUpkeep {
         match hosted.range_config().filter(|config| config.apply_version >= APPLY_SPLITS) {
             Some(config) => config.may_split,
             None => self
+                .context
                 .map
                 .peek()
                 .keyspace_with_id(range.keyspace)
@@ -195,9 +179,9 @@ impl RangeUpkeep {
         if records.cluster.is_none() {
             return Ok(());
         }
-        let node = self.own.id();
+        let node = self.context.own.id();
         let mut writes = Vec::new();
-        for hosted in self.registry.hosted().values().filter(|h| h.leads()) {
+        for hosted in self.context.registry.hosted().values().filter(|h| h.leads()) {
             let Some(known) = records.ranges.get(&hosted.group.range) else { continue };
             let Some(range) = hosted.copy(node) else { continue };
             let old = known.value.range.clone().unwrap_or_default();
@@ -211,7 +195,7 @@ impl RangeUpkeep {
         if writes.is_empty() {
             return Ok(());
         }
-        self.rounds.go_on();
-        self.system_range.store()?.write(writes, Deadline::after(ACCESS_TIMEOUT)).await
+        self.context.rounds.go_on();
+        self.context.system_range.store()?.write(writes, Deadline::after(ACCESS_TIMEOUT)).await
     }
 }

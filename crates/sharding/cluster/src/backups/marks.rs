@@ -32,7 +32,7 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         assert!(!request.holder.is_empty(), "an empty holder would release all marks");
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let mut records = self.current_records(deadline).await?;
         let release = ReleaseMarks {
             holder: request.holder.clone().into(),
@@ -63,7 +63,7 @@ impl BackupSchedules {
                 return Err(failure.unwrap_or_else(|| ApiError::NotReady(text.into())));
             }
             sleep(POLL).await;
-            records = self.system_range.load();
+            records = self.context.system_range.load();
         }
     }
 }

@@ -16,7 +16,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::Clock;
 use holdfast_gateway::api::{ApiError, Lease, LeaseGrant};
 use holdfast_kv::command::{Compare, Put, TxnOperation, TxnStep};
 use holdfast_model::limits::TTL_MIN;
@@ -27,15 +26,14 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use self::schedule::{describe, owned, reported, updated};
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::system_range::layout::{
     DELETED_BACKUP, Records, Versioned, backup_key, backup_runner_key,
 };
 use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{BEGUN_BACKUPS, SCHEDULE_CONDITIONS, Versions};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, decode};
+use crate::versions::{BEGUN_BACKUPS, SCHEDULE_CONDITIONS};
 
 pub(crate) use schedule::{describe_all, marks_kept_ms};
 
@@ -44,9 +42,7 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Serves the requests about backup schedules.
 pub struct BackupSchedules {
-    clock: Arc<dyn Clock>,
-    versions: Versions,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
     /// The node's own gateway. Weak for the same reason as in [`SystemRange`].
     leases: OnceLock<Weak<dyn Lease>>,
 }
@@ -58,13 +54,8 @@ struct Stored {
 }
 
 impl BackupSchedules {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            versions: deps.versions.clone(),
-            system_range: shared.system_range.clone(),
-            leases: OnceLock::new(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone(), leases: OnceLock::new() }
     }
 
     /// Sets the gateway through which leases of range 0 are reached. It is held weakly: the caller
@@ -78,7 +69,7 @@ impl BackupSchedules {
 
     /// Returns the schedules in this node's copy of range 0.
     pub fn known(&self) -> Vec<v1::BackupSchedule> {
-        describe_all(&self.system_range.peek(), self.clock.wall())
+        describe_all(&self.context.system_range.peek(), self.context.clock.wall())
     }
 
     /// Returns the schedules with every change that was acknowledged before the call.
@@ -88,11 +79,11 @@ impl BackupSchedules {
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         let records = self.current_records(deadline).await?;
         let lineage = records.lineage.clone();
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let deleted = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
         Ok(v1::ListSchedulesResponse {
             deleted_cut_wall_ms: deleted.map_or(0, |deleted| deleted.value),
-            schedules: describe_all(&records, self.clock.wall()),
+            schedules: describe_all(&records, self.context.clock.wall()),
             recovered_revisions: lineage.map(|it| it.value.recovered_revisions).unwrap_or_default(),
         })
     }
@@ -122,11 +113,11 @@ impl BackupSchedules {
         user: Option<&str>,
         deadline: Deadline,
     ) -> Result<Option<v1::BackupSchedule>, ApiError> {
-        if self.versions.common() < SCHEDULE_CONDITIONS {
+        if self.context.versions.common() < SCHEDULE_CONDITIONS {
             return Ok(None);
         }
         let mut request = request.clone();
-        if self.versions.current() < BEGUN_BACKUPS {
+        if self.context.versions.current() < BEGUN_BACKUPS {
             (request.begun_cut_wall_ms, request.forgotten_cut_wall_ms) = (0, None);
         }
         let name = &request.name;
@@ -137,7 +128,7 @@ impl BackupSchedules {
             let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
             if new == old.value || self.write(name, &stored, steps, deadline).await? {
                 let runner = stored.runner.as_ref().map(|runner| &runner.value);
-                return Ok(Some(describe(name, &new, runner, self.clock.wall())));
+                return Ok(Some(describe(name, &new, runner, self.context.clock.wall())));
             }
             sleep(POLL).await;
         }
@@ -164,7 +155,13 @@ impl BackupSchedules {
             let mut change =
                 Transaction { compares: stored.compares(name), steps, ..<_>::default() };
             self.note_deletion(&mut change, begun_ms(&schedule.value), deadline).await?;
-            if self.system_range.store()?.transact(change.compares, change.steps, deadline).await? {
+            if self
+                .context
+                .system_range
+                .store()?
+                .transact(change.compares, change.steps, deadline)
+                .await?
+            {
                 return Ok(true);
             }
         }
@@ -180,7 +177,7 @@ impl BackupSchedules {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         if cut_ms > 0 {
-            let store = self.system_range.store()?;
+            let store = self.context.system_range.store()?;
             let known = read_record::<u64>(&store, DELETED_BACKUP.into(), deadline).await?;
             let latest_ms = known.as_ref().map_or(cut_ms, |known| known.value.max(cut_ms));
             change.put(DELETED_BACKUP.into(), revision_of(known.as_ref()), &latest_ms);
@@ -198,7 +195,7 @@ impl BackupSchedules {
         let name = &request.name;
         let stored = self.read(name, deadline).await?;
         let respond = |granted, schedule: &BackupScheduleRecord, runner: Option<&_>| {
-            let schedule = Some(describe(name, schedule, runner, self.clock.wall()));
+            let schedule = Some(describe(name, schedule, runner, self.context.clock.wall()));
             Some(v1::ClaimScheduleResponse { granted, schedule })
         };
         let old = owned(name, stored.schedule.as_ref().map(|record| &record.value), user)?;
@@ -206,7 +203,7 @@ impl BackupSchedules {
         if old_runner.is_some_and(|runner| runner.runner_id != request.runner_id) {
             return Ok(respond(false, &old, old_runner));
         }
-        let new = updated(&old, request, self.clock.wall());
+        let new = updated(&old, request, self.context.clock.wall());
         let runner = self.hold(old_runner, request, deadline).await?;
         let mut steps = Vec::new();
         // A late release alone does not bring back a schedule that was deleted.
@@ -271,16 +268,16 @@ impl BackupSchedules {
 
     /// Returns the records with all acknowledged changes: this node's copy, unless it lags.
     async fn current_records(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
-        let newest = self.system_range.store()?.newest_revision(deadline).await?;
-        let copy = self.system_range.load();
+        let newest = self.context.system_range.store()?.newest_revision(deadline).await?;
+        let copy = self.context.system_range.load();
         match copy.revision >= newest.0 {
             true => Ok(copy),
-            false => self.system_range.current_records(true, deadline).await,
+            false => self.context.system_range.current_records(true, deadline).await,
         }
     }
 
     async fn read(&self, name: &str, deadline: Deadline) -> Result<Stored, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         // The runner first: a standby must see the last success of a runner that has gone.
         let runner = read_record(&store, backup_runner_key(name), deadline).await?;
         Ok(Stored { runner, schedule: read_record(&store, backup_key(name), deadline).await? })
@@ -294,7 +291,7 @@ impl BackupSchedules {
         steps: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        self.system_range.store()?.transact(stored.compares(name), steps, deadline).await
+        self.context.system_range.store()?.transact(stored.compares(name), steps, deadline).await
     }
 
     /// Writes a schedule that does not exist yet, and forgets those that it retires.
@@ -308,7 +305,7 @@ impl BackupSchedules {
     ) -> Result<bool, ApiError> {
         // As a decision, so that concurrent creations cannot exceed the limit.
         let records = self.current_records(deadline).await?;
-        let retired = retirement::retired(&records, name, new, millis(self.clock.wall()))?;
+        let retired = retirement::retired(&records, name, new, millis(self.context.clock.wall()))?;
         let compares = stored.compares(name);
         let mut transaction = Transaction { compares, steps, ..Transaction::new(&records) };
         for other in &retired {
@@ -318,7 +315,7 @@ impl BackupSchedules {
         let all = retired.iter().filter_map(|other| records.backups.get(*other));
         let cut_ms = all.map(|record| begun_ms(&record.value)).max().unwrap_or(0);
         self.note_deletion(&mut transaction, cut_ms, deadline).await?;
-        if !self.system_range.commit(&records, transaction, deadline).await? {
+        if !self.context.system_range.commit(&records, transaction, deadline).await? {
             return Ok(false);
         }
         let deadline = deadline.min(Deadline::after(RELEASE_LIMIT));

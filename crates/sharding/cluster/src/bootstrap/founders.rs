@@ -34,12 +34,12 @@ type Probed = Result<HandshakeResponse, String>;
 impl Bootstrap {
     /// Bootstraps the cluster of the founders, or waits until this node is a member by other means.
     pub(crate) async fn follow_founders(self: Arc<Self>) {
-        if !self.follows_founders() && self.own.membership().is_none() {
+        if !self.follows_founders() && self.context.own.membership().is_none() {
             return;
         }
         let mut patience = None;
         while let Err(reason) = self.attempt(&mut patience).await {
-            if self.own.set_awaited(&reason) && self.map.peek().revision.0 == 0 {
+            if self.context.own.set_awaited(&reason) && self.context.map.peek().revision.0 == 0 {
                 match reason.ends_with(START_OVER) {
                     true => tracing::error!(reason, "cannot finish the bootstrap"),
                     false => tracing::info!(reason, "this node is waiting for its cluster"),
@@ -57,15 +57,15 @@ impl Bootstrap {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
         // Probed without the lock, which a node needs to join, and `cluster init` too.
         if self.load_plan().await.map_err(failed)?.is_none() {
-            if self.own.membership().is_some() && self.map.peek().revision.0 > 0 {
+            if self.context.own.membership().is_some() && self.context.map.peek().revision.0 > 0 {
                 return Ok(());
             }
             self.await_turn(patience).await?;
         }
         let _guard = self.in_progress.lock().await;
         let Some(plan) = self.plan_for_founders().await.map_err(failed)? else { return Ok(()) };
-        if self.own.awaited().is_none_or(|reason| !reason.ends_with(START_OVER)) {
-            self.own.set_awaited("bootstrapping the cluster");
+        if self.context.own.awaited().is_none_or(|reason| !reason.ends_with(START_OVER)) {
+            self.context.own.set_awaited("bootstrapping the cluster");
         }
         self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await.map_err(failed)
     }
@@ -75,9 +75,12 @@ impl Bootstrap {
     /// # Errors
     /// What it waits for.
     async fn await_turn(&self, patience: &mut Option<Deadline>) -> Result<(), String> {
-        let mut addresses = self.founders.clone();
-        addresses.extend(self.seeds.iter().filter(|seed| !self.founders.contains(seed)).cloned());
-        let probed = join_all(addresses.iter().map(|address| self.transport.probe(address))).await;
+        let mut addresses = self.context.founders.clone();
+        addresses.extend(
+            self.context.seeds.iter().filter(|seed| !self.context.founders.contains(seed)).cloned(),
+        );
+        let probed =
+            join_all(addresses.iter().map(|address| self.context.transport.probe(address))).await;
         if !is_incomplete(&probed) {
             *patience = None;
         } else if patience.get_or_insert_with(|| Deadline::after(INCOMPLETE_MAX)).has_passed() {
@@ -87,24 +90,30 @@ impl Bootstrap {
                 INCOMPLETE_MAX.as_secs()
             ));
         }
-        if self.own.membership().is_some() {
+        if self.context.own.membership().is_some() {
             return Err("waiting for the first founder to finish the bootstrap".into());
         }
-        check_turn(&addresses, self.founders.len(), &probed, &self.files.store().to_bytes())
+        check_turn(
+            &addresses,
+            self.context.founders.len(),
+            &probed,
+            &self.context.files.store().to_bytes(),
+        )
     }
 
     async fn probe_founders(&self) -> Vec<Probed> {
-        join_all(self.founders.iter().map(|address| self.transport.probe(address))).await
+        join_all(self.context.founders.iter().map(|address| self.context.transport.probe(address)))
+            .await
     }
 
     /// Returns the stored plan, or stores a new one; `None` if nothing is left to do.
     async fn plan_for_founders(&self) -> Result<Option<FoundingPlan>, ApiError> {
         let stored = self.load_plan().await?;
-        if let Some((cluster, _)) = self.own.membership() {
+        if let Some((cluster, _)) = self.context.own.membership() {
             return Ok(stored.filter(|plan| plan.cluster_id == cluster.to_bytes().as_slice()));
         }
         if let Some(plan) = stored {
-            if !same_set(&plan.peer_addresses, &self.founders) {
+            if !same_set(&plan.peer_addresses, &self.context.founders) {
                 return Err(refused(format!(
                     "a bootstrap with {} was already started on this node; set cluster.founders to \
                      these addresses",
@@ -116,7 +125,7 @@ impl Bootstrap {
             }
         }
         // This probes all of them again, and the seeds. The new plan replaces an obsolete one.
-        self.decide(self.founders.clone(), &self.configured_request()).await.map(Some)
+        self.decide(self.context.founders.clone(), &self.configured_request()).await.map(Some)
     }
 }
 

@@ -64,9 +64,10 @@ impl Bootstrap {
         listed: &[String],
         planned: Option<ClusterId>,
     ) -> Result<(), ApiError> {
-        let mut others = self.founders.clone();
+        let mut others = self.context.founders.clone();
         others.retain(|founder| !listed.contains(founder));
-        let probed = join_all(others.iter().map(|address| self.transport.probe(address))).await;
+        let probed =
+            join_all(others.iter().map(|address| self.context.transport.probe(address))).await;
         for (address, response) in others.iter().zip(probed) {
             let problem = match response.as_ref().map(cluster_of) {
                 Ok(Some(cluster)) if Some(cluster) != planned => {

@@ -42,10 +42,12 @@ impl Joiner {
         }
         let (map, node) = accepted(self.ask_to_join(&seed.address).await?, seed.cluster)?;
         // From the moment it belongs to the cluster, others write to it what this version allows.
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         let version = seed.version;
-        let raised =
-            self.pool.run(move || files.raise(version).and_then(|()| files.set_newcomer(true)));
+        let raised = self
+            .context
+            .pool
+            .run(move || files.raise(version).and_then(|()| files.set_newcomer(true)));
         raised.await.map_err(|error| error.to_string())??;
         self.bootstrap.become_member(map, node).await?;
         tracing::info!(cluster = %seed.cluster, %node, seed = seed.address, "joined the cluster");
@@ -54,11 +56,12 @@ impl Joiner {
 
     async fn ask_to_join(&self, seed: &str) -> Result<JoinResponse, String> {
         let request = JoinRequest {
-            store_id: self.files.store().to_bytes().to_vec().into(),
-            node: Some(v1::Node { id: 0, ..self.description.clone() }),
-            newest_version: self.versions.newest(),
+            store_id: self.context.files.store().to_bytes().to_vec().into(),
+            node: Some(v1::Node { id: 0, ..self.context.description.clone() }),
+            newest_version: self.context.versions.newest(),
         };
-        let answer = holdfast_runtime::timeout(ANSWER_MAX, self.transport.join(seed, request)?);
+        let answer =
+            holdfast_runtime::timeout(ANSWER_MAX, self.context.transport.join(seed, request)?);
         answer.await.map_err(|_| format!("{seed} is not responding"))?
     }
 }

@@ -30,10 +30,10 @@ impl Bootstrap {
         plan: &FoundingPlan,
     ) -> Result<BTreeSet<u64>, ApiError> {
         let mut lost = BTreeSet::new();
-        if self.founders.is_empty() {
+        if self.context.founders.is_empty() {
             return Ok(lost);
         }
-        let own_store = self.files.store().to_bytes();
+        let own_store = self.context.files.store().to_bytes();
         let mut others = Vec::new();
         for ((node, store), address) in
             plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses)
@@ -75,7 +75,7 @@ impl Bootstrap {
         node: u64,
         address: &str,
     ) -> Result<bool, ApiError> {
-        let found = self.transport.probe(address).await.map_err(ApiError::NotReady)?;
+        let found = self.context.transport.probe(address).await.map_err(ApiError::NotReady)?;
         let mut planned = plan.nodes.iter().zip(&plan.store_ids);
         let Some((planned, store)) = planned.find(|(planned, _)| planned.id == node) else {
             return Ok(false);

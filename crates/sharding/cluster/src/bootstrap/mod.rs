@@ -21,12 +21,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use holdfast_env::{Entropy, defect};
-use holdfast_gateway::MapCache;
+use holdfast_env::defect;
 use holdfast_gateway::api::{ApiError, Reply};
 use holdfast_kv::command::{AUTH_TOKEN_KEY_BYTES, Condition};
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, Splits};
-use holdfast_runtime::{Deadline, Pool};
+use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::{FoundRequest, FoundResponse, HandshakeResponse};
 use holdfast_wire::system::v1::{
     AuthRecord, Cluster, ClusterVersion, FoundingPlan, KeyspaceRecord, NodeRecord, RangeRecord,
@@ -34,15 +33,12 @@ use holdfast_wire::system::v1::{
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
-use crate::shared::own_node::OwnNode;
-use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, AUTH, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
-use crate::system_range::{OTHERS_MAX, POLL, SystemRange, map_file};
-use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS, Versions};
+use crate::system_range::{OTHERS_MAX, POLL, map_file};
+use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS};
 
 pub(crate) use seeds::Joiner;
 
@@ -71,51 +67,27 @@ pub struct BootstrapSettings {
 
 /// Makes an empty node a member of a new cluster.
 pub struct Bootstrap {
-    entropy: Arc<dyn Entropy>,
-    files: Arc<dyn NodeFiles>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    pool: Pool,
-    description: v1::Node,
-    seeds: Vec<String>,
-    founders: Vec<String>,
+    context: Arc<Context>,
     settings: OnceLock<BootstrapSettings>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
     /// Held while this node bootstraps or joins a cluster.
     in_progress: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Bootstrap {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            entropy: deps.entropy.clone(),
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            pool: deps.pool.clone(),
-            description: deps.description.clone(),
-            seeds: deps.seeds.clone(),
-            founders: deps.founders.clone(),
-            settings: OnceLock::new(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
-            in_progress: Arc::default(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone(), settings: OnceLock::new(), in_progress: Arc::default() }
     }
 
     /// Applies the settings. Call it once, before the loops start.
     pub fn configure(&self, settings: BootstrapSettings) {
         let _ = self.settings.set(settings);
-        if self.own.membership().is_none() {
-            let is_alone = settings.expected.is_none() && self.seeds.is_empty();
-            self.own.set_awaited(if is_alone { seeds::NO_CLUSTER } else { "contacting its seeds" });
+        if self.context.own.membership().is_none() {
+            let is_alone = settings.expected.is_none() && self.context.seeds.is_empty();
+            self.context.own.set_awaited(if is_alone {
+                seeds::NO_CLUSTER
+            } else {
+                "contacting its seeds"
+            });
         }
     }
 
@@ -125,7 +97,7 @@ impl Bootstrap {
 
     /// Whether this node, while it is empty, waits for the founders to bootstrap a cluster.
     fn follows_founders(&self) -> bool {
-        !self.founders.is_empty() && self.settings().expected.is_none()
+        !self.context.founders.is_empty() && self.settings().expected.is_none()
     }
 
     /// Returns the request of a bootstrap without a command.
@@ -192,10 +164,10 @@ impl Bootstrap {
     /// Slow nodes are waited for at most twice [`OTHERS_MAX`].
     async fn await_readers(&self, deadline: Deadline) {
         let own = deadline.min(Deadline::after(OTHERS_MAX));
-        while self.map.peek().revision.0 == 0 && !own.has_passed() {
+        while self.context.map.peek().revision.0 == 0 && !own.has_passed() {
             holdfast_runtime::sleep(POLL).await;
         }
-        self.follower.await_others(deadline).await;
+        self.context.follower.await_others(deadline).await;
     }
 
     /// Bootstraps a cluster of this node alone.
@@ -207,7 +179,7 @@ impl Bootstrap {
     }
 
     fn addresses(&self, request: &v1::InitRequest) -> Result<Vec<String>, ApiError> {
-        let own = &self.description.peer_address;
+        let own = &self.context.description.peer_address;
         let mut addresses = request.peer_addresses.clone();
         if addresses.is_empty() {
             addresses.push(own.clone());
@@ -232,14 +204,14 @@ impl Bootstrap {
         addresses: &[String],
         is_begun: bool,
     ) -> Result<Option<v1::InitResponse>, ApiError> {
-        let Some((cluster, _)) = self.own.membership() else { return Ok(None) };
+        let Some((cluster, _)) = self.context.own.membership() else { return Ok(None) };
         if is_begun {
             return Ok(None);
         }
-        let map = self.map.load();
+        let map = self.context.map.load();
         let known: Vec<_> = map.nodes.values().map(|n| n.peer_address.clone()).collect();
         // Others may have joined since.
-        let founders = founders(&self.system_range.peek());
+        let founders = founders(&self.context.system_range.peek());
         if !same_set(&known, addresses) && !same_set(&founders, addresses) {
             return Err(refused(format!(
                 "this node already belongs to cluster {cluster}, whose nodes are {}",
@@ -260,11 +232,11 @@ impl Bootstrap {
         request: &v1::InitRequest,
     ) -> Result<FoundingPlan, ApiError> {
         self.settings().check_expected(None)?;
-        let probes = addresses.iter().map(|address| self.transport.probe(address));
+        let probes = addresses.iter().map(|address| self.context.transport.probe(address));
         let answers = try_join_all(probes).await.map_err(ApiError::NotReady)?;
-        let own_store = self.files.store().to_bytes();
+        let own_store = self.context.files.store().to_bytes();
         if !answers.iter().any(|a| a.store_id == own_store.as_slice()) {
-            let own = &self.description.peer_address;
+            let own = &self.context.description.peer_address;
             return Err(refused(format!(
                 "the given addresses must include this node's peer address, {own}"
             )));
@@ -291,7 +263,7 @@ impl Bootstrap {
         let splits = if version >= SPLITS { request.splits().into() } else { Splits::Never };
         let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
         let plan = FoundingPlan {
-            cluster_id: ClusterId(self.entropy.u128()).to_bytes().to_vec().into(),
+            cluster_id: ClusterId(self.context.entropy.u128()).to_bytes().to_vec().into(),
             nodes,
             store_ids: answers.into_iter().map(|a| a.store_id).collect(),
             peer_addresses: addresses,
@@ -300,7 +272,7 @@ impl Bootstrap {
             replication_factor: factor,
             version,
         };
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         let stored = plan.clone();
         self.blocking(move || files.begin_founding(&stored)).await?;
         Ok(plan)
@@ -317,7 +289,7 @@ impl Bootstrap {
         if advertised == address {
             return Ok(());
         }
-        let problem = match self.transport.probe(advertised).await {
+        let problem = match self.context.transport.probe(advertised).await {
             Ok(other) if other.store_id == answer.store_id => return Ok(()),
             Ok(_) => "but a different node responds at that address".to_owned(),
             Err(problem) => format!("but is unreachable at that address: {problem}"),
@@ -337,7 +309,7 @@ impl Bootstrap {
         if !self.is_bootstrapped(plan, deadline).await? || defect!(FOUNDING_RESUMED_LATE) {
             self.take_steps(plan, deadline).await?;
         }
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         self.blocking(move || files.end_founding()).await?;
         tracing::info!(nodes = plan.nodes.len(), "bootstrapped the cluster");
         Ok(())
@@ -350,31 +322,31 @@ impl Bootstrap {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let cluster = self.own.membership().map(|(cluster, _)| cluster.to_bytes());
+        let cluster = self.context.own.membership().map(|(cluster, _)| cluster.to_bytes());
         if cluster.is_none_or(|cluster| plan.cluster_id != cluster.as_slice()) {
             // The founder joins before it writes range 0.
             return Ok(false);
         }
         // A map with a revision was read from range 0.
-        if self.map.peek().revision.0 > 0 {
+        if self.context.map.peek().revision.0 > 0 {
             return Ok(true);
         }
         if let Ok(entry) =
-            self.system_range.store()?.get(Bytes::from_static(CLUSTER), deadline).await
+            self.context.system_range.store()?.get(Bytes::from_static(CLUSTER), deadline).await
         {
             return Ok(entry.is_some());
         }
         // Range 0 cannot be read now, or has not been created everywhere. This node itself may have
         // another address than in the plan.
-        let own_store = self.files.store().to_bytes();
+        let own_store = self.context.files.store().to_bytes();
         let others = plan.store_ids.iter().zip(&plan.peer_addresses);
         let others = others.filter(|(store, _)| **store != own_store.as_slice());
-        let asked = others.map(|(_, address)| self.transport.probe(address));
+        let asked = others.map(|(_, address)| self.context.transport.probe(address));
         let answers = try_join_all(asked).await.map_err(ApiError::NotReady)?;
         let has_read = |answer: &HandshakeResponse| {
             answer.cluster_id == plan.cluster_id && answer.map_revision > 0
         };
-        Ok(self.map.peek().revision.0 > 0 || answers.iter().any(has_read))
+        Ok(self.context.map.peek().revision.0 > 0 || answers.iter().any(has_read))
     }
 
     async fn take_steps(
@@ -388,7 +360,7 @@ impl Bootstrap {
         self.settings().check_auth(has_auth, plan.version)?;
         let lost = self.lost_founders(plan).await?;
         let request = |node| request_for(&losses::plan_for(plan, &lost, node), node, has_auth);
-        let own_store = self.files.store().to_bytes();
+        let own_store = self.context.files.store().to_bytes();
         let others = plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses);
         let others = others.filter(|((node, store), _)| {
             **store != own_store.as_slice() && !lost.contains(&node.id)
@@ -406,7 +378,7 @@ impl Bootstrap {
     }
 
     async fn tell(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {
-        let answer = self.transport.found(address, request);
+        let answer = self.context.transport.found(address, request);
         let answer = answer.map_err(ApiError::NotReady)?.await;
         let answer =
             answer.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;
@@ -426,17 +398,17 @@ impl Bootstrap {
         if map.cluster != cluster || !map.nodes.contains_key(&NodeId(request.node_id)) {
             return Err("the cluster map does not match the given cluster id and node id".into());
         }
-        if let Some(problem) = self.versions.outdated(request.version) {
+        if let Some(problem) = self.context.versions.outdated(request.version) {
             return Err(problem);
         }
         self.check_plan(&map, request.version).await.map_err(|e| e.to_string())?;
         self.become_member(map, NodeId(request.node_id)).await?;
         if !self.follows_founders() {
-            self.own.set_awaited("waiting for the bootstrap to finish");
+            self.context.own.set_awaited("waiting for the bootstrap to finish");
         }
         // Only now: the version of a node that belongs to another cluster must not change.
         self.begin_at(request.version).await?;
-        self.registry.create(request.replicas).await
+        self.context.registry.create(request.replicas).await
     }
 
     /// Checks that this node may take part in the bootstrap of the cluster of `map`.
@@ -444,7 +416,7 @@ impl Bootstrap {
         let planned = Some(map.cluster);
         self.settings().check_expected(planned)?;
         self.settings().check_auth(map.has_users, version)?;
-        if self.own.membership().is_some() {
+        if self.context.own.membership().is_some() {
             return Ok(());
         }
         let listed: Vec<_> = map.nodes.values().map(|node| node.peer_address.clone()).collect();
@@ -454,11 +426,15 @@ impl Bootstrap {
 
     /// Raises this node to the `version` that its cluster begins at, durably. Repeatable.
     async fn begin_at(&self, version: u32) -> Result<(), String> {
-        let files = self.files.clone();
-        self.pool.run(move || files.raise(version)).await.map_err(|error| error.to_string())??;
+        let files = self.context.files.clone();
+        self.context
+            .pool
+            .run(move || files.raise(version))
+            .await
+            .map_err(|error| error.to_string())??;
         if version >= REACHED_IN_BOOTSTRAP {
             // No node has a replica, and so anything to read, before it has come here too.
-            self.versions.all_reached(version);
+            self.context.versions.all_reached(version);
         }
         Ok(())
     }
@@ -469,11 +445,11 @@ impl Bootstrap {
         if let Err(problem) = &result {
             tracing::warn!(problem, "refused to take part in a cluster bootstrap");
         }
-        let membership = self.own.membership();
+        let membership = self.context.own.membership();
         FoundResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id: membership.map_or(0, |(_, n)| n.0),
-            store_id: self.files.store().to_bytes().to_vec().into(),
+            store_id: self.context.files.store().to_bytes().to_vec().into(),
             refused: result.is_err(),
             reason: result.err().unwrap_or_default(),
         }
@@ -502,7 +478,7 @@ impl Bootstrap {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let cluster_key = Bytes::from_static(CLUSTER);
         if store.get(cluster_key.clone(), deadline).await?.is_some() {
             return Ok(());
@@ -557,20 +533,20 @@ impl Bootstrap {
     /// Returns the record of a cluster that requires authentication and has no users yet.
     fn first_auth(&self) -> AuthRecord {
         let mut key = vec![0; AUTH_TOKEN_KEY_BYTES];
-        self.entropy.fill(&mut key);
+        self.context.entropy.fill(&mut key);
         let token_key = key.into();
         AuthRecord { enabled: true, revision: 1, is_head: true, token_key, ..AuthRecord::default() }
     }
 
     /// Reads the plan of a bootstrap that was begun here and is not finished.
     async fn load_plan(&self) -> Result<Option<FoundingPlan>, ApiError> {
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         self.blocking(move || files.founding()).await
     }
 
     /// Finishes a bootstrap that was interrupted after this node had joined the cluster.
     pub(crate) async fn resume(self: Arc<Self>) {
-        if self.own.membership().is_none() {
+        if self.context.own.membership().is_none() {
             return;
         }
         let plan = match self.load_plan().await {
@@ -595,7 +571,7 @@ impl Bootstrap {
         &self,
         job: impl FnOnce() -> Result<T, String> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let result = self.pool.run(job).await;
+        let result = self.context.pool.run(job).await;
         result.map_err(|e| ApiError::NotReady(e.to_string()))?.map_err(ApiError::Internal)
     }
 
@@ -604,10 +580,10 @@ impl Bootstrap {
     /// # Errors
     /// It belongs to another cluster or has another id, or a disk operation failed.
     async fn become_member(&self, map: ClusterMap, node: NodeId) -> Result<(), String> {
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         let cluster = map.cluster;
         let saved = map_file::stored(&map);
-        let joined = self.pool.run(move || {
+        let joined = self.context.pool.run(move || {
             // The map first: a node that belongs to a cluster must know where the others are.
             if files.membership().is_none() {
                 files.save_map(&saved)?;
@@ -615,7 +591,7 @@ impl Bootstrap {
             files.join(cluster, node)
         });
         joined.await.map_err(|error| error.to_string())??;
-        self.follower.take_map(map);
+        self.context.follower.take_map(map);
         Ok(())
     }
 }

@@ -15,15 +15,11 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::ClusterId;
-use holdfast_runtime::{Pool, Stop};
-use holdfast_wire::v1;
+use holdfast_runtime::Stop;
 
 use super::Bootstrap;
 use super::join::Refusal;
-use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
-use crate::versions::Versions;
+use crate::shared::Context;
 
 /// Seeds asked at once.
 const ASKED_AT_ONCE: usize = 64;
@@ -95,32 +91,19 @@ impl Search {
 
 /// The loop by which an empty node joins the cluster of its seeds.
 pub(crate) struct Joiner {
-    pub(super) files: Arc<dyn NodeFiles>,
-    pub(super) transport: Arc<dyn OtherNodes>,
-    pub(super) pool: Pool,
-    pub(super) versions: Versions,
-    pub(super) description: v1::Node,
-    own: Arc<OwnNode>,
+    pub(super) context: Arc<Context>,
     pub(super) bootstrap: Arc<Bootstrap>,
 }
 
 impl Joiner {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, bootstrap: &Arc<Bootstrap>) -> Self {
-        Self {
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            pool: deps.pool.clone(),
-            versions: deps.versions.clone(),
-            description: deps.description.clone(),
-            own: shared.own.clone(),
-            bootstrap: bootstrap.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, bootstrap: &Arc<Bootstrap>) -> Self {
+        Self { context: context.clone(), bootstrap: bootstrap.clone() }
     }
 
     /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
     pub(crate) async fn run(self, stop: Stop) {
         let mut search = Search::default();
-        while self.own.membership().is_none() {
+        while self.context.own.membership().is_none() {
             let looked = async {
                 holdfast_runtime::sleep(search.pause()).await;
                 self.look_at_seeds(&mut search).await;
@@ -142,9 +125,9 @@ impl Joiner {
         }
         let mut found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
         let expected = self.bootstrap.settings().expected;
-        if !self.bootstrap.follows_founders() && self.own.membership().is_none() {
+        if !self.bootstrap.follows_founders() && self.context.own.membership().is_none() {
             let reason = awaited(expected, &found, &silent);
-            if self.own.set_awaited(&reason) && expected.is_some() {
+            if self.context.own.set_awaited(&reason) && expected.is_some() {
                 tracing::info!(reason, "this node is waiting for its cluster");
             }
         }
@@ -155,7 +138,7 @@ impl Joiner {
             search.found_in_a_row = 0;
             return;
         };
-        if self.own.membership().is_some() {
+        if self.context.own.membership().is_some() {
             return;
         }
         let joined = match several_clusters(&search.clusters) {
@@ -163,7 +146,7 @@ impl Joiner {
             None => self.join_through(seed).await,
         };
         if let Err(refusal) = joined
-            && search.note(&refusal, self.own.membership().is_some())
+            && search.note(&refusal, self.context.own.membership().is_some())
         {
             tracing::error!("{}", not_taken_in(seed, &refusal));
         }
@@ -218,10 +201,11 @@ impl Bootstrap {
     /// Asks all seeds whether they belong to a cluster; returns the answers, or why there is none,
     /// in the order in which they arrive.
     fn ask_seeds(&self) -> BoxStream<'_, Result<Option<Seed>, String>> {
-        let own = &self.description.peer_address;
-        let others: Vec<String> = self.seeds.iter().filter(|seed| *seed != own).cloned().collect();
+        let own = &self.context.description.peer_address;
+        let others: Vec<String> =
+            self.context.seeds.iter().filter(|seed| *seed != own).cloned().collect();
         let answers = stream::iter(others).map(move |address| async move {
-            let answer = self.transport.probe(&address).await?;
+            let answer = self.context.transport.probe(&address).await?;
             let cluster = ClusterId::from_bytes(&answer.cluster_id).filter(|c| c.0 != 0);
             let version = answer.cluster_version;
             Ok::<_, String>(cluster.map(|cluster| Seed { address, cluster, version }))

@@ -29,10 +29,8 @@ use tokio::sync::oneshot;
 use super::descent::{Holders, Listing, list_records};
 use super::digest::DigestReader;
 use super::divergence::{Baseline, Divergence, Verdicts};
-use crate::deps::{Digests, LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
-use crate::system_range::SystemRange;
+use crate::deps::Digests;
+use crate::shared::Context;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::versions::{MOVES, OLD_VERSION, VERSION};
@@ -156,10 +154,7 @@ struct Running {
 
 /// Compares the replicas of the ranges that this node leads.
 pub(crate) struct Checker {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
     digests: Arc<DigestReader>,
     verdicts: Arc<Verdicts>,
     /// The lineages of all members when they were last seen to agree, of ranges led here.
@@ -168,16 +163,12 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(
-        deps: &SystemDeps,
-        shared: &Shared,
+        context: &Arc<Context>,
         digests: &Arc<DigestReader>,
         verdicts: &Arc<Verdicts>,
     ) -> Self {
         Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
+            context: context.clone(),
             digests: digests.clone(),
             verdicts: verdicts.clone(),
             agreed: Mutex::default(),
@@ -212,9 +203,12 @@ impl Checker {
         for attempt in 0..COMPARISONS_MAX {
             // The copy of this node may lack the verdict that superseded the last attempt.
             let records = match attempt {
-                0 => self.system_range.load(),
+                0 => self.context.system_range.load(),
                 _ => {
-                    self.system_range.current_records(true, Deadline::after(ACCESS_TIMEOUT)).await?
+                    self.context
+                        .system_range
+                        .current_records(true, Deadline::after(ACCESS_TIMEOUT))
+                        .await?
                 }
             };
             let baseline = Baseline::of(&records, range);
@@ -239,10 +233,10 @@ impl Checker {
         is_manual: bool,
         progress: &Progress,
     ) -> Result<Option<v1::CheckResult>, ApiError> {
-        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = self.context.registry.hosted().get(&range).cloned();
         let not_led = || ApiError::NotHere(format!("range {} is not led by this node", range.0));
         let hosted = hosted.filter(|hosted| hosted.leads()).ok_or_else(not_led)?;
-        if is_unpublished(&hosted, &self.system_range.peek()) {
+        if is_unpublished(&hosted, &self.context.system_range.peek()) {
             let text = format!("range {} is still being split off; try again", range.0);
             return Err(ApiError::NotReady(text));
         }
@@ -376,7 +370,8 @@ impl Checker {
 
     /// Checks that the cluster's version lets a replica be replaced.
     async fn check_moves(&self) -> Result<(), String> {
-        let read = self.system_range.records_for_version(MOVES, Deadline::after(ACCESS_TIMEOUT));
+        let read =
+            self.context.system_range.records_for_version(MOVES, Deadline::after(ACCESS_TIMEOUT));
         let records = read.await.map_err(|error| error.to_string())?;
         if records.allows_moves() { Ok(()) } else { Err(OLD_VERSION.to_owned()) }
     }
@@ -390,7 +385,7 @@ impl Checker {
             members: &members,
             contents: &compared.contents,
             agreed: &agreed,
-            is_moving: self.system_range.peek().moves.contains_key(&range)
+            is_moving: self.context.system_range.peek().moves.contains_key(&range)
                 || membership.is_joint()
                 || membership.members != compared.members,
             is_spent,
@@ -518,7 +513,7 @@ impl Checker {
     /// Returns the request for a replica's turn.
     fn request(&self, range: RangeId, replica: ReplicaId) -> DigestRequest {
         DigestRequest {
-            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
             range_id: range.0,
             replica_id: replica.0,
             ..DigestRequest::default()
@@ -527,10 +522,10 @@ impl Checker {
 
     /// Sends a request to the node of a replica, and waits until that has accepted it.
     async fn ask(&self, node: NodeId, request: DigestRequest) -> Result<Answers, Failure> {
-        let mut later = if node == self.own.id() {
+        let mut later = if node == self.context.own.id() {
             self.digests.clone().digest_here(request)
-        } else if self.transport.is_connected(node) {
-            self.transport.digest(node, request).map_err(Failure::Absent)?
+        } else if self.context.transport.is_connected(node) {
+            self.context.transport.digest(node, request).map_err(Failure::Absent)?
         } else {
             return Err(Failure::Absent("it is unreachable".into()));
         };

@@ -12,15 +12,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, Entropy};
 use holdfast_kv::{Digester, Level, LevelReader, MerkleTree};
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_replica::Hosted;
-use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::digest_response::State;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room, Subtree, TreeLevel};
 
-use crate::deps::{CheckOptions, Digests, LocalReplicas, SystemDeps};
+use crate::deps::Digests;
+use crate::shared::Context;
 use crate::versions::VERSION;
 
 /// Longest wait for the choice of an entry, and then for the entry: a replica that needs longer is
@@ -101,27 +100,15 @@ fn again(state: State) -> Next {
 
 /// Reads this node's replicas for the leaders that compare them.
 pub(crate) struct DigestReader {
-    clock: Arc<dyn Clock>,
-    entropy: Arc<dyn Entropy>,
-    registry: Arc<dyn LocalReplicas>,
-    pool: Pool,
-    checks: CheckOptions,
+    context: Arc<Context>,
     turns: Turns,
     /// A number for this run of the node, drawn when it is first needed.
     run: OnceLock<u64>,
 }
 
 impl DigestReader {
-    pub(crate) fn new(deps: &SystemDeps) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            entropy: deps.entropy.clone(),
-            registry: deps.registry.clone(),
-            pool: deps.pool.clone(),
-            checks: deps.checks,
-            turns: Turns::default(),
-            run: OnceLock::new(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone(), turns: Turns::default(), run: OnceLock::new() }
     }
 
     /// Returns the progress of reading a replica of this node, and last its digests.
@@ -143,7 +130,7 @@ impl DigestReader {
     /// Returns a number that is another one after each start of this node, which may have copied
     /// data before, and after each snapshot that the replica installs.
     fn lineage(&self, hosted: &Hosted) -> u64 {
-        let run = *self.run.get_or_init(|| self.entropy.u64());
+        let run = *self.run.get_or_init(|| self.context.entropy.u64());
         run.wrapping_add(hosted.replica.snapshots_installed())
     }
 }
@@ -156,7 +143,7 @@ async fn expire(_turn: Arc<Turn>) -> Next {
 
 /// Checks that there is room for the files that a held state keeps from being deleted.
 fn check_room(reader: &DigestReader) -> Result<(), String> {
-    match reader.registry.room() {
+    match reader.context.registry.room() {
         Room::Unspecified => Ok(()),
         Room::Scarce | Room::None => Err("it has too little free disk space for a check".into()),
     }
@@ -168,7 +155,7 @@ fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
     check_room(&reader)?;
     let range = RangeId(request.range_id);
     let replica = ReplicaId(request.replica_id);
-    let hosted = reader.registry.hosted().get(&range).cloned();
+    let hosted = reader.context.registry.hosted().get(&range).cloned();
     let hosted = hosted.filter(|hosted| hosted.group.replica == replica);
     let hosted = hosted.ok_or("its replica is not running")?;
     let answer = DigestResponse { version: VERSION.into(), ..DigestResponse::default() };
@@ -204,7 +191,7 @@ fn level_reader(turn: &Turn, index: u64, level: &TreeLevel) -> Result<LevelReade
 impl Reading {
     fn new(reader: Arc<DigestReader>, hosted: Arc<Hosted>, turn: Arc<Turn>, holds: bool) -> Self {
         let lineage = reader.lineage(&hosted);
-        let since = reader.clock.monotonic();
+        let since = reader.context.clock.monotonic();
         Self { reader, hosted, turn, holds, lineage, since, read_bytes: 0 }
     }
 
@@ -225,7 +212,7 @@ impl Reading {
     /// Checks that the state may still be held. Returns for how long it has been.
     fn check_limits(&self) -> Result<Duration, String> {
         check_room(&self.reader)?;
-        let held = self.reader.clock.monotonic().saturating_sub(self.since);
+        let held = self.reader.context.clock.monotonic().saturating_sub(self.since);
         if held > HELD_MAX {
             return Err(
                 "reading its replica takes too long; increase engine.check_bytes_per_second".into(),
@@ -285,18 +272,18 @@ impl Reading {
         mut source: Box<S>,
         read: fn(&mut S, usize) -> holdfast_kv::Result<Option<T>>,
     ) -> Result<(Box<S>, Option<T>), String> {
-        let begin = self.reader.clock.monotonic();
-        let bytes = self.reader.checks.bytes_in(STEP);
+        let begin = self.reader.context.clock.monotonic();
+        let bytes = self.reader.context.checks.bytes_in(STEP);
         let job = move || {
             let result = read(&mut source, usize::try_from(bytes).unwrap_or(usize::MAX));
             (source, result)
         };
         let (source, result) =
-            self.reader.pool.run(job).await.map_err(|error| error.to_string())?;
+            self.reader.context.pool.run(job).await.map_err(|error| error.to_string())?;
         let result = result.map_err(|error| error.to_string())?;
         if result.is_none() {
             self.read_bytes += bytes;
-            let took = self.reader.clock.monotonic().saturating_sub(begin);
+            let took = self.reader.context.clock.monotonic().saturating_sub(begin);
             holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
         }
         Ok((source, result))

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Compare, TxnStep};
 use holdfast_model::{RangeId, ReplicaId, millis};
@@ -23,15 +22,13 @@ use holdfast_wire::system::v1::{DivergenceRecord, ReplacementRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::system_range::SystemRange;
+use crate::shared::Context;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{
     ACCESS_TIMEOUT, at_revision, delete_step, exists, not_after, put_step,
 };
 use crate::system_range::transaction::revision_of;
-use crate::versions::{AGREEMENTS, Versions};
+use crate::versions::AGREEMENTS;
 
 /// Time in which one replica may be replaced without a command.
 const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
@@ -138,20 +135,12 @@ impl Divergence {
 
 /// Reads and writes the results of comparisons in range 0.
 pub struct Verdicts {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    versions: Versions,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl Verdicts {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            versions: deps.versions.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Returns whether a replica was replaced within a day (true if that cannot be found out), and
@@ -159,14 +148,15 @@ impl Verdicts {
     pub(crate) async fn has_replaced_lately(&self) -> (bool, u64) {
         let Ok((revision, last)) = self.last_replacement().await else { return (true, 0) };
         let last = last.map(|record| Duration::from_millis(record.replaced_at_ms));
-        let since = last.map(|last| self.clock.wall().saturating_sub(last));
+        let since = last.map(|last| self.context.clock.wall().saturating_sub(last));
         (since.is_some_and(|since| since < REPLACEMENT_EVERY), revision)
     }
 
     /// Reads the record of the last replacement, with its revision.
     async fn last_replacement(&self) -> Result<(u64, Option<ReplacementRecord>), ApiError> {
         let key = Bytes::from_static(layout::REPLACEMENT);
-        let stored = self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
+        let stored =
+            self.context.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
         let Some(entry) = stored else { return Ok((0, None)) };
         let record = ReplacementRecord::decode(entry.value);
         let record = record.map_err(|error| ApiError::Internal(error.to_string()))?;
@@ -197,7 +187,9 @@ impl Verdicts {
         }
         let Ok(consequence) = self.record_difference(divergence, baseline).await else { return };
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let Ok(records) = self.system_range.current_records(true, deadline).await else { return };
+        let Ok(records) = self.context.system_range.current_records(true, deadline).await else {
+            return;
+        };
         let current = Baseline::of(&records, baseline.range);
         if current.record.as_ref().is_some_and(|one| one.value.sentence.ends_with(&consequence)) {
             *baseline = current;
@@ -237,10 +229,11 @@ impl Verdicts {
         divergence: &Divergence,
         baseline: &Baseline,
     ) -> Result<Option<String>, ApiError> {
-        let now_ms = millis(self.clock.wall());
+        let now_ms = millis(self.context.clock.wall());
         let (compares, steps, consequence) = divergence.writes(baseline, now_ms);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let is_written = self.system_range.store()?.transact(compares, steps, deadline).await?;
+        let is_written =
+            self.context.system_range.store()?.transact(compares, steps, deadline).await?;
         Ok(is_written.then_some(consequence))
     }
 
@@ -248,16 +241,16 @@ impl Verdicts {
     pub(crate) async fn forget_difference(&self, baseline: &Baseline) -> Result<(), Superseded> {
         let range = baseline.range;
         if baseline.record.is_none() {
-            let is_recorded = self.system_range.peek().divergences.contains_key(&range);
+            let is_recorded = self.context.system_range.peek().divergences.contains_key(&range);
             return if is_recorded { Err(Superseded) } else { Ok(()) };
         }
         let mut steps = vec![delete_step(layout::divergence_key(range))];
-        if self.versions.common() >= AGREEMENTS {
+        if self.context.versions.common() >= AGREEMENTS {
             steps.push(put_step(Bytes::from_static(layout::AGREEMENT), Vec::new()));
         }
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let deleted = async {
-            self.system_range.store()?.transact(baseline.compares(), steps, deadline).await
+            self.context.system_range.store()?.transact(baseline.compares(), steps, deadline).await
         };
         match deleted.await {
             Ok(true) => {}
@@ -274,8 +267,8 @@ impl Verdicts {
 
     /// Returns a sentence for each range led here whose replicas differ.
     pub fn divergent_ranges(&self) -> Vec<String> {
-        let records = self.system_range.peek();
-        let hosted = self.registry.hosted();
+        let records = self.context.system_range.peek();
+        let hosted = self.context.registry.hosted();
         let leading = records.divergences.iter().filter_map(|(range, record)| {
             let hosted = hosted.get(range).filter(|hosted| hosted.leads())?;
             let members = hosted.replica.membership().members;

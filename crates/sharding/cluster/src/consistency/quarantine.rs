@@ -5,41 +5,31 @@ use std::sync::Arc;
 
 use holdfast_model::{NodeId, ReplicaId};
 
-use crate::deps::{LocalReplicas, SystemDeps};
 use crate::leaders::Transfers;
-use crate::shared::Shared;
-use crate::shared::fitness::Fitness;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 use crate::system_range::layout::Records;
 
 /// Keeps divergent replicas of this node from serving their data.
 pub(crate) struct Quarantine {
-    registry: Arc<dyn LocalReplicas>,
-    rounds: Arc<Rounds>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
     transfers: Arc<Transfers>,
 }
 
 impl Quarantine {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, transfers: &Arc<Transfers>) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            rounds: shared.rounds.clone(),
-            fitness: shared.fitness.clone(),
-            transfers: transfers.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
+        Self { context: context.clone(), transfers: transfers.clone() }
     }
 
     /// Keeps the replicas here that are replaced because they differ from leading, from answering
     /// reads and from sending snapshots. They go on voting.
     pub(crate) async fn enforce(&self, records: &Records) {
-        for (range, hosted) in &*self.registry.hosted() {
+        for (range, hosted) in &*self.context.registry.hosted() {
             let is_distrusted = records.distrusted(*range) == Some(hosted.group.replica);
             hosted.replica.distrust(is_distrusted);
             if !is_distrusted || !hosted.leads() {
                 continue;
             }
-            self.rounds.go_on();
+            self.context.rounds.go_on();
             // One that waits for a disk that hangs cannot hand over.
             if hosted.replica.waits_for_disk() {
                 continue;
@@ -47,7 +37,7 @@ impl Quarantine {
             let differing = records.divergences.get(range).map(|record| &record.value.replica_ids);
             let differing = differing.map(Vec::as_slice).unwrap_or_default();
             let members = hosted.replica.membership().members;
-            let is_short = |node: &NodeId| self.fitness.has_less_room(*node);
+            let is_short = |node: &NodeId| self.context.fitness.has_less_room(*node);
             let short = members.values().copied().filter(is_short).collect();
             for to in
                 successors(&members, differing, &self.transfers.staying_voters(hosted), &short)

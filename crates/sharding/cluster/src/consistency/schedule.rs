@@ -7,16 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_model::RangeId;
 use holdfast_runtime::Stop;
 
 use super::check::{Checker, Progress, is_repeated, is_unpublished};
-use crate::deps::{CheckOptions, LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::Rounds;
-use crate::system_range::SystemRange;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
 
 /// Pause between two looks for ranges that are due.
 const ROUND: Duration = Duration::from_secs(1);
@@ -25,41 +21,28 @@ const RETRY: Duration = Duration::from_secs(600);
 
 /// The loop that starts the periodic checks.
 pub(crate) struct CheckScheduler {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    checks: CheckOptions,
-    own: Arc<OwnNode>,
-    rounds: Arc<Rounds>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
     checker: Arc<Checker>,
 }
 
 impl CheckScheduler {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, checker: &Arc<Checker>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            checks: deps.checks,
-            own: shared.own.clone(),
-            rounds: shared.rounds.clone(),
-            system_range: shared.system_range.clone(),
-            checker: checker.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, checker: &Arc<Checker>) -> Self {
+        Self { context: context.clone(), checker: checker.clone() }
     }
 
     /// Compares each range that is led here once per interval, until the node stops.
     pub(crate) async fn run(self, stop: Stop) {
-        let interval = self.checks.interval;
+        let interval = self.context.checks.interval;
         if interval.is_zero() {
             return;
         }
         let mut schedule = Schedule::default();
         let mut suspects = BTreeMap::new();
-        while stop.or(self.rounds.rest(ROUND)).await.is_some() {
-            if self.own.phase() != Phase::Serving {
+        while stop.or(self.context.rounds.rest(ROUND)).await.is_some() {
+            if self.context.own.phase() != Phase::Serving {
                 continue;
             }
-            let mut due = schedule.due(&self.leading_ranges(), interval, self.clock.wall());
+            let mut due = schedule.due(&self.leading_ranges(), interval, self.context.clock.wall());
             due.extend(self.new_suspects(&mut suspects));
             due.sort_unstable();
             due.dedup();
@@ -73,15 +56,15 @@ impl CheckScheduler {
                 };
                 if is_repeated(&obstacle, &progress) {
                     tracing::debug!(%range, obstacle, "replicas are compared later");
-                    schedule.postpone(range, self.clock.wall() + RETRY.min(interval));
+                    schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));
                 }
             }
         }
     }
 
     fn leading_ranges(&self) -> BTreeSet<RangeId> {
-        let hosted = self.registry.hosted();
-        let records = self.system_range.peek();
+        let hosted = self.context.registry.hosted();
+        let records = self.context.system_range.peek();
         let led = hosted.values().filter(|one| one.leads() && !is_unpublished(one, &records));
         led.map(|hosted| hosted.group.range).collect()
     }
@@ -89,7 +72,7 @@ impl CheckScheduler {
     /// Returns the published children led here whose parents have a verdict that is not in `known`,
     /// which has the revision of the last one for each child.
     fn new_suspects(&self, known: &mut BTreeMap<RangeId, u64>) -> Vec<RangeId> {
-        let (hosted, records) = (self.registry.hosted(), self.system_range.peek());
+        let (hosted, records) = (self.context.registry.hosted(), self.context.system_range.peek());
         if records.divergences.is_empty() {
             known.clear();
             return Vec::new();

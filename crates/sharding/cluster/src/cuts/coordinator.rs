@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision, millis};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
-use holdfast_runtime::{Deadline, Pool, sleep};
+use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
@@ -18,12 +17,10 @@ use super::pace::{HOLD_MAX, Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros,
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
 use crate::backups::marks_kept_ms;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 use crate::system_range::layout::Records;
-use crate::system_range::{SystemRange, past};
-use crate::versions::{SCHEDULE_CONDITIONS, Versions};
+use crate::system_range::past;
+use crate::versions::SCHEDULE_CONDITIONS;
 
 /// Maximum number of cuts in progress, including those that wait for their turn.
 const CUTS_WAITING_MAX: usize = 64;
@@ -36,14 +33,7 @@ const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes cuts while this node leads range 0.
 pub(super) struct Coordinator {
-    clock: Arc<dyn Clock>,
-    entropy: Arc<dyn Entropy>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    pool: Pool,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
     steps: Arc<Steps>,
     places: Semaphore,
     /// Held during an attempt, on purpose. It is released between attempts, so that a cut of an
@@ -125,16 +115,9 @@ impl Job<'_> {
 }
 
 impl Coordinator {
-    pub(super) fn new(deps: &SystemDeps, shared: &Shared, steps: &Arc<Steps>) -> Self {
+    pub(super) fn new(context: &Arc<Context>, steps: &Arc<Steps>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            entropy: deps.entropy.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            pool: deps.pool.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
+            context: context.clone(),
             steps: steps.clone(),
             places: Semaphore::new(CUTS_WAITING_MAX),
             turn: Mutex::default(),
@@ -168,7 +151,7 @@ impl Coordinator {
         };
         let mut error = overloaded();
         while let Ok(mut carried) = deadline.limit(self.turn.lock()).await {
-            let system = self.registry.hosted().get(&RangeId(0)).cloned();
+            let system = self.context.registry.hosted().get(&RangeId(0)).cloned();
             let Some(system) = system.filter(|system| system.leads()) else { return Ok(None) };
             match self.attempt(&system, &mut job, &mut carried).await {
                 Ok(cut) => {
@@ -224,7 +207,7 @@ impl Coordinator {
         carried.hold.note_valid(Duration::from_micros(job.paused_us));
         carried.wall_ms = cut_time_ms(carried.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
-            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
             id: marks.id,
             wall_ms: carried.wall_ms,
             system_revision: point.revision,
@@ -239,7 +222,7 @@ impl Coordinator {
     /// Returns the time for which the marks of a cut are kept.
     fn keep_ms(&self, request: &v1::CutRequest, records: &Records) -> u64 {
         match (request.keep_ms, records.backups.get(&request.holder)) {
-            (0, Some(schedule)) if self.versions.common() >= SCHEDULE_CONDITIONS => {
+            (0, Some(schedule)) if self.context.versions.common() >= SCHEDULE_CONDITIONS => {
                 marks_kept_ms(&schedule.value)
             }
             (0, _) => MARK_KEEP_MS,
@@ -256,7 +239,7 @@ impl Coordinator {
         hold: &mut Hold,
     ) -> Result<Marks, ApiError> {
         // A new ID for each attempt, so that a late step of an earlier one finds no gate.
-        let cut_id = self.entropy.u64().max(1);
+        let cut_id = self.context.entropy.u64().max(1);
         let drain_us = micros(hold.for_drain());
         let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
         let leaders = self.steps.prepare(scope, prepare, job.step_with(hold.for_drain())).await;
@@ -287,7 +270,8 @@ impl Coordinator {
         };
         let closed = self.steps.close(&assignment, &close, job.step_with(held)).await;
         // If no gate has failed to close, this is the instant of the cut.
-        let wall = self.transport.agreed_wall().unwrap_or_else(|| self.clock.wall());
+        let wall =
+            self.context.transport.agreed_wall().unwrap_or_else(|| self.context.clock.wall());
         let mark = closed.failures.is_empty();
         // Writers do not wait for the marks to commit, so another attempt would gain nothing.
         // Without marks, no writer is left to release after the hold.
@@ -318,12 +302,12 @@ impl Coordinator {
         revision: Revision,
         job: &Job<'_>,
     ) -> Result<Arc<Records>, ApiError> {
-        let copy = self.system_range.load();
+        let copy = self.context.system_range.load();
         if copy.revision == revision.0 {
             return Ok(copy);
         }
         let reader = system.replica.reader().clone();
-        let read = self.pool.run(move || past::records_at(&reader, revision));
+        let read = self.context.pool.run(move || past::records_at(&reader, revision));
         match job.deadline.limit(read).await {
             Ok(Ok(records)) => records.map(Arc::new),
             _ => Err(ApiError::NotReady("cannot read the system range (range 0) in time".into())),

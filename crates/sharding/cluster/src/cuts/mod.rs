@@ -20,7 +20,6 @@ mod steps;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_model::{NodeId, RangeId};
@@ -34,19 +33,14 @@ use self::pace::before;
 use self::participant::Participant;
 use self::sharing::SharedCuts;
 use self::steps::Steps;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 
 /// Interval at which a node that waits for a cut checks which node leads range 0.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// Serves the requests for cuts, and the steps that other nodes send.
 pub(crate) struct Cuts {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    own: Arc<OwnNode>,
+    context: Arc<Context>,
     participant: Arc<Participant>,
     steps: Arc<Steps>,
     coordinator: Coordinator,
@@ -54,15 +48,12 @@ pub(crate) struct Cuts {
 }
 
 impl Cuts {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        let participant = Arc::new(Participant::new(deps, shared));
-        let steps = Arc::new(Steps::new(deps, shared, &participant));
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        let participant = Arc::new(Participant::new(context));
+        let steps = Arc::new(Steps::new(context, &participant));
         Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            own: shared.own.clone(),
-            coordinator: Coordinator::new(deps, shared, &steps),
+            context: context.clone(),
+            coordinator: Coordinator::new(context, &steps),
             shared: SharedCuts::new(),
             participant,
             steps,
@@ -96,7 +87,9 @@ impl Cuts {
         let deadline = before(deadline);
         loop {
             let cut = match self.system_leader() {
-                Some(node) if node == self.own.id() => self.coordinate(&request, deadline).await?,
+                Some(node) if node == self.context.own.id() => {
+                    self.coordinate(&request, deadline).await?
+                }
                 Some(node) => self.forward(node, &request, deadline).await?,
                 None => None,
             };
@@ -137,7 +130,7 @@ impl Cuts {
             Step::Coordinate(request) => {
                 self.coordinator.cut(request, Purpose::Backup, deadline).await
             }
-            Step::Share(keyspace) if self.system_leader() == Some(self.own.id()) => {
+            Step::Share(keyspace) if self.system_leader() == Some(self.context.own.id()) => {
                 let request =
                     v1::CutRequest { keyspaces: vec![keyspace.clone()], ..<_>::default() };
                 let take = Box::pin(self.coordinator.cut(&request, Purpose::Scan, deadline));
@@ -149,11 +142,13 @@ impl Cuts {
 
     /// Returns the node that leads range 0 as far as this one knows, if it is reachable.
     fn system_leader(&self) -> Option<NodeId> {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let local = hosted.get(&RangeId(0)).filter(|hosted| hosted.replica.is_led());
         let leader = local.and_then(|hosted| hosted.replica.leader().leader).map(|(_, node)| node);
-        let leader = leader.or_else(|| self.map.peek().ranges.get(&RangeId(0))?.leader);
-        leader.filter(|node| *node == self.own.id() || self.transport.is_connected(*node))
+        let leader = leader.or_else(|| self.context.map.peek().ranges.get(&RangeId(0))?.leader);
+        leader.filter(|node| {
+            *node == self.context.own.id() || self.context.transport.is_connected(*node)
+        })
     }
 
     /// Asks `node` for a cut. Returns `None` if it does not respond or does not lead range 0.
@@ -164,7 +159,7 @@ impl Cuts {
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let lost = async {
-            while self.transport.is_connected(node) {
+            while self.context.transport.is_connected(node) {
                 sleep(LEADER_POLL).await;
             }
         };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, defect};
 use holdfast_kv::command::Mark;
 use holdfast_model::RangeId;
 use holdfast_replica::{
@@ -20,18 +20,14 @@ use holdfast_wire::peer::v1::{
 use holdfast_wire::v1;
 
 use super::pace::{HOLD_MAX, micros};
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::cut_pause::CutPause;
+use crate::shared::Context;
 
 /// Number of cuts that a node remembers. Earlier ones have long been abandoned.
 const CUTS_REMEMBERED_MAX: usize = 16;
 
 /// Executes the steps of cuts on this node's replicas.
 pub(super) struct Participant {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    pause: Arc<CutPause>,
+    context: Arc<Context>,
     /// The latest cuts by ID, each with its gate while that is closed. Every cut has its own gate,
     /// so a late step of one cannot open or close another. A lock, because steps arrive on any
     /// reactor.
@@ -50,14 +46,8 @@ struct Closed {
 }
 
 impl Participant {
-    pub(super) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            pause: shared.cut_pause.clone(),
-            cuts: Mutex::default(),
-            drains: Mutex::default(),
-        }
+    pub(super) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone(), cuts: Mutex::default(), drains: Mutex::default() }
     }
 
     /// Executes a step by `deadline`. A range that the response does not list among its `ranges`
@@ -74,13 +64,13 @@ impl Participant {
     /// Has a quorum confirm each leader, so that no writer waits for a cut that cannot succeed, or
     /// for a sleeping range to wake up.
     async fn prepare(&self, prepare: &CutPrepare, deadline: Deadline) -> CutStepResponse {
-        let began = self.clock.monotonic();
-        let hosted = self.registry.hosted();
+        let began = self.context.clock.monotonic();
+        let hosted = self.context.registry.hosted();
         let wanted = || prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
         if wanted().any(|hosted| hosted.leads()) {
-            self.pause.begin();
+            self.context.cut_pause.begin();
         }
-        self.pause.await_transfers(&prepare.range_ids, deadline).await;
+        self.context.cut_pause.await_transfers(&prepare.range_ids, deadline).await;
         let led: Vec<_> = wanted().filter(|hosted| hosted.leads()).collect();
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
@@ -102,7 +92,7 @@ impl Participant {
                 response.ranges.push(CutRange { term: view.term.0, span, ..state_of(hosted) });
             }
         }
-        response.elapsed_us = micros(self.clock.monotonic().saturating_sub(began));
+        response.elapsed_us = micros(self.context.clock.monotonic().saturating_sub(began));
         response
     }
 
@@ -129,9 +119,9 @@ impl Participant {
         if !self.remember(close.cut_id) {
             return response;
         }
-        self.pause.begin();
+        self.context.cut_pause.begin();
         let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
-        let since = self.clock.monotonic();
+        let since = self.context.clock.monotonic();
         let mut closed = Closed { gate: Gate::new(hold), since, hold, marks: Vec::new() };
         let kept = Mark {
             holder: close.holder.into(),
@@ -139,7 +129,7 @@ impl Participant {
             keep_ms: close.keep_ms,
             retain_cut: close.retain_cut_id,
         };
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         for range in close.range_ids.into_iter().map(RangeId) {
             // No backup reads range 0 at its mark later.
             let mark = if range == RangeId(0) { Mark::default() } else { kept.clone() };
@@ -179,16 +169,17 @@ impl Participant {
         let Some(Closed { gate, since, hold, marks }) = self.take(open.cut_id) else {
             return response;
         };
-        response.elapsed_us = micros(self.clock.monotonic().saturating_sub(since).min(hold));
+        response.elapsed_us =
+            micros(self.context.clock.monotonic().saturating_sub(since).min(hold));
         if !open.mark {
-            self.pause.finish();
+            self.context.cut_pause.finish();
             return response;
         }
         gate.open();
         let (ranges, marks): (Vec<_>, Vec<_>) = marks.into_iter().unzip();
         let marks = join_all(marks.into_iter().map(|mark| mark.committed(deadline))).await;
-        self.pause.finish();
-        let hosted = self.registry.hosted();
+        self.context.cut_pause.finish();
+        let hosted = self.context.registry.hosted();
         for (range, marked) in ranges.into_iter().zip(marks) {
             match (marked, hosted.get(&range)) {
                 (Ok(marked), Some(hosted)) => {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use holdfast_env::Clock;
 use holdfast_model::{NodeId, millis};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::cut_step_request::Step;
@@ -18,15 +17,11 @@ use holdfast_wire::peer::v1::{
 use super::pace::before;
 use super::participant::Participant;
 use super::scope::Scope;
-use crate::deps::{OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 
 /// Delivers steps to this node and to others.
 pub(super) struct Steps {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    own: Arc<OwnNode>,
+    context: Arc<Context>,
     participant: Arc<Participant>,
 }
 
@@ -53,13 +48,8 @@ pub(super) struct Responses {
 pub(super) type Assignment = BTreeMap<NodeId, Vec<u64>>;
 
 impl Steps {
-    pub(super) fn new(deps: &SystemDeps, shared: &Shared, participant: &Arc<Participant>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            own: shared.own.clone(),
-            participant: participant.clone(),
-        }
+    pub(super) fn new(context: &Arc<Context>, participant: &Arc<Participant>) -> Self {
+        Self { context: context.clone(), participant: participant.clone() }
     }
 
     /// Finds the leaders of `scope`, which also opens the connections for the later steps. Returns
@@ -90,18 +80,18 @@ impl Steps {
     ) {
         let mut ranges = scope.range_ids();
         ranges.retain(|id| leaders.state(*id).is_none());
-        let began = self.clock.monotonic();
+        let began = self.context.clock.monotonic();
         let step =
             Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect(), ..prepare });
         let mut responses = FuturesUnordered::new();
-        for node in self.transport.connected().into_iter().chain([self.own.id()]) {
+        for node in self.context.transport.connected().into_iter().chain([self.context.own.id()]) {
             let response = self.send(node, step.clone(), deadline);
             responses.push(async move { (node, response.await) });
         }
         while !scope.is_complete(|id| leaders.state(id))
             && let Some((node, response)) = responses.next().await
         {
-            let elapsed = self.clock.monotonic().saturating_sub(began);
+            let elapsed = self.context.clock.monotonic().saturating_sub(began);
             let mut response = response.unwrap_or_default();
             response.ranges.retain(|range| ranges.contains(&range.range_id));
             leaders.add(node, response, elapsed);
@@ -152,15 +142,15 @@ impl Steps {
         step: Step,
         deadline: Deadline,
     ) -> Result<CutStepResponse, String> {
-        if node == self.own.id() {
+        if node == self.context.own.id() {
             return Ok(self.participant.execute(step, deadline).await);
         }
         let request = CutStepRequest {
-            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
             timeout_ms: millis(before(deadline).remaining()),
             step: Some(step),
         };
-        let response = self.transport.cut_step(node, request)?;
+        let response = self.context.transport.cut_step(node, request)?;
         deadline.limit(response).await.map_err(|_| "the request timed out".to_owned())?
     }
 }

@@ -21,14 +21,15 @@ impl Health {
     /// Whether a replica was created for a split, and the map does not have its range.
     pub(super) fn is_unpublished(&self, hosted: &Hosted) -> bool {
         hosted.descriptor.parent_range_id != 0
-            && !self.map.peek().ranges.contains_key(&hosted.group.range)
+            && !self.context.map.peek().ranges.contains_key(&hosted.group.range)
     }
 
     /// Returns the unpublished upper half of `parent`, if that is overdue for a leader. A child
     /// that does not run here knows of none.
     pub(super) fn leaderless_half(&self, parent: &Hosted) -> Option<RangeId> {
         let (child, age) = self.splits.unpublished_half(parent)?;
-        let is_led = self.registry.hosted().get(&child).is_some_and(|child| child.replica.is_led());
+        let is_led =
+            self.context.registry.hosted().get(&child).is_some_and(|child| child.replica.is_led());
         (age >= ELECTED_WITHIN && !is_led).then_some(child)
     }
 
@@ -38,7 +39,7 @@ impl Health {
     }
 
     fn stalled_seed(&self) -> Option<String> {
-        self.registry.hosted().iter().find_map(|(RangeId(range), hosted)| {
+        self.context.registry.hosted().iter().find_map(|(RangeId(range), hosted)| {
             let reason = hosted.replica.stalled_seed()?;
             Some(format!(
                 "range {range} cannot finish its split here, and applies no writes: {reason}; \
@@ -48,7 +49,7 @@ impl Health {
     }
 
     fn missing_election(&self) -> Option<String> {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let found =
             hosted.iter().find_map(|(id, hosted)| Some((*id, self.leaderless_half(hosted)?)));
         let (RangeId(parent), RangeId(child)) = found?;

@@ -101,9 +101,10 @@ impl Goals {
 impl Health {
     /// Returns the margins of the ranges that this node leads, by keyspace. Cost: a look at each.
     pub fn margins(&self) -> BTreeMap<String, Vec<RangeMargin>> {
-        let (map, view, hosted) = (self.map.load(), self.fitness.view(), self.registry.hosted());
-        let connected = self.transport.connected().into_iter().collect();
-        let goals = Goals::of(&self.system_range.load());
+        let (map, view, hosted) =
+            (self.context.map.load(), self.context.fitness.view(), self.context.registry.hosted());
+        let connected = self.context.transport.connected().into_iter().collect();
+        let goals = Goals::of(&self.context.system_range.load());
         let mut margins = BTreeMap::<_, Vec<_>>::new();
         // A leader whose disk hangs does not learn that it was deposed.
         let is_stalled = view.stalled.contains(&view.own);
@@ -113,7 +114,7 @@ impl Health {
         {
             let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
             let report = goals.report(hosted, &connected);
-            let has_room = |node| range.0 == 0 || self.fitness.room(node) != Room::None;
+            let has_room = |node| range.0 == 0 || self.context.fitness.room(node) != Room::None;
             let margin = RangeMargin::of(&map, &view, (view.own, &report), has_room);
             margins.entry(keyspace.name.clone()).or_default().push(margin);
         }

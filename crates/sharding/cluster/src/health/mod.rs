@@ -12,15 +12,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_gateway::BlockedParts;
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::roles::Roles;
-use holdfast_gateway::{BlockedParts, MapCache};
 use holdfast_health::{DISK_HANGS, LOGS_STAND_STILL};
 use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Pool, sleep, timeout};
+use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
@@ -28,20 +26,15 @@ use self::margins::Goals;
 use self::settling::{Progress, verdict};
 use crate::backups::describe_all;
 use crate::consistency::Verdicts;
-use crate::deps::{CertificateExpiry, LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
 use crate::keyspaces::ReplacementProblems;
 use crate::moves::MoveStatus;
 use crate::quotas::Quotas;
-use crate::shared::Shared;
-use crate::shared::fitness::Fitness;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::reports::Reporter;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
 use crate::shared::voters::votes;
 use crate::splits::SplitStatus;
-use crate::system_range::follow::Follower;
-use crate::system_range::{OTHERS_MAX, POLL, SystemRange};
-use crate::versions::{VERSION, Versions};
+use crate::system_range::{OTHERS_MAX, POLL};
+use crate::versions::VERSION;
 
 pub use ranges::RangeView;
 
@@ -52,27 +45,13 @@ const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// The status, the readiness and the problems of this node.
 pub struct Health {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    roles: Arc<Roles>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
     moves: Arc<MoveStatus>,
     splits: Arc<SplitStatus>,
     replacements: Arc<ReplacementProblems>,
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
     blocked: OnceLock<BlockedParts>,
-    certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
-    follower: Arc<Follower>,
-    reporter: Arc<Reporter>,
-    rounds: Arc<Rounds>,
-    files: Arc<dyn NodeFiles>,
-    pool: Pool,
     /// The time at which the node started.
     started: Duration,
     /// Written by [`Health::settle`] and read by probes; `None` while the node is settled.
@@ -81,8 +60,7 @@ pub struct Health {
 
 impl Health {
     pub(crate) fn new(
-        deps: &SystemDeps,
-        shared: &Shared,
+        context: &Arc<Context>,
         moves: &Arc<MoveStatus>,
         splits: &Arc<SplitStatus>,
         verdicts: &Arc<Verdicts>,
@@ -90,37 +68,23 @@ impl Health {
         replacements: &Arc<ReplacementProblems>,
     ) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            roles: shared.roles.clone(),
-            fitness: shared.fitness.clone(),
+            context: context.clone(),
             moves: moves.clone(),
             splits: splits.clone(),
             replacements: replacements.clone(),
             verdicts: verdicts.clone(),
             quotas: quotas.clone(),
             blocked: OnceLock::new(),
-            certificates: deps.certificates.clone(),
-            follower: shared.follower.clone(),
-            reporter: shared.reporter.clone(),
-            rounds: shared.rounds.clone(),
-            files: deps.files.clone(),
-            pool: deps.pool.clone(),
-            started: deps.clock.monotonic(),
+            started: context.clock.monotonic(),
             progress: Mutex::new(Some(Progress::default())),
         }
     }
 
     /// Returns this node's identity, replicas and connections.
     pub fn status(&self) -> v1::StatusResponse {
-        let membership = self.own.membership();
-        let uptime = self.clock.monotonic().saturating_sub(self.started);
-        let current = self.versions.current();
+        let membership = self.context.own.membership();
+        let uptime = self.context.clock.monotonic().saturating_sub(self.started);
+        let current = self.context.versions.current();
         let mut warnings = self.warnings();
         let unready = match self.failed_check() {
             // Growth is no fault, and older clients take any `unready` for one.
@@ -134,31 +98,37 @@ impl Health {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id: membership.map_or(0, |(_, node)| node.0),
             version: VERSION.into(),
-            state: self.own.phase().name().into(),
+            state: self.context.own.phase().name().into(),
             replicas: self.replicas(),
             uptime_ms: millis(uptime),
-            connected_node_ids: self.transport.connected().into_iter().map(|n| n.0).collect(),
-            disk_full: self.fitness.is_disk_full(),
-            room_bytes: self.registry.space().room_bytes.unwrap_or_default(),
+            connected_node_ids: self
+                .context
+                .transport
+                .connected()
+                .into_iter()
+                .map(|n| n.0)
+                .collect(),
+            disk_full: self.context.fitness.is_disk_full(),
+            room_bytes: self.context.registry.space().room_bytes.unwrap_or_default(),
             problems: self.problems(),
             waits: [self.moves.waiting(), self.splits.waiting()].concat(),
-            backups: describe_all(&self.system_range.peek(), self.clock.wall()),
+            backups: describe_all(&self.context.system_range.peek(), self.context.clock.wall()),
             format_version: current,
             cluster_version: current,
-            newest_version: self.versions.newest(),
+            newest_version: self.context.versions.newest(),
             unready,
             warnings,
-            map_revision: self.map.peek().revision.0,
+            map_revision: self.context.map.peek().revision.0,
             ..v1::StatusResponse::default()
         }
     }
 
     fn replicas(&self) -> Vec<v1::ReplicaStatus> {
-        let connected = self.transport.connected().into_iter().collect();
-        let view = self.fitness.view();
-        let goals = Goals::of(&self.system_range.load());
-        let hosted = self.registry.hosted();
-        let map = self.map.load();
+        let connected = self.context.transport.connected().into_iter().collect();
+        let view = self.context.fitness.view();
+        let goals = Goals::of(&self.context.system_range.load());
+        let hosted = self.context.registry.hosted();
+        let map = self.context.map.load();
         let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
         let running = hosted.iter().map(|(range, hosted)| v1::ReplicaStatus {
             // A replica knows only the name that its keyspace had at first.
@@ -167,7 +137,7 @@ impl Health {
             suspension: self.suspension(hosted).unwrap_or_default(),
             ..goals.report(hosted, &connected)
         });
-        let stopped = self.registry.not_running().into_iter();
+        let stopped = self.context.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
             range_id: group.range.0,
             replica_id: group.replica.0,
@@ -186,14 +156,15 @@ impl Health {
         deadline: Deadline,
     ) -> Result<v1::StatusResponse, ApiError> {
         let failed = |reason: &str| {
-            let own = self.own.id().0;
+            let own = self.context.own.id().0;
             ApiError::NotReady(format!("node {own} cannot ask node {}: {reason}", node.0))
         };
-        if !self.transport.is_connected(node) {
+        if !self.context.transport.is_connected(node) {
             return Err(failed("it is not connected"));
         }
-        let request = ReportRequest { cluster_id: self.own.cluster().to_bytes().to_vec().into() };
-        let asked = self.transport.status(node, request).map_err(|error| failed(&error))?;
+        let request =
+            ReportRequest { cluster_id: self.context.own.cluster().to_bytes().to_vec().into() };
+        let asked = self.context.transport.status(node, request).map_err(|error| failed(&error))?;
         match timeout(deadline.remaining().min(PEER_STATUS_MAX), asked).await {
             Ok(Ok(status)) if status.node_id == node.0 => Ok(status),
             Ok(Ok(_)) => Err(failed("another node has its address")),
@@ -206,11 +177,11 @@ impl Health {
     /// Waits briefly until all nodes are ready, so that a status request after a bootstrap finds a
     /// healthy cluster.
     pub(crate) async fn await_all(&self, deadline: Deadline) {
-        let is_ready = async |node| match node == self.own.id() {
+        let is_ready = async |node| match node == self.context.own.id() {
             true => self.readiness().is_ok(),
             false => !self.peer_status(node, deadline).await.is_ok_and(|s| !s.unready.is_empty()),
         };
-        let nodes: Vec<NodeId> = self.map.peek().nodes.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.context.map.peek().nodes.keys().copied().collect();
         let waits = nodes.into_iter().map(async |node| {
             while !is_ready(node).await {
                 sleep(POLL).await;
@@ -237,18 +208,18 @@ impl Health {
     /// Returns the checks behind [`Health::readiness`] by name, each with its problem if it fails;
     /// the most important first.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
-        let state = match (self.own.phase(), self.own.awaited()) {
+        let state = match (self.context.own.phase(), self.context.own.awaited()) {
             (Phase::Serving, _) => Ok(()),
             (state, None) => Err(format!("the node is {}", state.name())),
             (state, Some(awaited)) => Err(format!("the node is {}: {awaited}", state.name())),
         };
-        let map = match self.map.peek().revision.0 {
+        let map = match self.context.map.peek().revision.0 {
             0 => {
-                let awaited = self.own.awaited().filter(|_| state.is_ok());
+                let awaited = self.context.own.awaited().filter(|_| state.is_ok());
                 let reason = awaited.map(|reason| format!(": {reason}")).unwrap_or_default();
                 Err(format!("the node has not received the cluster map yet{reason}"))
             }
-            _ if self.roles.is_stale(self.clock.monotonic()) => {
+            _ if self.context.roles.is_stale(self.context.clock.monotonic()) => {
                 Err("the node has been unable to refresh the cluster's users for too long"
                     .to_owned())
             }
@@ -263,10 +234,10 @@ impl Health {
         };
         let logs = self.stall().map_or(Ok(()), Err);
         let mut checks = vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)];
-        let presented = (self.certificates)();
+        let presented = (self.context.certificates)();
         if !presented.is_empty() {
             let expired =
-                certificates::expired(&presented, certificates::CLIENTS, self.clock.wall());
+                certificates::expired(&presented, certificates::CLIENTS, self.context.clock.wall());
             checks.push(("certificates", expired.map_or(Ok(()), Err)));
         }
         checks.extend([("replicas", replicas), ("repairs", repairs), (GROWTH, growth)]);
@@ -284,32 +255,36 @@ impl Health {
     /// with a full disk can still be used: others lead its ranges, and it accepts deletes.
     pub fn problems(&self) -> Vec<String> {
         let found = [
-            self.own.unfinished_recovery(),
+            self.context.own.unfinished_recovery(),
             self.want_of_room(),
             self.stall(),
-            self.fitness.poor_connection(),
+            self.context.fitness.poor_connection(),
             self.silence(),
             self.history_conflict(),
             self.unfinished_split(),
             self.blocked_transaction(),
             self.moves.unfinished_change(),
-            self.transport.clock_skew().and_then(|skew| skew.problem()),
-            certificates::expired(&(self.certificates)(), certificates::PEERS, self.clock.wall()),
+            self.context.transport.clock_skew().and_then(|skew| skew.problem()),
+            certificates::expired(
+                &(self.context.certificates)(),
+                certificates::PEERS,
+                self.context.clock.wall(),
+            ),
         ];
-        let mut unfit = self.registry.unreadable();
-        unfit.extend(self.registry.not_running());
-        unfit.extend(self.registry.forked());
+        let mut unfit = self.context.registry.unreadable();
+        unfit.extend(self.context.registry.not_running());
+        unfit.extend(self.context.registry.forked());
         let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
         let problems = found.into_iter().flatten().chain(unfit).chain(self.replacements.list());
-        let problems = problems.chain(self.roles.tenants().conflicts());
+        let problems = problems.chain(self.context.roles.tenants().conflicts());
         problems.chain(self.verdicts.divergent_ranges()).collect()
     }
 
     /// Describes the first range whose voters cannot elect a leader because their histories differ.
     fn history_conflict(&self) -> Option<String> {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let mut conflicts =
             hosted.iter().filter_map(|(range, it)| Some((range.0, it.replica.history_conflict()?)));
         let (range, conflict) = conflicts.next()?;
@@ -322,8 +297,9 @@ impl Health {
 
     /// Returns the conditions that need attention but do no harm yet.
     fn warnings(&self) -> Vec<String> {
-        let mut warnings = certificates::expiring(&(self.certificates)(), self.clock.wall());
-        if self.registry.space().do_flushes_fail {
+        let mut warnings =
+            certificates::expiring(&(self.context.certificates)(), self.context.clock.wall());
+        if self.context.registry.space().do_flushes_fail {
             warnings.push("flushes to the disk have failed recently: see the node's log".into());
         }
         warnings.extend(self.unfinished_fill());
@@ -339,14 +315,14 @@ impl Health {
     /// Describes why growth is refused: no room here, or on most nodes of a range it leads.
     fn want_of_room(&self) -> Option<String> {
         let megabytes = |bytes: u64| bytes / 1_000_000;
-        let space = self.registry.space();
-        let what = if self.fitness.is_disk_full() {
+        let space = self.context.registry.space();
+        let what = if self.context.fitness.is_disk_full() {
             space.shortage()
         } else if space.is_journal_full {
-            let (used, limit) = self.registry.journal_bytes();
+            let (used, limit) = self.context.registry.journal_bytes();
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))
         } else {
-            let without = self.count(|h| h.leads() && !self.fitness.has_room_for(h));
+            let without = self.count(|h| h.leads() && !self.context.fitness.has_room_for(h));
             let text = || {
                 format!(
                     "writes are rejected in {}: a majority of the replicas are on full disks",
@@ -363,7 +339,7 @@ impl Health {
 
     /// Describes why no voter of this node syncs.
     fn stall(&self) -> Option<String> {
-        let space = self.registry.space();
+        let space = self.context.registry.space();
         let hang = space.does_disk_hang.then_some(DISK_HANGS);
         hang.or(space.do_logs_stand_still.then_some(LOGS_STAND_STILL)).map(str::to_owned)
     }
@@ -379,11 +355,11 @@ impl Health {
     /// its parent has split.
     fn voters(&self) -> Vec<Arc<Hosted>> {
         let counts = |hosted: &&Arc<Hosted>| votes(hosted) && !self.is_unpublished(hosted);
-        self.registry.hosted().values().filter(counts).cloned().collect()
+        self.context.registry.hosted().values().filter(counts).cloned().collect()
     }
 
     fn count(&self, is_so: impl Fn(&Hosted) -> bool) -> usize {
-        self.registry.hosted().values().filter(|hosted| is_so(hosted)).count()
+        self.context.registry.hosted().values().filter(|hosted| is_so(hosted)).count()
     }
 }
 

@@ -28,13 +28,13 @@ pub struct RangeView {
 impl Health {
     /// Returns the state of every range in the map. Cost: a look at each of them.
     pub fn ranges(&self) -> Vec<RangeView> {
-        self.ranges_in(&self.fitness.view())
+        self.ranges_in(&self.context.fitness.view())
     }
 
     /// Returns the requests that one range can serve; unspecified if it is not in the map.
     pub fn availability_of(&self, range: RangeId) -> Availability {
-        let (view, map) = (self.fitness.view(), self.map.load());
-        match self.registry.hosted().get(&range).filter(|hosted| votes(hosted)) {
+        let (view, map) = (self.context.fitness.view(), self.context.map.load());
+        match self.context.registry.hosted().get(&range).filter(|hosted| votes(hosted)) {
             Some(hosted) => self.availability(&view, hosted),
             None => {
                 map.ranges.get(&range).map(|one| self.elsewhere(&view, one)).unwrap_or_default()
@@ -44,12 +44,12 @@ impl Health {
 
     /// Returns the other nodes that this one cannot reach.
     pub fn unreachable(&self) -> BTreeSet<NodeId> {
-        self.transport.reach().unreachable
+        self.context.transport.reach().unreachable
     }
 
     fn ranges_in(&self, view: &View) -> Vec<RangeView> {
-        let map = self.map.load();
-        let hosted = self.registry.hosted();
+        let map = self.context.map.load();
+        let hosted = self.context.registry.hosted();
         let judged = map.ranges.values().map(|range| {
             let voter = hosted.get(&range.id).filter(|hosted| votes(hosted));
             let keyspace = map.keyspace_with_id(range.keyspace);
@@ -91,7 +91,7 @@ impl Health {
         let availability = view.elsewhere(voters(range).collect());
         if availability != Availability::Writable || range.id == RangeId(0) {
             availability
-        } else if !self.fitness.has_room_on(voters(range)) {
+        } else if !self.context.fitness.has_room_on(voters(range)) {
             Availability::DiskFull
         } else if self.quotas.usage(range.keyspace).is_some_and(|usage| usage.is_used_up()) {
             Availability::QuotaReached
@@ -103,12 +103,14 @@ impl Health {
     /// Returns whether a range that can commit accepts writes that add data, or why it does not.
     fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
         let usage = self.quotas.usage(hosted.range.keyspace);
-        if !self.fitness.has_room_for(hosted) || self.fitness.room(leader) == Room::None {
+        if !self.context.fitness.has_room_for(hosted)
+            || self.context.fitness.room(leader) == Room::None
+        {
             Availability::DiskFull
         } else if usage.is_some_and(|usage| usage.is_used_up()) {
             Availability::QuotaReached
         } else if hosted.leads()
-            && (hosted.replica.refuses_growth() || self.registry.space().is_journal_full)
+            && (hosted.replica.refuses_growth() || self.context.registry.space().is_journal_full)
         {
             Availability::DiskFull
         } else if !hosted.replica.reader().alarms().is_empty() {
@@ -132,19 +134,19 @@ impl Health {
 
     /// Returns why clients should use other nodes, if this one is cut off from the cluster.
     pub(super) fn isolation(&self) -> Option<String> {
-        let mut view = self.fitness.view();
+        let mut view = self.context.fitness.view();
         // A load balancer should not drop a node because of a momentary disturbance.
         if let Some(unreachable) = view.unreachable.get_mut(&view.own) {
-            unreachable.retain(|node| self.transport.is_away(*node));
+            unreachable.retain(|node| self.context.transport.is_away(*node));
         }
         let (served, all) = self.served(&view);
-        let nodes: Vec<NodeId> = self.map.load().nodes.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.context.map.load().nodes.keys().copied().collect();
         view.isolation(&nodes, served.len(), all)
     }
 
     /// Describes the ranges that clients cannot write through this node, without their keyspaces.
     pub(super) fn limitations(&self) -> Vec<String> {
-        let (served, all) = self.served(&self.fitness.view());
+        let (served, all) = self.served(&self.context.fitness.view());
         let share = |ranges: usize, state: &str| {
             (ranges > 0).then(|| format!("{ranges} of {} {state}", count(all, "range")))
         };

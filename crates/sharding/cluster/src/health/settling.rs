@@ -102,13 +102,13 @@ impl Health {
             return;
         }
         let (map, retired, mut away) =
-            (self.map.load(), self.registry.retired(), self.unreachable());
-        away.retain(|node| self.transport.is_away(*node));
+            (self.context.map.load(), self.context.registry.retired(), self.unreachable());
+        away.retain(|node| self.context.transport.is_away(*node));
         if !is_stalled && retired.is_empty() && away.is_empty() {
             return;
         }
         for range in map.ranges.values() {
-            let own = range.replica_on(self.own.id()).map(|replica| replica.id);
+            let own = range.replica_on(self.context.own.id()).map(|replica| replica.id);
             let reached = Margin::of(voters(range).map(|node| ((), !away.contains(&node))));
             let is_absent = is_stalled || reached.spare_voters.is_none();
             let is_damaged = retired.iter().any(|group| group.range == range.id);
@@ -127,19 +127,19 @@ impl Health {
 
     /// Collects the evidence whenever the node is not settled. Never returns.
     pub(crate) async fn settle(self: Arc<Self>) {
-        let mut maps = self.map.watch();
+        let mut maps = self.context.map.watch();
         // It fails only without a sender, which the cache holds.
         let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
-        let files = self.files.clone();
+        let files = self.context.files.clone();
         // In doubt, it waits for more.
         let mut is_newcomer =
-            !matches!(self.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
+            !matches!(self.context.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
         self.update(|progress| progress.is_newcomer = is_newcomer);
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         loop {
-            let began = self.clock.monotonic();
+            let began = self.context.clock.monotonic();
             while self.progress.lock().is_some() && self.stall().is_none() {
-                let waited = self.clock.monotonic().saturating_sub(began);
+                let waited = self.context.clock.monotonic().saturating_sub(began);
                 let limit = (waited / 4).clamp(READ_MIN, READ_MAX);
                 self.note_leaders();
                 join3(self.confirm_map(limit), self.confirm_voters(limit), self.note_damage())
@@ -153,10 +153,11 @@ impl Health {
                 // A timeout only starts the next round.
                 let _ = timeout((waited / 100).min(PAUSE_MAX), maps.changed()).await;
             }
-            let files = self.files.clone();
+            let files = self.context.files.clone();
             if self.update(|_| ()).is_none()
                 && std::mem::take(&mut is_newcomer)
-                && let Ok(Err(error)) = self.pool.run(move || files.set_newcomer(false)).await
+                && let Ok(Err(error)) =
+                    self.context.pool.run(move || files.set_newcomer(false)).await
             {
                 tracing::warn!(%error, "cannot record that the node has its data; check the disk");
             }
@@ -166,7 +167,7 @@ impl Health {
     }
 
     fn waits_with(&self, progress: &Progress) -> Waits {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let mut waits = Waits::default();
         let mut awaited: BTreeMap<_, _> = map.ranges.iter().map(|(id, one)| (*id, one)).collect();
         if let Some(lapsed) = &progress.lapsed {
@@ -180,8 +181,8 @@ impl Health {
         } else if !progress.is_map_current && !waits.outages.contains(&RangeId(0)) {
             waits.replicas.push("range 0 has not confirmed the cluster map yet".to_owned());
         }
-        let closed = self.registry.not_running();
-        let retired = self.registry.retired();
+        let closed = self.context.registry.not_running();
+        let retired = self.context.registry.retired();
         let mut unopened = Vec::new();
         let own_voters = self.own_voters(&map);
         for (range, group) in own_voters.iter().filter(|one| awaited.contains_key(&one.0.id)) {
@@ -215,13 +216,15 @@ impl Health {
     /// Whether the margin of `range` has a majority without this node. If not, all of its nodes may
     /// have lapsed in it, and one range would take them out of service.
     fn continues_elsewhere(&self, progress: &Progress, range: &RangeDescriptor) -> bool {
-        let own = range.replica_on(self.own.id()).map(|replica| replica.id);
+        let own = range.replica_on(self.context.own.id()).map(|replica| replica.id);
         if self.is_led(range.id) {
-            let leads = self.registry.hosted().get(&range.id).is_some_and(|one| one.leads());
+            let leads =
+                self.context.registry.hosted().get(&range.id).is_some_and(|one| one.leads());
             return !leads || own.is_some_and(|own| progress.caught_up.contains(&own));
         }
         let voters = range.replicas.iter().filter(|one| one.role == ReplicaRole::Voter);
-        let syncs = |node| self.transport.is_connected(node) && node != self.own.id();
+        let syncs =
+            |node| self.context.transport.is_connected(node) && node != self.context.own.id();
         let voters = voters.map(|one| ((), syncs(one.node) && !progress.damaged.contains(&one.id)));
         Margin::of(voters).spare_voters.is_some()
     }
@@ -238,14 +241,14 @@ impl Health {
         is_newcomer: bool,
         waits: &mut Waits,
     ) {
-        let (own, goals) = (self.own.id(), Goals::of(&self.system_range.load()));
+        let (own, goals) = (self.context.own.id(), Goals::of(&self.context.system_range.load()));
         let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
         let may_replace =
             is_newcomer && address(own).is_some_and(|own| goals.zones.contains_key(&own));
         for range in ranges {
             let (id, votes_here) = (range.id.0, voters(range).any(|node| node == own));
-            let mut away =
-                voters(range).filter(|node| *node != own && !self.transport.is_connected(*node));
+            let mut away = voters(range)
+                .filter(|node| *node != own && !self.context.transport.is_connected(*node));
             let lost =
                 away.find(|node| address(*node) == address(own) || may_replace && !votes_here);
             waits.repairs.extend(lost.map(|NodeId(node)| {
@@ -261,8 +264,8 @@ impl Health {
     /// Returns this node's voters, including those that it has yet to create or open, and those
     /// whose vote is not published yet.
     fn own_voters<'a>(&self, map: &'a ClusterMap) -> Vec<(&'a RangeDescriptor, GroupId)> {
-        let own = self.own.id();
-        let hosted = self.registry.hosted();
+        let own = self.context.own.id();
+        let hosted = self.context.registry.hosted();
         let found = map.ranges.values().filter_map(|range| {
             let published = range.replica_on(own).filter(|one| one.role == ReplicaRole::Voter);
             let published = published.map(|one| GroupId { range: range.id, replica: one.id });
@@ -273,28 +276,30 @@ impl Health {
     }
 
     fn is_led(&self, range: RangeId) -> bool {
-        self.registry.hosted().get(&range).is_some_and(|hosted| hosted.replica.is_led())
+        self.context.registry.hosted().get(&range).is_some_and(|hosted| hosted.replica.is_led())
     }
 
     /// Whether a range has had no leader for long, and does not just have one that this node cannot
     /// reach.
     fn is_out(&self, progress: &Progress, map: &ClusterMap, range: RangeId) -> bool {
-        let is_long =
-            |since: &Duration| self.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX;
+        let is_long = |since: &Duration| {
+            self.context.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX
+        };
         if self.is_led(range) || !progress.leaderless.get(&range).is_some_and(is_long) {
             return false;
         }
-        let view = self.fitness.view();
+        let view = self.context.fitness.view();
         let nodes: BTreeSet<_> = map.ranges.get(&range).into_iter().flat_map(voters).collect();
         // A voter that does not run hears no leader, even if there is one.
-        let listens = !nodes.contains(&view.own) || self.registry.hosted().contains_key(&range);
+        let listens =
+            !nodes.contains(&view.own) || self.context.registry.hosted().contains_key(&range);
         listens && nodes.iter().all(|node| view.reaches(*node))
             || view.elsewhere(nodes) != Availability::Writable
     }
 
     fn note_leaders(&self) {
-        let now = self.clock.monotonic();
-        let map = self.map.load();
+        let now = self.context.clock.monotonic();
+        let map = self.context.map.load();
         let own = self.own_voters(&map).into_iter().map(|(range, _)| range.id);
         let leaderless = own.chain([RangeId(0)]).filter(|range| !self.is_led(*range));
         self.update(|progress| {
@@ -304,11 +309,12 @@ impl Health {
     }
 
     async fn note_damage(&self) {
-        if self.registry.retired().is_empty() {
+        if self.context.registry.retired().is_empty() {
             return;
         }
-        let nodes: Vec<_> = self.map.peek().nodes.keys().copied().collect();
-        let reports = join_all(nodes.into_iter().map(|node| self.reporter.report_of(node))).await;
+        let nodes: Vec<_> = self.context.map.peek().nodes.keys().copied().collect();
+        let reports =
+            join_all(nodes.into_iter().map(|node| self.context.reporter.report_of(node))).await;
         let damaged = reports.into_iter().flatten().flat_map(|report| report.damaged_replica_ids);
         self.update(|progress| progress.damaged = damaged.map(ReplicaId).collect());
     }
@@ -316,10 +322,10 @@ impl Health {
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
     async fn confirm_map(&self, limit: Duration) {
         if self.update(|progress| progress.is_map_current) == Some(false)
-            && self.follower.catch_up(Deadline::after(limit)).await.is_ok()
-            && self.system_range.peek().cluster.is_some()
+            && self.context.follower.catch_up(Deadline::after(limit)).await.is_ok()
+            && self.context.system_range.peek().cluster.is_some()
         {
-            let (map, hosted) = (self.map.load(), self.registry.hosted());
+            let (map, hosted) = (self.context.map.load(), self.context.registry.hosted());
             let own = self.own_voters(&map).into_iter().map(|(range, _)| range.id);
             let missed = own.filter(|range| !hosted.contains_key(range));
             self.update(|progress| {
@@ -330,7 +336,7 @@ impl Health {
     }
 
     async fn confirm_voters(&self, limit: Duration) {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let due = self.update(|progress| {
             let open = hosted.values().filter(|h| !progress.caught_up.contains(&h.group.replica));
             let lapsed = progress.lapsed.as_ref();
@@ -346,7 +352,7 @@ impl Health {
             if defect!(READY_WITHOUT_DATA) { ReadLevel::Follower } else { ReadLevel::Linearizable };
         let request = ReadRequest::new(level, Deadline::after(limit));
         let Ok(view) = hosted.replica.read(&request).await else { return };
-        let map = self.map.load();
+        let map = self.context.map.load();
         // After a split that the map lacks, half of the data is in a range that nothing waits for.
         let is_whole = map.ranges.get(&hosted.group.range).is_some_and(|r| r.epoch >= view.epoch);
         self.update(|progress| {

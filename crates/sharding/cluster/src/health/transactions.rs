@@ -19,7 +19,7 @@ impl Health {
 
     /// Returns the number of parts of transactions in the ranges that this node leads.
     pub fn prepared_transactions(&self) -> usize {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let led = hosted.values().filter(|hosted| hosted.leads());
         led.map(|hosted| hosted.replica.reader().parts().len()).sum()
     }
@@ -54,7 +54,7 @@ impl Health {
 
     fn blocked_parts(&self) -> Vec<(RangeId, BlockedPart)> {
         let Some(blocked) = self.blocked.get() else { return Vec::new() };
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let led = hosted.iter().filter(|(_, one)| one.replica.reader().has_parts() && one.leads());
         led.filter_map(|(range, _)| Some((*range, blocked.of(*range)?))).collect()
     }

@@ -13,8 +13,8 @@ impl Health {
     /// Returns for each kind of operation whether this node knows of one that is not finished.
     pub fn unfinished_operations(&self) -> [(&'static str, bool); 2] {
         [
-            ("recovery", self.own.unfinished_recovery().is_some() || self.awaits_fill()),
-            ("restore", self.map.peek().keyspaces.values().any(awaits_restore)),
+            ("recovery", self.context.own.unfinished_recovery().is_some() || self.awaits_fill()),
+            ("restore", self.context.map.peek().keyspaces.values().any(awaits_restore)),
         ]
     }
 
@@ -30,9 +30,9 @@ impl Health {
         if !hosted.replica.reader().is_suspended() {
             return None;
         }
-        let map = self.map.load();
+        let map = self.context.map.load();
         let keyspace = map.keyspace_of_range(hosted.group.range).filter(|one| !one.suspended)?;
-        let records = self.system_range.load();
+        let records = self.context.system_range.load();
         let record = &records.keyspaces.get(&keyspace.name)?.value;
         // A keyspace that a recovered one replaces is suspended until that has been filled.
         Some(if self.awaits_fill() {
@@ -52,13 +52,14 @@ impl Health {
 
     /// Describes a recovery that has not restored all data, on the node that leads range 0.
     pub(super) fn unfinished_fill(&self) -> Option<String> {
-        let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads());
+        let leads =
+            self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads());
         (leads && self.awaits_fill()).then(|| FILL_REMEDY.into())
     }
 
     fn awaits_fill(&self) -> bool {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let is_needed = |id: &RangeId| map.keyspace_of_range(*id).is_some_and(|one| !one.suspended);
-        self.system_range.peek().unfilled.iter().any(is_needed)
+        self.context.system_range.peek().unfilled.iter().any(is_needed)
     }
 }

@@ -11,30 +11,22 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor, SplitRecord};
 
 use super::dropping::id_of;
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::cut_pause::CutPause;
+use crate::shared::Context;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::ACCESS_TIMEOUT;
-use crate::system_range::{POLL, SystemRange, decode};
+use crate::system_range::{POLL, decode};
 
 /// Longest time for which cuts delay the creation of a child.
 const CUT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Creates the replicas that range 0 still wants.
 pub(crate) struct ReplicaCreator {
-    registry: Arc<dyn LocalReplicas>,
-    system_range: Arc<SystemRange>,
-    cut_pause: Arc<CutPause>,
+    context: Arc<Context>,
 }
 
 impl ReplicaCreator {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            system_range: shared.system_range.clone(),
-            cut_pause: shared.cut_pause.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Creates replicas on this node, unless they were removed, their split is void or their
@@ -44,7 +36,7 @@ impl ReplicaCreator {
             self.yield_to_cuts().await;
         }
         // Begun before range 0 is read: a replica destroyed after that read is not created again.
-        let _creating = self.registry.begin_creation();
+        let _creating = self.context.registry.begin_creation();
         let keyspace = |d: &ReplicaDescriptor| {
             (d.keyspace.clone(), d.range.as_ref().map_or(0, |range| range.keyspace_id))
         };
@@ -56,16 +48,16 @@ impl ReplicaCreator {
         }
         let children = replicas.iter().filter(|replica| replica.parent_range_id != 0);
         try_join_all(children.map(|child| self.check_planned(child)).collect::<Vec<_>>()).await?;
-        check_not_removed(&self.system_range.peek(), &replicas)?;
+        check_not_removed(&self.context.system_range.peek(), &replicas)?;
         holdfast_runtime::stall_point("node creates replicas").await;
-        self.registry.create(replicas).await
+        self.context.registry.create(replicas).await
     }
 
     /// Waits while this node takes part in a cut. A cut needs an instant at which every child has a
     /// leader, which a long series of splits would never leave it.
     async fn yield_to_cuts(&self) {
         let deadline = Deadline::after(CUT_WAIT_MAX);
-        while self.cut_pause.is_active() && !deadline.has_passed() {
+        while self.context.cut_pause.is_active() && !deadline.has_passed() {
             sleep(POLL).await;
         }
     }
@@ -74,8 +66,12 @@ impl ReplicaCreator {
     async fn check_planned(&self, child: &ReplicaDescriptor) -> Result<(), String> {
         let key = layout::split_key(RangeId(child.parent_range_id));
         let read = async {
-            let entry =
-                self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
+            let entry = self
+                .context
+                .system_range
+                .store()?
+                .get(key, Deadline::after(ACCESS_TIMEOUT))
+                .await?;
             entry.map(|entry| decode::<SplitRecord>(&entry.value)).transpose()
         };
         match read.await.map_err(|error| error.to_string())? {
@@ -87,9 +83,9 @@ impl ReplicaCreator {
     /// Whether range 0 has keyspace `id` and is not dropping it. It had `name` when its ranges were
     /// created, and may have been replaced or renamed since.
     async fn is_wanted(&self, name: &str, id: u64) -> Result<bool, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let own = self.system_range.load();
+        let own = self.context.system_range.load();
         let name = find(&own, id).map_or(name, |(name, _)| name);
         if let Some(entry) = store.get(layout::keyspace_key(name), deadline).await? {
             let record = decode::<KeyspaceRecord>(&entry.value)?;

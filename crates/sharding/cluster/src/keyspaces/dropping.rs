@@ -86,8 +86,9 @@ impl Keyspaces {
             }
             self.is_known(name, id, deadline).await
         };
-        until_gone(deadline, is_known, || still_dropping(&self.system_range.peek(), name)).await?;
-        self.follower.await_others(deadline).await;
+        until_gone(deadline, is_known, || still_dropping(&self.context.system_range.peek(), name))
+            .await?;
+        self.context.follower.await_others(deadline).await;
         Ok(())
     }
 
@@ -99,8 +100,8 @@ impl Keyspaces {
         expected_id: u64,
         deadline: Deadline,
     ) -> Result<u64, ApiError> {
-        let store = self.system_range.store()?;
-        let mut records = self.system_range.load();
+        let store = self.context.system_range.store()?;
+        let mut records = self.context.system_range.load();
         for _ in 0..ATTEMPTS_MAX {
             let has_no_tenant = no_tenant(&records, name, "")?;
             let (cluster, revision) = read_cluster(&store, deadline).await?;
@@ -123,7 +124,7 @@ impl Keyspaces {
             if store.decide((&cluster, revision), compares, steps, deadline).await? {
                 return Ok(id);
             }
-            records = self.system_range.current_records(true, deadline).await?;
+            records = self.context.system_range.current_records(true, deadline).await?;
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
@@ -131,11 +132,11 @@ impl Keyspaces {
     /// Whether range 0, or this node's copy of it, still has keyspace `id`. Another keyspace may
     /// have taken the name by now.
     async fn is_known(&self, name: &str, id: u64, deadline: Deadline) -> Result<bool, ApiError> {
-        if self.map.peek().keyspaces.get(name).is_some_and(|keyspace| keyspace.id.0 == id) {
+        if self.context.map.peek().keyspaces.get(name).is_some_and(|keyspace| keyspace.id.0 == id) {
             return Ok(true);
         }
         let Some(entry) =
-            self.system_range.store()?.get(layout::keyspace_key(name), deadline).await?
+            self.context.system_range.store()?.get(layout::keyspace_key(name), deadline).await?
         else {
             return Ok(false);
         };
@@ -144,10 +145,11 @@ impl Keyspaces {
 
     /// Frees the name of the marked keyspace `id`, whether or not its ranges are closed.
     async fn force_drop(&self, name: &str, id: u64, deadline: Deadline) -> Result<(), ApiError> {
-        let records = self.system_range.store()?.records(ReadLevel::Linearizable, deadline).await?;
+        let records =
+            self.context.system_range.store()?.records(ReadLevel::Linearizable, deadline).await?;
         let record = records.keyspaces.get(name).filter(|record| id_of(&record.value) == id);
         let Some(record) = record else { return Ok(()) };
-        free_name(&self.system_range, &records, record).await?;
+        free_name(&self.context.system_range, &records, record).await?;
         for Remainder { range, nodes, .. } in open_ranges(&records, &record.value) {
             tracing::warn!(
                 keyspace = name,
@@ -174,11 +176,12 @@ impl KeyspaceReconciler {
         );
         // A keyspace that was never in the map has served no request.
         if record.value.creating || defect!(NAME_FREED_BEFORE_CLOSE) {
-            return free_name(&self.system_range, records, record).await;
+            return free_name(&self.context.system_range, records, record).await;
         }
         let evidence = evidence(records, &record.value);
         if !evidence.is_empty() {
             return self
+                .context
                 .system_range
                 .store()?
                 .write(evidence, Deadline::after(ACCESS_TIMEOUT))
@@ -188,13 +191,13 @@ impl KeyspaceReconciler {
             return Ok(());
         }
         // No quorum renews a lease any more. Usually the last replicas are gone before it expires.
-        let leases_end = Deadline::after(self.lease_max);
+        let leases_end = Deadline::after(self.context.lease_max);
         while !leases_end.has_passed()
-            && !remainders(&self.system_range.peek(), &record.value).is_empty()
+            && !remainders(&self.context.system_range.peek(), &record.value).is_empty()
         {
             holdfast_runtime::sleep(POLL).await;
         }
-        free_name(&self.system_range, records, record).await
+        free_name(&self.context.system_range, records, record).await
     }
 }
 

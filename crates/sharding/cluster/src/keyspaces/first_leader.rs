@@ -73,12 +73,12 @@ impl KeyspaceReconciler {
     /// for long.
     pub(super) async fn bootstrap_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
         let Some(keyspace) = &record.keyspace else { return };
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         let Some(given_up) = self.leaderless.given_up(keyspace.id, now) else { return };
         let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
         let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, given_up)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
-        let (cluster, _) = self.own.membership().unwrap_or_default();
+        let (cluster, _) = self.context.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
         let asked = founders.into_iter().map(|node| {
             let mut replicas = descriptors(&cluster, slice::from_ref(keyspace), &ranges, node);

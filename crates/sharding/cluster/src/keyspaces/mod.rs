@@ -17,7 +17,6 @@ mod suspension;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
 use holdfast_model::{History, RequestLimits, Splits};
@@ -29,18 +28,14 @@ use prost::Message;
 
 use self::dropping::still_dropping;
 use self::splitting::{range_count, stored_splits};
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::shared::first_placement::{self, NextIds};
-use crate::shared::fitness::Fitness;
 use crate::shared::preferences::{keyspaces, leader_preferences};
-use crate::shared::reports::Reporter;
-use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, decode};
 use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, OWNERS, QUOTAS, REQUEST_LIMITS, SPLITS};
 
 pub(crate) use creation::ReplicaCreator;
@@ -56,26 +51,12 @@ const RECONNECT_PAUSES: u32 = 8;
 
 /// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
-    fitness: Arc<Fitness>,
-    reporter: Arc<Reporter>,
+    context: Arc<Context>,
 }
 
 impl Keyspaces {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
-            fitness: shared.fitness.clone(),
-            reporter: shared.reporter.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Plans a keyspace and waits until all of its ranges have a leader.
@@ -89,8 +70,8 @@ impl Keyspaces {
         self.check_limits(request.quota_bytes, request.limits, deadline).await?;
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
-            if self.map.peek().keyspaces.contains_key(&keyspace.name) {
-                self.follower.await_others(deadline).await;
+            if self.context.map.peek().keyspaces.contains_key(&keyspace.name) {
+                self.context.follower.await_others(deadline).await;
                 return Ok(keyspace);
             }
             if deadline.has_passed() {
@@ -105,7 +86,7 @@ impl Keyspaces {
     /// Refuses changes that this node could begin but not see the end of: while its disk hangs, its
     /// copy of range 0 does not advance. Another node can make them.
     fn can_see_changes(&self) -> Result<(), ApiError> {
-        match self.registry.space().does_disk_hang {
+        match self.context.registry.space().does_disk_hang {
             true => Err(ApiError::NotReady("this node's disk is not responding".into())),
             false => Ok(()),
         }
@@ -117,12 +98,12 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
-        self.fitness.check_room()?;
-        let store = self.system_range.store()?;
+        self.context.fitness.check_room()?;
+        let store = self.context.system_range.store()?;
         let mut heard = NodeReports::default();
-        let known = self.system_range.records_for_version(MOVES, deadline).await?;
+        let known = self.context.system_range.records_for_version(MOVES, deadline).await?;
         if known.allows_moves() {
-            self.reporter.gather(&known, &mut heard).await;
+            self.context.reporter.gather(&known, &mut heard).await;
         }
         let pause = RECONNECT_TIMEOUT.min(deadline.remaining() / 2) / RECONNECT_PAUSES;
         let mut pauses = 0;
@@ -133,22 +114,25 @@ impl Keyspaces {
                 let name = &request.name;
                 return Err(match decode::<KeyspaceRecord>(&entry.value)?.dropping {
                     true => ApiError::FailedPrecondition(still_dropping(
-                        &self.system_range.peek(),
+                        &self.context.system_range.peek(),
                         name,
                     )),
                     false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
                 });
             }
             // A copy with the last decision can still lack the end of an upgrade.
-            let version = self.system_range.peek().cluster_version();
+            let version = self.context.system_range.peek().cluster_version();
             let may_be_old = Splits::from(request.splits()).may_split() && version < SPLITS
                 || !request.owner.is_empty() && version < OWNERS;
-            let records =
-                self.system_range.current_records(attempt > 0 || may_be_old, deadline).await?;
+            let records = self
+                .context
+                .system_range
+                .current_records(attempt > 0 || may_be_old, deadline)
+                .await?;
             replacement::check_unreserved(&records, &request.name)?;
             // This node may have been cut off until it could read range 0. If all others still
             // counted as silent, it would get the only replica of each range.
-            self.reporter.update_silences(&records, &mut heard);
+            self.context.reporter.update_silences(&records, &mut heard);
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
             if lacks_replicas(&record) && !heard.silences.is_empty() && pauses < RECONNECT_PAUSES {
@@ -157,7 +141,7 @@ impl Keyspaces {
                 continue;
             }
             transaction.put(key, 0, &record);
-            if self.system_range.commit(&records, transaction, deadline).await? {
+            if self.context.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(described(&records, record));
             }
             attempt += 1;
@@ -181,7 +165,7 @@ impl Keyspaces {
             None if quota_bytes > 0 => ("a quota", QUOTAS),
             None => return Ok(()),
         };
-        let records = self.system_range.records_for_version(needed, deadline).await?;
+        let records = self.context.system_range.records_for_version(needed, deadline).await?;
         if records.cluster_version() < needed {
             let text = format!("{what} requires cluster version {needed}; {OLD_VERSION}");
             return Err(ApiError::FailedPrecondition(text));
@@ -191,7 +175,7 @@ impl Keyspaces {
 
     /// Returns how many of the replicas wanted for each range the current nodes could hold.
     fn possible_replicas(&self, wanted: u32) -> u32 {
-        let most = u32::try_from(self.map.load().nodes.len()).unwrap_or(u32::MAX);
+        let most = u32::try_from(self.context.map.load().nodes.len()).unwrap_or(u32::MAX);
         wanted.clamp(1, most.max(1))
     }
 
@@ -272,11 +256,11 @@ impl Keyspaces {
                         unreachable or is out of disk space";
             return Err(ApiError::FailedPrecondition(text.into()));
         }
-        let map = self.map.load();
+        let map = self.context.map.load();
         let existing = leader_preferences(&map);
         let mut keyspaces = keyspaces(&map);
         keyspaces.extend(ids.iter().map(|id| (*id, holdfast_model::KeyspaceId(keyspace.id))));
-        let able = self.fitness.ranking().best_of_all();
+        let able = self.context.fitness.ranking().best_of_all();
         Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &able, next))
     }
 
@@ -286,12 +270,12 @@ impl Keyspaces {
         keyspace: &v1::Keyspace,
         next: &mut NextIds,
     ) -> Result<Vec<v1::Range>, ApiError> {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let nodes: Vec<v1::Node> = map.nodes.values().map(Into::into).collect();
-        let silence = |node| self.transport.silence(node).unwrap_or_default();
+        let silence = |node| self.context.transport.silence(node).unwrap_or_default();
         let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
         let existing = leader_preferences(&map);
-        let able = self.fitness.ranking().best_of_all();
+        let able = self.context.fitness.ranking().best_of_all();
         Ok(first_placement::ranges(keyspace, &nodes, &existing, &able, next))
     }
 
@@ -306,8 +290,8 @@ impl Keyspaces {
         let needed = if request.replication_factor.is_some() { MOVES } else { OLDEST };
         let records = match splitting::needs_splits(request) || request.disown {
             // This node's copy may lack the last splits or tenants.
-            true => self.system_range.current_records(true, deadline).await?,
-            false => self.system_range.records_for_version(needed, deadline).await?,
+            true => self.context.system_range.current_records(true, deadline).await?,
+            false => self.context.system_range.records_for_version(needed, deadline).await?,
         };
         if records.cluster_version() < needed {
             let text = format!("the replication factor cannot be changed yet: {OLD_VERSION}");
@@ -348,11 +332,11 @@ impl Keyspaces {
     async fn await_request_limits(&self, keyspace: &v1::Keyspace, deadline: Deadline) {
         let deadline = Deadline::after(RECONNECT_TIMEOUT.min(deadline.remaining() / 2));
         let id = holdfast_model::KeyspaceId(keyspace.id);
-        let is_known = || self.map.peek().request_limits(id) == keyspace.request_limits();
+        let is_known = || self.context.map.peek().request_limits(id) == keyspace.request_limits();
         while !is_known() && !deadline.has_passed() {
             holdfast_runtime::sleep(POLL).await;
         }
-        self.follower.await_others(deadline).await;
+        self.context.follower.await_others(deadline).await;
     }
 
     async fn update_keyspace(
@@ -361,7 +345,7 @@ impl Keyspaces {
         deadline: Deadline,
         change: impl Fn(&mut KeyspaceRecord) -> Result<(), ApiError>,
     ) -> Result<KeyspaceRecord, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let key = layout::keyspace_key(name);
         for _ in 0..ATTEMPTS_MAX {
             let Versioned { value: mut record, revision } =

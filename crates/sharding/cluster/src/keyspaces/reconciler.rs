@@ -17,9 +17,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::Condition;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -34,12 +32,9 @@ use super::creation::ReplicaCreator;
 use super::first_leader::Leaderless;
 use super::ranges::{Commands, kind_of};
 use super::replacement::ReplacementProblems;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::first_placement::{self, descriptors};
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::Rounds;
-use crate::system_range::SystemRange;
+use crate::shared::own_node::Phase;
 use crate::system_range::layout::{self, Records, Versioned, forget_plan, has_published_leader};
 use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
 
@@ -109,14 +104,7 @@ fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
 
 /// The loop that completes creations, replacements and drops of keyspaces.
 pub(crate) struct KeyspaceReconciler {
-    pub(super) clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    pub(super) lease_max: Duration,
-    pub(super) own: Arc<OwnNode>,
-    pub(super) system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
+    pub(super) context: Arc<Context>,
     creator: Arc<ReplicaCreator>,
     /// The last logged reason why a node has not created its replicas of a keyspace.
     uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
@@ -126,20 +114,12 @@ pub(crate) struct KeyspaceReconciler {
 
 impl KeyspaceReconciler {
     pub(crate) fn new(
-        deps: &SystemDeps,
-        shared: &Shared,
+        context: &Arc<Context>,
         creator: &Arc<ReplicaCreator>,
         problems: &Arc<ReplacementProblems>,
     ) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            lease_max: deps.lease_max,
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
+            context: context.clone(),
             creator: creator.clone(),
             uncreated: Mutex::default(),
             leaderless: Leaderless::default(),
@@ -149,8 +129,8 @@ impl KeyspaceReconciler {
 
     /// Completes unfinished keyspaces while this node leads range 0.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.map.watch();
-        let mut rounds = self.rounds.follow();
+        let mut changes = self.context.map.watch();
+        let mut rounds = self.context.rounds.follow();
         let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> =
             FuturesUnordered::new();
         let mut busy = BTreeSet::new();
@@ -172,15 +152,18 @@ impl KeyspaceReconciler {
                     Some(done) = under_way.next() => drop(busy.remove(&done)),
                 }
             }
-            let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if !leads || self.own.phase() != Phase::Serving || self.own.recoveries().is_none() {
+            let leads = self.context.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
+            if !leads
+                || self.context.own.phase() != Phase::Serving
+                || self.context.own.recoveries().is_none()
+            {
                 under_way.clear();
                 busy.clear();
                 self.leaderless.clear();
                 self.problems.retain(|_| false);
                 continue;
             }
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             self.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
             let due = due(&records, &last);
             let is_due = |id| due.iter().any(|due| (due.1, due.2) == (id, KeyspaceStep::Replace));
@@ -202,7 +185,7 @@ impl KeyspaceReconciler {
             assert_eq!(busy.len(), under_way.len(), "each step of a keyspace runs once at a time");
             if !busy.is_empty() {
                 // A step that fails is taken again.
-                self.rounds.go_on();
+                self.context.rounds.go_on();
             }
         }
     }
@@ -234,7 +217,7 @@ impl KeyspaceReconciler {
         record: &Versioned<KeyspaceRecord>,
     ) -> Result<(), ApiError> {
         if record.value.keyspace.as_ref().is_some_and(|keyspace| keyspace.suspended) {
-            let store = self.system_range.store()?;
+            let store = self.context.system_range.store()?;
             let commands = Commands { store: &store, records, order: record.revision };
             commands.suspend(&record.value).await?;
         } else if let Some(lineage) = &records.lineage {
@@ -242,7 +225,7 @@ impl KeyspaceReconciler {
             // time, so that a late repetition of the command changes nothing.
             let began = Duration::from_millis(lineage.value.began_at_ms);
             let floor = revision_floor(kind_of(&record.value), began, 0);
-            let store = self.system_range.store()?;
+            let store = self.context.system_range.store()?;
             let commands = Commands { store: &store, records, order: record.revision };
             commands.advance(&record.value, floor, false).await?;
         }
@@ -264,7 +247,7 @@ impl KeyspaceReconciler {
         let name = next.keyspace.as_ref().map(|k| k.name.clone()).unwrap_or_default();
         let condition = Some(Condition::IfRevision(record.revision));
         let write = put(layout::keyspace_key(&name), next.encode_to_vec(), condition);
-        self.system_range.store()?.write(vec![write], Deadline::after(ACCESS_TIMEOUT)).await
+        self.context.system_range.store()?.write(vec![write], Deadline::after(ACCESS_TIMEOUT)).await
     }
 
     async fn finish_creation(
@@ -272,7 +255,7 @@ impl KeyspaceReconciler {
         records: &Records,
         record: &Versioned<KeyspaceRecord>,
     ) -> Result<(), ApiError> {
-        if !self.write_plan(&self.system_range.store()?, records, record).await? {
+        if !self.write_plan(&self.context.system_range.store()?, records, record).await? {
             return Ok(());
         }
         let confirmed = self.create_replicas(records, &record.value).await;
@@ -315,7 +298,7 @@ impl KeyspaceReconciler {
 
     /// Asks every node for the planned replicas it has not confirmed; returns those that now exist.
     async fn create_replicas(&self, records: &Records, record: &KeyspaceRecord) -> BTreeSet<u64> {
-        let (cluster, _) = self.own.membership().unwrap_or_default();
+        let (cluster, _) = self.context.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
         let keyspaces: Vec<_> = record.keyspace.iter().cloned().collect();
         let missing: BTreeSet<u64> = record.unconfirmed_replicas.iter().copied().collect();
@@ -351,7 +334,7 @@ impl KeyspaceReconciler {
         node: NodeId,
         replicas: Vec<ReplicaDescriptor>,
     ) -> Result<(), String> {
-        let (cluster, own) = self.own.membership().unwrap_or_default();
+        let (cluster, own) = self.context.own.membership().unwrap_or_default();
         let creating = async {
             if node == own {
                 return self.creator.create_here(replicas).await;
@@ -390,12 +373,12 @@ impl KeyspaceReconciler {
         cluster_id: Bytes,
         replicas: Vec<ReplicaDescriptor>,
     ) -> Result<(), String> {
-        if !self.transport.is_connected(node) {
+        if !self.context.transport.is_connected(node) {
             return Err("the node is not connected".into());
         }
         holdfast_runtime::stall_point("node requests replicas").await;
         let request = CreateReplicaRequest { cluster_id, replicas, from_node: 0 };
-        self.transport.create_replicas(node, request)?.await
+        self.context.transport.create_replicas(node, request)?.await
     }
 }
 

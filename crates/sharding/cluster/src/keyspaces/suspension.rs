@@ -23,10 +23,10 @@ impl Keyspaces {
         is_suspended: bool,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         for _ in 0..ATTEMPTS_MAX {
-            self.follower.catch_up(deadline).await?;
-            let name = self.map.peek().keyspace_with_id(id).map(|known| known.name.clone());
+            self.context.follower.catch_up(deadline).await?;
+            let name = self.context.map.peek().keyspace_with_id(id).map(|known| known.name.clone());
             // It was dropped, which a request to its range reports.
             let Some(name) = name else { return Ok(()) };
             let Versioned { value: mut record, revision } =
@@ -43,8 +43,8 @@ impl Keyspaces {
             let compares = vec![at_revision(key.clone(), revision)];
             let steps = vec![put_step(key, record.encode_to_vec())];
             if store.transact(compares, steps, deadline).await? {
-                self.follower.catch_up(deadline).await?;
-                self.follower.await_others(deadline).await;
+                self.context.follower.catch_up(deadline).await?;
+                self.context.follower.await_others(deadline).await;
                 return Ok(());
             }
         }

@@ -5,21 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId, RangeId, Term};
 use holdfast_replica::Hosted;
 use holdfast_ring::{Placement, RingNode};
 
 use super::Transfers;
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::cut_pause::CutPause;
-use crate::shared::fitness::Fitness;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 use crate::shared::preferences::{LeaderRule, SETTLED, eligible, ring_nodes};
 use crate::shared::ranking::{Obstacle, Ranking};
-use crate::shared::rounds::Rounds;
 use crate::shared::voters::{all_voters, voters_of};
 use crate::system_range::layout::Records;
 
@@ -32,14 +25,7 @@ const TENURE_MIN: Duration = Duration::from_secs(2);
 
 /// Transfers leaderships to the nodes that should have them.
 pub(crate) struct Balancer {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    balance_leaders: bool,
-    own: Arc<OwnNode>,
-    rounds: Arc<Rounds>,
-    cut_pause: Arc<CutPause>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
     transfers: Arc<Transfers>,
     targets: Targets,
     /// The term of each range that is led here, and the time since which it is.
@@ -47,16 +33,9 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, transfers: &Arc<Transfers>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            balance_leaders: deps.balance_leaders,
-            own: shared.own.clone(),
-            rounds: shared.rounds.clone(),
-            cut_pause: shared.cut_pause.clone(),
-            fitness: shared.fitness.clone(),
+            context: context.clone(),
             transfers: transfers.clone(),
             targets: Targets::default(),
             tenures: BTreeMap::new(),
@@ -65,26 +44,26 @@ impl Balancer {
 
     /// Hands led ranges to the nodes that should lead them, a few at a time.
     pub(crate) async fn balance(&mut self, records: &Records) {
-        let ranking = self.fitness.ranking();
+        let ranking = self.context.fitness.ranking();
         // The rule that the other nodes follow is not known before range 0 has been read.
         if records.cluster.is_none()
-            || !self.balance_leaders && !ranking.may_be_strained(self.own.id())
+            || !self.context.balance_leaders && !ranking.may_be_strained(self.context.own.id())
         {
             return;
         }
-        let (now, hosted) = (self.clock.monotonic(), self.registry.hosted());
+        let (now, hosted) = (self.context.clock.monotonic(), self.context.registry.hosted());
         self.targets.follow(LeaderRule::of(records), now);
-        self.targets.update(&self.map.load(), &ranking.agreed(), now);
+        self.targets.update(&self.context.map.load(), &ranking.agreed(), now);
         let led: Vec<&Hosted> = hosted.values().map(Arc::as_ref).filter(|h| h.leads()).collect();
         self.note_tenures(&led, now);
         let misplaced = led.into_iter().filter_map(|h| Some((h, self.target(h, &ranking)?)));
         let misplaced: Vec<_> = misplaced.collect();
         if !misplaced.is_empty() {
             // Some have to wait until a replica has caught up, which no look shows.
-            self.rounds.go_on();
+            self.context.rounds.go_on();
         }
         let count = transfers_per_round(misplaced.len());
-        let connected = self.fitness.answering();
+        let connected = self.context.fitness.answering();
         // The operator's wish does not wait for a third node that is down or behind.
         let is_caught_up = |h: &Hosted, target: NodeId, is_wished: bool| {
             h.is_fully_replicated(&connected)
@@ -97,7 +76,7 @@ impl Balancer {
             .filter(|(h, _)| records.planned_child(h.group.range).is_none())
             .filter(|(h, _)| !self.transfers.is_changing(h))
             .filter(|(h, (target, is_wished))| is_caught_up(h, *target, *is_wished))
-            .filter(|(h, (target, _))| !self.fitness.would_lose_quorum(h, *target))
+            .filter(|(h, (target, _))| !self.context.fitness.would_lose_quorum(h, *target))
             .map(|(h, (target, _))| (h.group.range, target));
         let chosen: Vec<_> = may_go.take(count).collect();
         let ranges = chosen.iter().map(|(range, _)| *range).collect();
@@ -108,7 +87,7 @@ impl Balancer {
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
         });
-        self.cut_pause.transfer(ranges, join_all(handed)).await;
+        self.context.cut_pause.transfer(ranges, join_all(handed)).await;
     }
 
     fn note_tenures(&mut self, led: &[&Hosted], now: Duration) {
@@ -122,13 +101,13 @@ impl Balancer {
 
     /// Returns the node to which a led range should go, and whether the operator wishes that.
     fn target(&self, hosted: &Hosted, ranking: &Ranking) -> Option<(NodeId, bool)> {
-        let own = self.own.id();
+        let own = self.context.own.id();
         let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
         let voters = all_voters(hosted);
         let (here, there) = (ranking.strain(own, &voters), ranking.strain(target, &voters));
         let obstacle = here.beyond(&there);
         let stays = there > here
-            || !self.balance_leaders && obstacle.is_none()
+            || !self.context.balance_leaders && obstacle.is_none()
             || self.transfers.is_pinned(hosted) && obstacle < Some(Obstacle::Draining);
         (!stays).then_some((target, obstacle.is_some()))
     }

@@ -4,16 +4,13 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use holdfast_env::Clock;
 use holdfast_model::NodeId;
 use holdfast_replica::Hosted;
 
 use super::Transfers;
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::preferences::{LeaderRule, eligible};
 use crate::shared::ranking::Obstacle;
-use crate::shared::rounds::Rounds;
 
 /// Maximum number of leaderships that a node hands over at once.
 const LEAVING_AT_ONCE: usize = 8;
@@ -22,21 +19,20 @@ const URGENTLY_LEAVING_AT_ONCE: usize = 128;
 
 /// Transfers the leaderships that this node is unfit to keep.
 pub(crate) struct Evacuation {
-    clock: Arc<dyn Clock>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     transfers: Arc<Transfers>,
 }
 
 impl Evacuation {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, transfers: &Arc<Transfers>) -> Self {
-        let (clock, rounds) = (deps.clock.clone(), shared.rounds.clone());
-        Self { clock, rounds, transfers: transfers.clone() }
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
+        Self { context: context.clone(), transfers: transfers.clone() }
     }
 
     /// Hands over the ranges in which this node has a fault that another voter lacks. Unlike
     /// balancing, this does not wait until nodes have settled: requests are being refused, or wait.
     pub(crate) async fn evacuate(&self) {
-        let Transfers { registry, map, own, system_range, fitness, .. } = &*self.transfers;
+        let Context { own, system_range, fitness, .. } = &*self.context;
+        let (registry, map) = (&self.context.registry, &self.context.map);
         let ranking = fitness.ranking();
         if !ranking.may_be_strained(own.id()) {
             return;
@@ -48,12 +44,12 @@ impl Evacuation {
         if leaving.is_empty() {
             return;
         }
-        self.rounds.go_on();
+        self.context.rounds.go_on();
         // A replica that waits for a disk that hangs takes up nothing. Usually it has to save its
         // vote for the next leader, and does not know yet that it was deposed.
         leaving.retain(|(hosted, _)| !hosted.replica.waits_for_disk());
         // Start at a different range each time: the first ones may have no node that can take them.
-        let turn = self.clock.monotonic().as_millis() % leaving.len().max(1) as u128;
+        let turn = self.context.clock.monotonic().as_millis() % leaving.len().max(1) as u128;
         leaving.rotate_left(usize::try_from(turn).unwrap_or_default());
         let mut faults = leaving.iter().flat_map(|(_, better)| better).map(|(_, fault)| fault);
         let is_urgent = faults.any(|f| matches!(f, Obstacle::Slow | Obstacle::PoorConnection));

@@ -11,52 +11,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{Error, Hosted, MembershipInfo};
 
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::fitness::Fitness;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 use crate::shared::ranking::{Obstacle, Ranking};
 use crate::shared::voters::{all_voters, other_voters};
+use crate::system_range::convert;
 use crate::system_range::layout::Records;
-use crate::system_range::{SystemRange, convert};
 
 pub(crate) use balance::Balancer;
 pub(crate) use evacuation::Evacuation;
 
 /// Transfers the leadership of ranges.
 pub struct Transfers {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
     // Locked because requests arrive on any reactor.
     pins: Mutex<BTreeMap<RangeId, wishes::Pin>>,
 }
 
 impl Transfers {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            fitness: shared.fitness.clone(),
-            pins: Mutex::default(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone(), pins: Mutex::default() }
     }
 
     /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
     /// unless its members change, or `to` has a fault for which it would hand the range back.
     pub(crate) async fn hand_over(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
-        if let Some(hosted) = self.registry.hosted().get(&range) {
+        if let Some(hosted) = self.context.registry.hosted().get(&range) {
             let refused = |why| Err(ApiError::FailedPrecondition(why));
             if self.is_changing(hosted) {
                 let why =
@@ -66,7 +49,11 @@ impl Transfers {
             if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
                 return refused(format!("node {} has no replica of range {}", to.0, range.0));
             }
-            let fault = self.fitness.ranking().fault(to, self.own.id(), &all_voters(hosted));
+            let fault = self.context.fitness.ranking().fault(
+                to,
+                self.context.own.id(),
+                &all_voters(hosted),
+            );
             if let Some(fault) = fault.filter(|_| to.0 != 0) {
                 return refused(format!("node {} {}", to.0, fault.text()));
             }
@@ -77,7 +64,7 @@ impl Transfers {
     /// Hands a range led here to node `to` (0: any), whether or not its members change, and
     /// whatever faults `to` has.
     pub(crate) async fn give_away(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
-        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.ok_or_else(|| {
             ApiError::NotHere(format!("this node has no replica of range {}", range.0))
         })?;
@@ -85,12 +72,14 @@ impl Transfers {
             "no other replica is available to take over leadership".to_owned(),
         );
         for to in self.successors(&hosted, (to.0 != 0).then_some(to)) {
-            let refusal = if let Some(to) = to.filter(|to| *to != self.own.id())
-                && !self.transport.can_lead_more(to).await
+            let refusal = if let Some(to) = to.filter(|to| *to != self.context.own.id())
+                && !self.context.transport.can_lead_more(to).await
             {
                 let why = "is unreachable, is about to stop, or is waiting for its disk";
                 ApiError::FailedPrecondition(format!("node {} {why}", to.0))
-            } else if let Some(to) = to.filter(|to| self.fitness.would_lose_quorum(&hosted, *to)) {
+            } else if let Some(to) =
+                to.filter(|to| self.context.fitness.would_lose_quorum(&hosted, *to))
+            {
                 let why = "cannot reach a quorum of range";
                 ApiError::FailedPrecondition(format!("node {} {why} {}", to.0, range.0))
             } else {
@@ -113,32 +102,37 @@ impl Transfers {
     /// Whether the members of a led range change, or are about to. Its leader then hands leadership
     /// over if the change needs it, and balancing leaders would undo that.
     fn is_changing(&self, hosted: &Hosted) -> bool {
-        is_changing(&self.system_range.peek(), hosted.group.range, &hosted.replica.membership())
+        is_changing(
+            &self.context.system_range.peek(),
+            hosted.group.range,
+            &hosted.replica.membership(),
+        )
     }
 
     /// Whether a range that is led here can go to a node with a better disk.
     pub fn is_leaving_for_room(&self, range: RangeId) -> bool {
-        let hosted = self.registry.hosted().get(&range).cloned();
-        hosted
-            .is_some_and(|hosted| !self.better_voters(&hosted, &self.fitness.ranking()).is_empty())
+        let hosted = self.context.registry.hosted().get(&range).cloned();
+        hosted.is_some_and(|hosted| {
+            !self.better_voters(&hosted, &self.context.fitness.ranking()).is_empty()
+        })
     }
 
     /// Returns the nodes of the other voters, without those that the range is about to lose.
     pub(crate) fn staying_voters(&self, hosted: &Hosted) -> BTreeSet<NodeId> {
-        let going = going(&self.system_range.peek(), hosted.group.range);
+        let going = going(&self.context.system_range.peek(), hosted.group.range);
         staying(&hosted.replica.membership(), hosted.group.replica, &going)
     }
 
     /// Returns the voters that lack a fault of this node, each with that fault, the best first.
     fn better_voters(&self, hosted: &Hosted, ranking: &Ranking) -> Vec<(NodeId, Obstacle)> {
         let voters = all_voters(hosted);
-        let own = ranking.strain(self.own.id(), &voters);
+        let own = ranking.strain(self.context.own.id(), &voters);
         let better = ranking.ranked(&voters).into_iter().filter_map(|(strain, node)| {
             Some((node, own.beyond(&strain).filter(|obstacle| obstacle.is_fault())?))
         });
         let can_lead = |node: NodeId| {
             self.staying_voters(hosted).contains(&node)
-                && !self.fitness.would_lose_quorum(hosted, node)
+                && !self.context.fitness.would_lose_quorum(hosted, node)
         };
         better.filter(|(node, _)| can_lead(*node)).collect()
     }
@@ -150,8 +144,9 @@ impl Transfers {
         if to.is_some() {
             return vec![to];
         }
-        let (ranking, voters) = (self.fitness.ranking(), all_voters(hosted));
-        let (own, staying) = (ranking.strain(self.own.id(), &voters), self.staying_voters(hosted));
+        let (ranking, voters) = (self.context.fitness.ranking(), all_voters(hosted));
+        let (own, staying) =
+            (ranking.strain(self.context.own.id(), &voters), self.staying_voters(hosted));
         let mut others = ranking.ranked(&voters);
         others.retain(|(_, node)| staying.contains(node));
         let Some((best, _)) = others.first().cloned() else {
@@ -159,7 +154,7 @@ impl Transfers {
         };
         // A voter that can be reached may be up to date even if it reaches no other node.
         let would_do = |(strain, node): &(_, NodeId)| {
-            *strain == best && !self.fitness.would_lose_quorum(hosted, *node)
+            *strain == best && !self.context.fitness.would_lose_quorum(hosted, *node)
         };
         if staying == other_voters(hosted) && others.iter().all(would_do) {
             return vec![None];

@@ -73,22 +73,22 @@ impl Transfers {
 
     /// Returns why `leader` has not pinned its leadership: empty if it has, `None` if unknown.
     async fn ask_to_pin(&self, range: RangeId, leader: NodeId) -> Option<String> {
-        if leader == self.own.id() {
+        if leader == self.context.own.id() {
             return self.pin_if_named(range, leader);
         }
-        let call = self.transport.transfer_leadership(leader, self.request(range, leader));
+        let call = self.context.transport.transfer_leadership(leader, self.request(range, leader));
         call.ok()?.await.ok()?.unpinned_reason
     }
 
     /// Pins the leadership of a range if `to` is this node and leads it; see [`Self::ask_to_pin`].
     fn pin_if_named(&self, range: RangeId, to: NodeId) -> Option<String> {
-        let hosted = self.registry.hosted().get(&range).cloned();
-        let hosted = hosted.filter(|hosted| to == self.own.id() && hosted.leads())?;
+        let hosted = self.context.registry.hosted().get(&range).cloned();
+        let hosted = hosted.filter(|hosted| to == self.context.own.id() && hosted.leads())?;
         Some(self.pin(&hosted).err().unwrap_or_default())
     }
 
     fn request(&self, range: RangeId, to: NodeId) -> wire::TransferLeadershipRequest {
-        let cluster_id = self.own.cluster().to_bytes().to_vec().into();
+        let cluster_id = self.context.own.cluster().to_bytes().to_vec().into();
         wire::TransferLeadershipRequest { cluster_id, range_id: range.0, to_node_id: to.0 }
     }
 
@@ -115,11 +115,12 @@ impl Transfers {
 
     /// Returns the node that leads a range, as far as this one knows.
     fn leader_of(&self, range: RangeId) -> Result<NodeId, ApiError> {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let local = hosted.get(&range);
         let leader = local.and_then(|h| h.replica.leader().leader).map(|(_, node)| node);
-        let leader = leader.or_else(|| self.map.peek().ranges.get(&range).and_then(|r| r.leader));
-        leader.ok_or_else(|| match self.map.peek().ranges.contains_key(&range) {
+        let leader =
+            leader.or_else(|| self.context.map.peek().ranges.get(&range).and_then(|r| r.leader));
+        leader.ok_or_else(|| match self.context.map.peek().ranges.contains_key(&range) {
             true => leaderless(range),
             false => ApiError::Invalid(format!("range {} does not exist", range.0)),
         })
@@ -132,7 +133,7 @@ impl Transfers {
         range: RangeId,
         to: NodeId,
     ) -> Result<Answer, ApiError> {
-        if leader == self.own.id() {
+        if leader == self.context.own.id() {
             return match self.obey(range, to).await {
                 Err(error) if to.0 != 0 => {
                     self.referral(range, &error).await.map(Answer::Referral).ok_or(error)
@@ -140,7 +141,7 @@ impl Transfers {
                 ended => ended.map(Answer::Leads),
             };
         }
-        let call = self.transport.transfer_leadership(leader, self.request(range, to));
+        let call = self.context.transport.transfer_leadership(leader, self.request(range, to));
         let call = call.map_err(ApiError::NotReady)?;
         let answer = holdfast_runtime::timeout(TRANSFER_TIMEOUT, call).await;
         let unanswered = |reason: String, deadline| match leader == to {
@@ -172,14 +173,14 @@ impl Transfers {
     /// Hands a range over to `to` at the request of a user. If that is this node, it has a quorum
     /// confirm that it leads.
     async fn obey(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
-        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = self.context.registry.hosted().get(&range).cloned();
         let Some(hosted) = hosted.filter(|_| to.0 != 0) else {
             return self.hand_over(range, to).await;
         };
         if !hosted.leads() {
             return Err(untaken(&Error::NotLeader { leader: None }));
         }
-        if to == self.own.id() {
+        if to == self.context.own.id() {
             return confirm(&hosted).await.map(|()| to);
         }
         match self.hand_over(range, to).await {
@@ -192,7 +193,7 @@ impl Transfers {
     /// Returns the leader of a range if this node has refused to hand it over only because it does
     /// not lead it.
     async fn referral(&self, range: RangeId, refusal: &ApiError) -> Option<NodeId> {
-        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.filter(|_| is_not_leader(refusal))?;
         let patience = Deadline::after(SUCCESSOR_TIMEOUT);
         while !patience.has_passed() {

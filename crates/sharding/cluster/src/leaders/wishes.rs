@@ -34,7 +34,7 @@ impl Transfers {
         deadline: Deadline,
     ) -> Result<LeaderPreferences, ApiError> {
         for _ in 0..ATTEMPTS_MAX {
-            let records = self.system_range.current_records(true, deadline).await?;
+            let records = self.context.system_range.current_records(true, deadline).await?;
             if records.cluster_version() < LEADER_PREFERENCES {
                 return Err(ApiError::FailedPrecondition(format!(
                     "leader preferences require cluster version {LEADER_PREFERENCES}: {OLD_VERSION}"
@@ -46,7 +46,7 @@ impl Transfers {
             let mut transaction = Transaction::new(&records);
             let key = Bytes::from_static(layout::LEADERS);
             transaction.put(key, revision_of(records.leaders.as_ref()), &next);
-            if self.system_range.commit(&records, transaction, deadline).await? {
+            if self.context.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(next);
             }
         }
@@ -55,15 +55,15 @@ impl Transfers {
 
     /// Pins a leadership of this node, or returns why that would not last.
     pub(super) fn pin(&self, hosted: &Hosted) -> Result<(), String> {
-        let own = self.own.id();
-        let obstacle = self.fitness.ranking().obstacle(own, &all_voters(hosted));
+        let own = self.context.own.id();
+        let obstacle = self.context.fitness.ranking().obstacle(own, &all_voters(hosted));
         if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle >= Obstacle::Draining) {
             return Err(format!("node {} {}", own.0, obstacle.text()));
         }
-        if self.system_range.peek().cluster.is_none() {
+        if self.context.system_range.peek().cluster.is_none() {
             return Err(format!("node {} has not read the system range yet", own.0));
         }
-        let (pin, replicas) = (self.current_pin(hosted), self.registry.hosted());
+        let (pin, replicas) = (self.current_pin(hosted), self.context.registry.hosted());
         let mut pins = self.pins.lock();
         pins.retain(|range, _| replicas.contains_key(range));
         pins.insert(hosted.group.range, pin);
@@ -77,21 +77,24 @@ impl Transfers {
     }
 
     fn current_pin(&self, hosted: &Hosted) -> Pin {
-        (hosted.replica.leader().term, revision_of(self.system_range.peek().leaders.as_ref()))
+        (
+            hosted.replica.leader().term,
+            revision_of(self.context.system_range.peek().leaders.as_ref()),
+        )
     }
 
     /// Describes the conditions that decide which ranges this node leads.
     pub(crate) fn leadership(&self) -> NodeLeadership {
         let (own, ranking, hosted) =
-            (self.own.id(), self.fitness.ranking(), self.registry.hosted());
-        let sets: BTreeSet<_> = self.map.load().ranges.values().map(voters_of).collect();
+            (self.context.own.id(), self.context.fitness.ranking(), self.context.registry.hosted());
+        let sets: BTreeSet<_> = self.context.map.load().ranges.values().map(voters_of).collect();
         let sets = sets.iter().filter(|voters| voters.contains(&own));
         let obstacle = sets.filter_map(|voters| ranking.obstacle(own, voters)).max();
         let pinned = hosted.iter().filter(|(_, hosted)| self.is_pinned(hosted));
         NodeLeadership {
             obstacle: obstacle.map(Obstacle::text).unwrap_or_default().into(),
             pinned_range_ids: pinned.map(|(range, _)| range.0).collect(),
-            preferences: Some(self.system_range.peek().leader_preferences()),
+            preferences: Some(self.context.system_range.peek().leader_preferences()),
         }
     }
 }

@@ -25,7 +25,7 @@ fn unread(version: u32) -> (Arc<RangeZero>, Arc<System>) {
     *files.membership.lock() = Some((CLUSTER, NodeId(1)));
     let system = started(files, range.network.clone());
     let kv: Arc<dyn Kv> = range.clone();
-    system.shared.system_range.attach(&kv);
+    system.context.system_range.attach(&kv);
     (range, system)
 }
 
@@ -59,12 +59,12 @@ async fn a_node_without_a_copy_of_range_0_accepts_what_the_cluster_version_allow
 #[tokio::test(start_paused = true)]
 async fn changes_are_refused_until_the_upgrade_and_accepted_before_the_copy_shows_it() {
     let (range, system) = unread(OLDEST);
-    system.shared.follower.publish(&range.records());
+    system.context.follower.publish(&range.records());
     for result in gated_changes(&system).await {
         assert!(result.unwrap_err().contains("finish the upgrade first"));
     }
     range.put(layout::VERSION, &ClusterVersion { version: NEWEST, reached: 0 });
-    assert_eq!(system.shared.system_range.peek().cluster_version(), OLDEST);
+    assert_eq!(system.context.system_range.peek().cluster_version(), OLDEST);
     assert_eq!(gated_changes(&system).await, vec![Ok(()); 4]);
 }
 
@@ -85,7 +85,7 @@ async fn a_node_reaches_the_first_version_of_its_cluster_during_the_bootstrap() 
         let answer = system.bootstrap.on_bootstrap_request(bootstrap_of(CLUSTER, version)).await;
         assert!(!answer.refused, "{answer:?}");
         assert_eq!(*files.writes.lock(), ["map 0", "node 1", &format!("version {version}")]);
-        assert_eq!(system.deps.versions.common(), common);
+        assert_eq!(system.context.versions.common(), common);
     }
 }
 

@@ -72,8 +72,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     assert_eq!(system.own.phase(), Phase::Empty);
 
     let tasks = Tasks::new();
-    let joining =
-        Joiner::new(&system.deps, &system.shared, &system.bootstrap).run(tasks.stop_signal());
+    let joining = Joiner::new(&system.context, &system.bootstrap).run(tasks.stop_signal());
     assert!(timeout(PATIENCE, joining).await.is_ok(), "a member stops asking");
 
     network.asked.lock().sort();
@@ -93,14 +92,14 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
     let system = started(files.clone(), network.clone());
 
     let tasks = Tasks::new();
-    let looking = MapDiscovery::new(&system.deps, &system.shared).run(tasks.stop_signal());
-    let saving = MapSaver::new(&system.deps).run(tasks.stop_signal());
+    let looking = MapDiscovery::new(&system.context).run(tasks.stop_signal());
+    let saving = MapSaver::new(&system.context).run(tasks.stop_signal());
     // The map arrives before the saver first runs.
     assert!(timeout(PATIENCE, looking).await.is_err(), "it runs until the stop");
     assert!(timeout(PATIENCE, saving).await.is_err(), "it runs until the stop");
 
     assert_eq!(*network.asked.lock(), [SEEDS[0]]);
-    assert_eq!(system.deps.map.revision().0, 9);
+    assert_eq!(system.context.map.revision().0, 9);
     assert_eq!(*files.writes.lock(), ["map 9"]);
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
 }
@@ -112,6 +111,6 @@ async fn a_node_that_cannot_flush_takes_leaderships_from_old_nodes_only_if_all_a
     let system = started_with(Arc::default(), network.clone(), local);
     for (room, refuses) in [(Room::Unspecified, true), (Room::Scarce, true), (Room::None, false)] {
         *network.rooms.lock() = [(NodeId(1), Room::None), (NodeId(2), room)].into();
-        assert_eq!(system.shared.fitness.repels_leaderships(), refuses, "{room:?}");
+        assert_eq!(system.context.fitness.repels_leaderships(), refuses, "{room:?}");
     }
 }

@@ -77,17 +77,17 @@ impl RangeZero {
         let files = Arc::new(Files::default());
         *files.membership.lock() = Some((CLUSTER, NodeId(1)));
         let system = started(files, self.network.clone());
-        system.deps.versions.all_reached(common);
+        system.context.versions.all_reached(common);
         let kv: Arc<dyn Kv> = self.clone();
-        system.shared.system_range.attach(&kv);
-        self.tasks.spawn(system.shared.follower.clone().run(self.tasks.stop_signal()));
+        system.context.system_range.attach(&kv);
+        self.tasks.spawn(system.context.follower.clone().run(self.tasks.stop_signal()));
         self.deliver(&system).await;
         system
     }
 
     /// Waits until `system` has received all changes.
     pub(super) async fn deliver(&self, system: &System) {
-        while system.shared.system_range.peek().revision < self.revision() {
+        while system.context.system_range.peek().revision < self.revision() {
             sleep(POLL).await;
         }
     }

@@ -70,9 +70,9 @@ impl World {
 
     /// Has a new leader of range 0 take steps until none is left or one fails.
     async fn lead(&self) -> Result<(), ApiError> {
-        let (deps, shared) = (&self.system.deps, &self.system.shared);
-        let creator = Arc::new(ReplicaCreator::new(deps, shared));
-        let leader = KeyspaceReconciler::new(deps, shared, &creator, &self.problems);
+        let context = &self.system.context;
+        let creator = Arc::new(ReplicaCreator::new(context));
+        let leader = KeyspaceReconciler::new(context, &creator, &self.problems);
         loop {
             self.range.deliver(&self.system).await;
             let records = self.range.records();

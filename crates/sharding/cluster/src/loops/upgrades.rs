@@ -54,10 +54,10 @@ async fn finalizing_fails_if_an_older_node_is_admitted_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn finalizing_asks_a_node_that_the_map_lacks() {
     let (range, system) = cluster().await;
-    let lagging = (system.shared.system_range.load(), system.deps.map.load());
+    let lagging = (system.context.system_range.load(), system.context.map.load());
     assert_eq!(admit_old_node(&system).await.node_id, 2);
     assert!(
-        Arc::ptr_eq(&lagging.0, &system.shared.system_range.peek()) && lagging.1.nodes.len() == 1
+        Arc::ptr_eq(&lagging.0, &system.context.system_range.peek()) && lagging.1.nodes.len() == 1
     );
     assert!(finalize(&system).await.is_err());
     assert_eq!(range.records().cluster_version(), OLD);
@@ -97,12 +97,12 @@ async fn finalizing_is_repeated_after_an_unrelated_decision() {
 #[tokio::test(start_paused = true)]
 async fn range_0_records_that_all_nodes_have_reached_the_version() {
     let (range, system) = cluster().await;
-    system.deps.versions.reached(NEWEST);
+    system.context.versions.reached(NEWEST);
     assert_eq!(finalize(&system).await, Ok(NEWEST));
     assert_eq!(range.records().version.unwrap().value.reached, 0);
     range.deliver(&system).await;
     let tasks = Tasks::new();
-    let follower = VersionFollower::new(&system.deps, &system.shared, &system.upgrades);
+    let follower = VersionFollower::new(&system.context, &system.upgrades);
     tasks.spawn(follower.run(tasks.stop_signal()));
     sleep(PATIENCE).await;
     assert_eq!(range.records().version.unwrap().value.reached, NEWEST);

@@ -68,7 +68,10 @@ async fn change(system: &System, change: &Change) {
 }
 
 async fn migrate(system: &System) -> Result<(), ApiError> {
-    system.users.separate_users(&system.shared.system_range.load(), Deadline::after(PATIENCE)).await
+    system
+        .users
+        .separate_users(&system.context.system_range.load(), Deadline::after(PATIENCE))
+        .await
 }
 
 /// Returns a change of every kind.
@@ -104,7 +107,7 @@ async fn changes_have_the_same_effect_in_both_formats() {
             change(&system, &next).await;
             let records = range.records();
             assert!(records.users() == expected, "at version {common} after {next:?}");
-            assert_eq!(system.shared.roles.revision(), expected.revision);
+            assert_eq!(system.context.roles.revision(), expected.revision);
             // Until all nodes have reached the version, the record is the one that version 4 reads.
             assert_eq!(*records.auth.unwrap().value == expected, common == USERS);
             assert_eq!(records.user_records == <_>::default(), common == USERS);
@@ -141,7 +144,7 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
 
         *range.writes_left.lock() = 3 - writes;
         let restarted = range.follower(USER_RECORDS).await;
-        assert!(restarted.shared.roles.are_enabled());
+        assert!(restarted.context.roles.are_enabled());
         migrate(&restarted).await.unwrap();
         assert!(range.records().has_separate_users());
         let is_whole = |records: &Records| {
@@ -149,7 +152,7 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
         };
         assert!(range.states()[first..].iter().all(is_whole), "after {writes} writes");
 
-        let rules = range.follower(USER_RECORDS).await.shared.roles.rules().clone().unwrap();
+        let rules = range.follower(USER_RECORDS).await.context.roles.rules().clone().unwrap();
         assert!(rules.is_enabled() && rules.roles_of(&name(MANY - 1)) == ["staff"]);
     }
 }

@@ -32,7 +32,7 @@ impl Leader {
     /// Begins a comparison.
     async fn begin(&self) -> Baseline {
         self.range.deliver(&self.system).await;
-        Baseline::of(&self.system.shared.system_range.peek(), RANGE)
+        Baseline::of(&self.system.context.system_range.peek(), RANGE)
     }
 
     /// Finishes a comparison in which `differing` differs, or no replica.

@@ -14,19 +14,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use holdfast_env::defect;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_placement::{Membership, Verdict, destroy};
 use holdfast_replica::GroupId;
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::ReplicaRecord;
 
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::deps::LocalReplicas;
+use crate::shared::Context;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{ACCESS_TIMEOUT, delete_if};
-use crate::system_range::{SystemRange, convert, decode};
+use crate::system_range::{convert, decode};
 
 /// Pause before a node retries replicas that it failed to destroy.
 const LOOK_FOR_REMOVED: Duration = Duration::from_secs(5);
@@ -40,33 +38,25 @@ type Condemned = (GroupId, u64);
 
 /// The loop that destroys removed replicas.
 pub(crate) struct ReplicaCleanup {
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl ReplicaCleanup {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Destroys removed replicas of this node whenever range 0 changes. Runs apart from the
     /// upkeep of ranges, since destroying waits for the disk.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.map.watch();
+        let mut changes = self.context.map.watch();
         let mut contradictions = BTreeSet::new();
         while !stop.is_wanted() {
             let woken = holdfast_runtime::timeout(LOOK_FOR_REMOVED, changes.changed());
             if stop.or(woken).await.is_none() {
                 return;
             }
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             if stop.or(self.destroy_removed(&records, &mut contradictions)).await.is_none() {
                 return;
             }
@@ -77,15 +67,15 @@ impl ReplicaCleanup {
     /// their range all the same are kept, and collected in `contradictions`.
     async fn destroy_removed(&self, records: &Records, contradictions: &mut BTreeSet<GroupId>) {
         if defect!(REPLICA_DELETED_ON_NEGATIVE_EVIDENCE) {
-            let groups = self.registry.logged();
+            let groups = self.context.registry.logged();
             for group in groups.iter().filter(|g| !records.replicas.contains_key(&g.replica)) {
                 // The result does not matter: the next pass comes soon.
-                let _ = self.registry.destroy(*group).await;
+                let _ = self.context.registry.destroy(*group).await;
             }
         }
-        let Some(recoveries) = self.own.recoveries() else { return };
+        let Some(recoveries) = self.context.own.recoveries() else { return };
         // By the records alone: the remains of a replica need neither run nor be registered.
-        let candidates = records.removed_from(self.own.id()).into_iter();
+        let candidates = records.removed_from(self.context.own.id()).into_iter();
         let read = candidates.map(|group| async move { (group, self.judge(group).await) });
         let read = stream::iter(read).buffer_unordered(READ_AT_ONCE).collect::<Vec<_>>().await;
         let mut condemned = Vec::new();
@@ -105,7 +95,7 @@ impl ReplicaCleanup {
         if !condemned.is_empty() {
             holdfast_runtime::stall_point("node destroys replicas").await;
         }
-        if self.own.recoveries() == Some(recoveries) {
+        if self.context.own.recoveries() == Some(recoveries) {
             self.destroy_condemned(condemned, recoveries).await;
         }
     }
@@ -114,28 +104,32 @@ impl ReplicaCleanup {
     /// the revision of the record.
     async fn judge(&self, group: GroupId) -> Result<(Verdict, u64), ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let entry =
-            self.system_range.store()?.get(layout::replica_key(group.replica), deadline).await?;
+        let entry = self
+            .context
+            .system_range
+            .store()?
+            .get(layout::replica_key(group.replica), deadline)
+            .await?;
         let Some(entry) = entry else { return Ok((Verdict::Keep, 0)) };
         let record = convert::replica(&decode::<ReplicaRecord>(&entry.value)?);
         if record.range != group.range {
             return Ok((Verdict::Keep, 0));
         }
-        let committed = committed(&*self.registry, group);
-        let verdict = destroy(self.own.id(), group.replica, &record, committed.as_ref());
+        let committed = committed(&*self.context.registry, group);
+        let verdict = destroy(self.context.own.id(), group.replica, &record, committed.as_ref());
         Ok((verdict, entry.revision.0))
     }
 
     async fn destroy_condemned(&self, condemned: Vec<Condemned>, recoveries: u64) {
         // All at once, before the first is destroyed: they share a write.
-        let noted = condemned.iter().map(|(group, _)| self.registry.note_removed(*group));
+        let noted = condemned.iter().map(|(group, _)| self.context.registry.note_removed(*group));
         let noted = join_all(noted).await;
         let destroyed = condemned.into_iter().zip(noted);
         let destroyed = destroyed.map(|((group, revision), noted)| async move {
-            if self.own.recoveries() != Some(recoveries) {
+            if self.context.own.recoveries() != Some(recoveries) {
                 return;
             }
-            let gone = remove(&*self.registry, group, noted).await;
+            let gone = remove(&*self.context.registry, group, noted).await;
             let ended = match gone {
                 Ok(()) => self.forget(group, revision).await,
                 Err(problem) => Err(ApiError::Internal(problem)),
@@ -151,7 +145,11 @@ impl ReplicaCleanup {
     /// Deletes the record of a replica that is gone.
     async fn forget(&self, group: GroupId, revision: u64) -> Result<(), ApiError> {
         let deletion = delete_if(layout::replica_key(group.replica), revision);
-        self.system_range.store()?.write(vec![deletion], Deadline::after(ACCESS_TIMEOUT)).await
+        self.context
+            .system_range
+            .store()?
+            .write(vec![deletion], Deadline::after(ACCESS_TIMEOUT))
+            .await
     }
 }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId, millis};
 use holdfast_placement as placement;
@@ -13,13 +12,11 @@ use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
 use super::{status, superseded};
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
-use crate::shared::reports::Reporter;
 use crate::system_range::layout::Records;
 use crate::system_range::transaction::{Transaction, pinning_transaction_for};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, convert};
 use crate::versions::OLD_VERSION;
 
 /// Longest maintenance of a node. Until its end, the replicas of the node are not replaced.
@@ -31,18 +28,12 @@ fn refused(text: impl ToString) -> ApiError {
 
 /// Serves the commands that move a replica, and that drain, remove or maintain a node.
 pub(crate) struct MoveCommands {
-    clock: Arc<dyn Clock>,
-    system_range: Arc<SystemRange>,
-    reporter: Arc<Reporter>,
+    context: Arc<Context>,
 }
 
 impl MoveCommands {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            system_range: shared.system_range.clone(),
-            reporter: shared.reporter.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Plans the move of a replica to another node.
@@ -123,7 +114,8 @@ impl MoveCommands {
                 "the maintenance period must not exceed {days} days"
             )));
         }
-        let until = if duration.is_zero() { duration } else { self.clock.wall() + duration };
+        let until =
+            if duration.is_zero() { duration } else { self.context.clock.wall() + duration };
         let maintained_until_ms = millis(until);
         self.decide_on(deadline, |records, _| {
             let known = member(records, node)?;
@@ -144,22 +136,22 @@ impl MoveCommands {
         deadline: Deadline,
         plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
     ) -> Result<T, ApiError> {
-        let known = self.system_range.current_records(false, deadline).await?;
+        let known = self.context.system_range.current_records(false, deadline).await?;
         if !known.allows_moves() {
             return Err(refused(format!(
                 "the cluster's nodes cannot be changed yet: {OLD_VERSION}"
             )));
         }
         let mut heard = NodeReports::default();
-        self.reporter.gather(&known, &mut heard).await;
+        self.context.reporter.gather(&known, &mut heard).await;
         for _ in 0..ATTEMPTS_MAX {
             // All of it: a move that is planned on old members ends at once.
-            let records = self.system_range.current_records(true, deadline).await?;
+            let records = self.context.system_range.current_records(true, deadline).await?;
             let too_early = || ApiError::NotReady("the cluster is still bootstrapping".into());
             let view = cluster_view(&records, &heard).ok_or_else(too_early)?;
             let (transaction, answer) = plan(&records, &view)?;
             if transaction.is_empty()
-                || self.system_range.commit(&records, transaction, deadline).await?
+                || self.context.system_range.commit(&records, transaction, deadline).await?
             {
                 return Ok(answer);
             }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
@@ -22,12 +21,10 @@ use holdfast_runtime::Stop;
 
 use super::local_range::{LocalRange, MoveMemory};
 use super::waits::Waits;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::reports::Reporter;
-use crate::shared::rounds::{LOOK, Rounds, progress};
-use crate::system_range::{SystemRange, layout};
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
+use crate::shared::rounds::{LOOK, progress};
+use crate::system_range::layout;
 
 /// Pause of a range whose last step has failed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -156,28 +153,13 @@ pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>,
 
 /// The loop that takes the steps of moves for the ranges that this node leads.
 pub(crate) struct MoveExecutor {
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    pub(super) own: Arc<OwnNode>,
-    pub(super) system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
-    pub(super) reporter: Arc<Reporter>,
+    context: Arc<Context>,
     waits: Arc<Waits>,
 }
 
 impl MoveExecutor {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            reporter: shared.reporter.clone(),
-            waits: waits.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+        Self { context: context.clone(), waits: waits.clone() }
     }
 
     /// Moves the replicas of the ranges that this node leads, until it stops.
@@ -185,11 +167,11 @@ impl MoveExecutor {
     /// Each range takes its steps in a turn of its own, so that none waits for another. One with
     /// nothing to do takes no further turn until something has changed.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut memories: BTreeMap<RangeId, Arc<MoveMemory>> = BTreeMap::new();
-        let mut known = self.system_range.load();
+        let mut known = self.context.system_range.load();
         let mut copies = known.by_range();
         let unknown = RangeRecords::default();
         while !stop.is_wanted() {
@@ -197,7 +179,7 @@ impl MoveExecutor {
             let had_turns = !busy.is_empty();
             let woken = async {
                 match had_turns {
-                    true => self.rounds.rest(LOOK).await,
+                    true => self.context.rounds.rest(LOOK).await,
                     false => rounds.due().await,
                 }
             };
@@ -216,7 +198,7 @@ impl MoveExecutor {
                 // Otherwise ranges that are written to would have each other looked at for ever.
                 continue;
             }
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             if !Arc::ptr_eq(&records, &known) {
                 copies = records.by_range();
                 known = records;
@@ -237,7 +219,8 @@ impl MoveExecutor {
                 busy.insert(range);
                 let copy = copy.clone();
                 let memory = memory.clone();
-                let turn = take_turn(LocalRange::new(&self, hosted, known.clone(), copy, memory));
+                let turn =
+                    take_turn(LocalRange::new(&self.context, hosted, known.clone(), copy, memory));
                 turns.push(Box::pin(turn.map(move |rests| (range, rests))));
             }
             assert_eq!(busy.len(), turns.len(), "a range takes one step at a time");
@@ -247,11 +230,12 @@ impl MoveExecutor {
     /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
     /// content differs from that of the others is about to hand over, and adds no replica before.
     fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
-        let is_serving = self.own.phase() == Phase::Serving && self.own.recoveries().is_some();
+        let is_serving =
+            self.context.own.phase() == Phase::Serving && self.context.own.recoveries().is_some();
         if !is_serving || !records.allows_moves() {
             return BTreeMap::new();
         }
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let is_trusted =
             |hosted: &Hosted| records.distrusted(hosted.group.range) != Some(hosted.group.replica);
         let leading = hosted.iter().filter(|(_, hosted)| hosted.leads() && is_trusted(hosted));

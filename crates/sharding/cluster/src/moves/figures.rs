@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::Reason;
 use holdfast_replica::GroupId;
@@ -12,9 +11,7 @@ use holdfast_runtime::Stop;
 
 use super::status::MoveStatus;
 use super::waits::Waits;
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 use crate::system_range::layout::{Records, is_removed};
 
 /// Shortest pause between two looks at the memberships of the ranges that are led here.
@@ -59,35 +56,28 @@ impl Joint {
 
 /// The loop that measures the age of joint memberships.
 pub(crate) struct JointMonitor {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     waits: Arc<Waits>,
 }
 
 impl JointMonitor {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            rounds: shared.rounds.clone(),
-            waits: waits.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+        Self { context: context.clone(), waits: waits.clone() }
     }
 
     /// Notes since when the ranges that are led here have had two sets of voters.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
             let joint = self.joint_memberships();
-            self.waits.joint.lock().update(joint, self.clock.monotonic());
-            stop.or(self.rounds.rest(ROUND)).await;
+            self.waits.joint.lock().update(joint, self.context.clock.monotonic());
+            stop.or(self.context.rounds.rest(ROUND)).await;
         }
     }
 
     /// Returns the ranges led here with two sets of voters, each with the entry that began it.
     fn joint_memberships(&self) -> BTreeMap<RangeId, LogIndex> {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let leading = hosted.iter().filter(|(_, hosted)| hosted.leads());
         let joint = leading.filter_map(|(range, hosted)| {
             let membership = hosted.replica.membership();
@@ -102,7 +92,7 @@ impl MoveStatus {
     /// Describes the oldest joint membership if it does not end. Such a range needs majorities of
     /// two sets of voters.
     pub(crate) fn unfinished_change(&self) -> Option<String> {
-        let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
+        let oldest = self.waits.joint.lock().oldest(self.context.clock.monotonic());
         let (range, age) = oldest.filter(|(_, age)| *age > JOINT_MAX)?;
         let seconds = age.as_secs();
         Some(format!(
@@ -114,12 +104,12 @@ impl MoveStatus {
     /// Returns figures about replicas that come and go. Cost: a look at all replicas here and at
     /// the planned moves of their ranges.
     pub fn move_figures(&self) -> MoveFigures {
-        let records = self.system_range.load();
-        let hosted = self.registry.hosted();
+        let records = self.context.system_range.load();
+        let hosted = self.context.registry.hosted();
         let waiting = self.waits.moving();
         let mut figures = MoveFigures {
             waiting: stuck(&records, &self.waits.planned()),
-            unrecorded: unrecorded(&records, &self.registry.logged()),
+            unrecorded: unrecorded(&records, &self.context.registry.logged()),
             ..MoveFigures::default()
         };
         for (range, _) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
@@ -132,7 +122,7 @@ impl MoveStatus {
                 }
             }
         }
-        let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
+        let oldest = self.waits.joint.lock().oldest(self.context.clock.monotonic());
         figures.joint_for = oldest.map(|(_, age)| age).unwrap_or_default();
         figures
     }

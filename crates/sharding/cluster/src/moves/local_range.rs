@@ -24,7 +24,8 @@ use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::executor::{Change, LeaderView, MoveExecutor, MovingRange};
+use super::executor::{Change, LeaderView, MovingRange};
+use crate::shared::Context;
 use crate::shared::cluster_view::ROOM_UNKNOWN;
 use crate::shared::rounds::{CALM, LOOK, ReplicaProgress, progress};
 use crate::system_range::convert;
@@ -146,7 +147,7 @@ impl Commits {
 
 /// A range that is led here, for one step.
 pub(super) struct LocalRange<'a> {
-    executor: &'a MoveExecutor,
+    context: &'a Context,
     hosted: Arc<Hosted>,
     /// This node's copy of range 0 ...
     known: Arc<layout::Records>,
@@ -163,7 +164,7 @@ pub(super) struct LocalRange<'a> {
 
 impl<'a> LocalRange<'a> {
     pub(super) fn new(
-        executor: &'a MoveExecutor,
+        context: &'a Context,
         hosted: Arc<Hosted>,
         known: Arc<layout::Records>,
         copy: RangeRecords,
@@ -171,7 +172,7 @@ impl<'a> LocalRange<'a> {
     ) -> Self {
         let (reports, present) = (BTreeMap::new(), OnceLock::new());
         let progress = progress(&hosted);
-        Self { executor, hosted, known, copy, progress, memory, reports, present }
+        Self { context, hosted, known, copy, progress, memory, reports, present }
     }
 
     /// Whether the range's last step had to wait, or has failed.
@@ -216,12 +217,12 @@ impl<'a> LocalRange<'a> {
         let hosts: BTreeSet<NodeId> = outside.map(|(_, node)| *node).collect();
         let asked = hosts.into_iter();
         let asked =
-            asked.map(|node| async move { (node, self.executor.reporter.report_of(node).await) });
+            asked.map(|node| async move { (node, self.context.reporter.report_of(node).await) });
         join_all(asked).await.into_iter().collect()
     }
 
     fn peer(&self, node: NodeId, applied: Option<LogIndex>, is_created: bool) -> Peer {
-        let connected_for = self.executor.transport.connected_for(node);
+        let connected_for = self.context.transport.connected_for(node);
         let peer = Peer {
             connected_for,
             applied: applied.unwrap_or_default(),
@@ -245,14 +246,14 @@ impl<'a> LocalRange<'a> {
         let (compares, steps) = transaction.ok_or_else(changed)?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let is_written =
-            self.executor.system_range.store()?.transact(compares, steps, deadline).await?;
+            self.context.system_range.store()?.transact(compares, steps, deadline).await?;
         if is_written { Ok(()) } else { Err(changed()) }
     }
 
     /// Returns the range as its members are now.
     fn range(&self) -> Result<v1::Range, ApiError> {
         let changing = || ApiError::FailedPrecondition("the range's membership is changing".into());
-        self.hosted.copy(self.executor.own.id()).ok_or_else(changing)
+        self.hosted.copy(self.context.own.id()).ok_or_else(changing)
     }
 
     /// Has `node` create a replica that `range` lists; returns the problem if it has not.
@@ -265,7 +266,7 @@ impl<'a> LocalRange<'a> {
         let descriptor = newcomer(&self.hosted.descriptor, range, replica, node);
         let cluster_id = descriptor.cluster_id.clone();
         let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor], from_node: 0 };
-        let creating = self.executor.transport.create_replicas(node, request)?;
+        let creating = self.context.transport.create_replicas(node, request)?;
         // The node goes on after a timeout, and the next attempt finds the replica.
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
         created.unwrap_or_else(|_| Err("the request timed out".into()))
@@ -286,7 +287,7 @@ impl MovingRange for LocalRange<'_> {
         };
         let peers = others.map(peer).collect();
         let committed = status.committed.map_or(LogIndex(0), |position| position.index);
-        let now = self.executor.clock.monotonic();
+        let now = self.context.clock.monotonic();
         let recent = self.memory.commits.lock().note(now, committed);
         let steady = status.followers.iter().filter(|(id, _)| self.hosted.replica.keeps_pace(**id));
         let committed_before = steady.filter_map(|(_, matched)| *matched).fold(recent, Ord::min);
@@ -297,7 +298,7 @@ impl MovingRange for LocalRange<'_> {
             copy: self.copy.clone(),
             peers,
             committed_before,
-            has_slot: self.executor.transport.free_slots().outgoing > 0,
+            has_slot: self.context.transport.free_slots().outgoing > 0,
             membership: Membership {
                 position: position.index,
                 voters: status.membership.voters,
@@ -308,7 +309,7 @@ impl MovingRange for LocalRange<'_> {
 
     fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
         Box::pin(async move {
-            let store = self.executor.system_range.store()?;
+            let store = self.context.system_range.store()?;
             let deadline = Deadline::after(ACCESS_TIMEOUT);
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
             Ok(self.present.get_or_init(|| records).of_range(self.hosted.group.range))

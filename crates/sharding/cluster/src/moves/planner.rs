@@ -12,25 +12,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_placement::{ClusterView, Decision, Drift, NodeState, Plan, plan_moves};
-use holdfast_runtime::{Deadline, Pool, Stop};
+use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
 use super::waits::Waits;
 use super::{superseded, traffic};
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::reports::Reporter;
-use crate::shared::rounds::Rounds;
-use crate::shared::{Shared, succession};
+use crate::shared::own_node::Phase;
+use crate::shared::succession;
+use crate::system_range::convert;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::{Transaction, transaction_for};
-use crate::system_range::{SystemRange, convert};
 
 /// Pause between two plans.
 const ROUND: Duration = Duration::from_secs(1);
@@ -85,40 +82,23 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
 
 /// The loop that plans the moves of all ranges.
 pub(crate) struct MovePlanner {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    pool: Pool,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
-    reporter: Arc<Reporter>,
+    context: Arc<Context>,
     waits: Arc<Waits>,
 }
 
 impl MovePlanner {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            pool: deps.pool.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            reporter: shared.reporter.clone(),
-            waits: waits.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+        Self { context: context.clone(), waits: waits.clone() }
     }
 
     /// Plans for all ranges while this node leads range 0.
     pub(crate) async fn run(self, stop: Stop) {
         let mut tenure = Tenure::default();
-        while stop.or(self.rounds.rest(ROUND)).await.is_some() {
-            if !self.is_planner() || !self.system_range.peek().allows_moves() {
+        while stop.or(self.context.rounds.rest(ROUND)).await.is_some() {
+            if !self.is_planner() || !self.context.system_range.peek().allows_moves() {
                 tenure = Tenure::default();
                 self.waits.set_planned(BTreeMap::new(), 0);
-                self.transport.end_reports();
+                self.context.transport.end_reports();
                 continue;
             }
             if stop.or(self.plan_once(&mut tenure)).await.is_none() {
@@ -129,19 +109,19 @@ impl MovePlanner {
 
     /// Whether this node leads range 0, as far as it knows.
     fn is_planner(&self) -> bool {
-        let hosted = self.registry.hosted();
-        self.own.phase() == Phase::Serving
-            && self.own.recoveries().is_some()
+        let hosted = self.context.registry.hosted();
+        self.context.own.phase() == Phase::Serving
+            && self.context.own.recoveries().is_some()
             && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
 
     async fn plan_once(&self, tenure: &mut Tenure) {
-        self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
+        self.context.reporter.gather(&self.context.system_range.load(), &mut tenure.heard).await;
         self.record_traffic(tenure).await;
         tenure.heard.forget_measurements();
         // Answers may take a while, and a plan on old members is void.
-        let records = self.system_range.load();
-        let now = self.clock.monotonic();
+        let records = self.context.system_range.load();
+        let now = self.context.clock.monotonic();
         self.waits.cancelled.lock().forget(&records, now);
         let planned_for = tenure.plans_for(now);
         if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
@@ -154,7 +134,8 @@ impl MovePlanner {
         let heard = tenure.heard.clone();
         let mut sizes = std::mem::take(&mut tenure.sizes);
         // It takes a while in a large cluster, and clients are served on this thread.
-        let planned = self.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
+        let planned =
+            self.context.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
         let Ok((plan, sizes, heard)) = planned.await else { return };
         tenure.sizes = sizes;
         let Some(plan) = plan else { return };
@@ -168,11 +149,16 @@ impl MovePlanner {
 
     /// Replaces the request rates in range 0 if they are outdated. The next round retries.
     async fn record_traffic(&self, tenure: &mut Tenure) {
-        let records = self.system_range.load();
-        let now = self.clock.monotonic();
+        let records = self.context.system_range.load();
+        let now = self.context.clock.monotonic();
         let write = traffic::next_record(&records, &tenure.heard, &mut tenure.drift, now);
         let Some(write) = write else { return };
-        match self.system_range.commit(&records, write, Deadline::after(ACCESS_TIMEOUT)).await {
+        match self
+            .context
+            .system_range
+            .commit(&records, write, Deadline::after(ACCESS_TIMEOUT))
+            .await
+        {
             Ok(true) => {
                 tenure.drift = Drift::default();
                 tracing::info!("recorded changed request rates for balancing");
@@ -208,7 +194,7 @@ impl MovePlanner {
             return Ok(());
         }
         holdfast_runtime::stall_point("driver writes its plan").await;
-        if !self.system_range.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+        if !self.context.system_range.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
             tracing::debug!("range 0 has changed since the plan");
             return Ok(());
         }
@@ -218,7 +204,7 @@ impl MovePlanner {
         if let Some((node, _)) = removed {
             tracing::info!(%node, "removed a lost node whose peer address a new node has taken");
         }
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         for decision in decisions.iter().take(made) {
             log(decision);
             self.waits.cancelled.lock().note(records, decision, now);

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use holdfast_env::Clock;
 use holdfast_model::{NodeId, RangeId, ReplicaId, millis};
 use holdfast_placement::{Cause, NodeState, PlannedMove};
 use holdfast_replica::SnapshotProgress;
@@ -11,36 +10,28 @@ use holdfast_wire::system::v1::{NodeRecord, ReplicaRecord};
 use holdfast_wire::v1;
 
 use super::waits::Waits;
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
+use crate::shared::Context;
+use crate::system_range::convert;
 use crate::system_range::layout::{Records, Versioned, is_removed};
-use crate::system_range::{SystemRange, convert};
 
 /// The moves in progress, and the reasons why ranges wait.
 pub struct MoveStatus {
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) registry: Arc<dyn LocalReplicas>,
-    pub(super) system_range: Arc<SystemRange>,
+    pub(super) context: Arc<Context>,
     pub(super) waits: Arc<Waits>,
 }
 
 impl MoveStatus {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            system_range: shared.system_range.clone(),
-            waits: waits.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+        Self { context: context.clone(), waits: waits.clone() }
     }
 
     /// Returns the planned and the cancelled moves, and the state of all nodes.
     pub(crate) fn list(&self) -> v1::MovesResponse {
-        let records = self.system_range.load();
+        let records = self.context.system_range.load();
         let mut answer = moves(&records);
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         answer.cancelled = self.waits.cancelled.lock().list(&records, now);
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         for moved in &mut answer.moves {
             if let Some(hosted) = hosted.get(&RangeId(moved.range_id)) {
                 moved.snapshot = filling(&moved.add, &hosted.replica.snapshots_sent());
@@ -51,7 +42,7 @@ impl MoveStatus {
 
     /// Returns the ranges that have to wait, each with its reason.
     pub(crate) fn waiting(&self) -> Vec<v1::RangeWait> {
-        self.waits.told(self.system_range.peek().nodes.len())
+        self.waits.told(self.context.system_range.peek().nodes.len())
     }
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::{ADDRESS_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
 use holdfast_model::{NodeId, StoreId, millis};
@@ -14,13 +13,12 @@ use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use crate::deps::{OtherNodes, SystemDeps};
-use crate::shared::own_node::OwnNode;
-use crate::shared::{Shared, succession};
+use crate::shared::Context;
+use crate::shared::succession;
 use crate::system_range::layout::{Records, VERSION, Versioned};
 use crate::system_range::store::at_revision;
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, convert};
 use crate::versions::{self, OLD_VERSION};
 
 /// Longest time to take in a node. It asks again if it gets no answer.
@@ -63,20 +61,12 @@ enum Admission {
 
 /// Decides which nodes may take part in the cluster.
 pub(crate) struct NodeAdmission {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl NodeAdmission {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Serves an empty node that asks to be taken in. Any member can decide it: looking for the
@@ -98,12 +88,12 @@ impl NodeAdmission {
         request: &JoinRequest,
         deadline: Deadline,
     ) -> Result<JoinResponse, Refused> {
-        if self.own.membership().is_none() {
+        if self.context.own.membership().is_none() {
             return Err(Refused::for_now("the seed node does not belong to a cluster"));
         }
         for attempt in 0..ATTEMPTS_MAX {
-            let records = self.system_range.current_records(attempt > 0, deadline).await?;
-            match admit(&records, request, self.clock.wall())? {
+            let records = self.context.system_range.current_records(attempt > 0, deadline).await?;
+            match admit(&records, request, self.context.clock.wall())? {
                 Admission::Known(node) => return answer(&records, node),
                 Admission::New(id, record) => {
                     self.check_address(request).await?;
@@ -115,7 +105,7 @@ impl NodeAdmission {
                     let version = revision_of(records.version.as_ref());
                     transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.
-                    if self.system_range.commit(&records, transaction, deadline).await? {
+                    if self.context.system_range.commit(&records, transaction, deadline).await? {
                         tracing::info!(
                             node = id,
                             record = ?record.node,
@@ -132,7 +122,7 @@ impl NodeAdmission {
     /// look for it there.
     async fn check_address(&self, request: &JoinRequest) -> Result<(), Refused> {
         let advertised = request.node.as_ref().map(|n| n.peer_address.as_str()).unwrap_or_default();
-        let problem = match self.transport.probe(advertised).await {
+        let problem = match self.context.transport.probe(advertised).await {
             Ok(found) if found.store_id == request.store_id => return Ok(()),
             Ok(_) => "a different node responds at that address".to_owned(),
             Err(problem) => problem,
@@ -140,14 +130,14 @@ impl NodeAdmission {
         Err(Refused::for_now(format!(
             "node {} cannot reach the new node at its advertised peer address {advertised:?}: \
              {problem}; correct advertise.peer on the new node and restart it",
-            self.own.id().0
+            self.context.own.id().0
         )))
     }
 
     /// Returns why `node` must never take part again; `None` if it may, and also if range 0 does
     /// not know it (yet).
     pub(crate) fn refusal_of(&self, node: NodeId) -> Option<String> {
-        let records = self.system_range.peek();
+        let records = self.context.system_range.peek();
         let record = &records.nodes.get(&node.0)?.value;
         (convert::node_state(record) == NodeState::Removed).then(|| removed(node.0, record))
     }

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::millis;
 use holdfast_runtime::{Deadline, Stop};
@@ -14,49 +12,28 @@ use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
-use crate::system_range::{SystemRange, decode, layout};
-use crate::versions::Versions;
+use crate::system_range::{decode, layout};
 
 /// Pause before another attempt to read or write the record.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The loop that writes this node's settings to its record.
 pub(crate) struct RecordUpdater {
-    clock: Arc<dyn Clock>,
-    files: Arc<dyn NodeFiles>,
-    transport: Arc<dyn OtherNodes>,
-    map: Arc<MapCache>,
-    versions: Versions,
-    description: v1::Node,
-    is_client_address_set: bool,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl RecordUpdater {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            map: deps.map.clone(),
-            versions: deps.versions.clone(),
-            description: deps.description.clone(),
-            is_client_address_set: deps.is_client_address_set,
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Compares the record with this start's addresses, zone, weight and version, and rewrites it
     /// once if they differ.
     pub(crate) async fn run(self, stop: Stop) {
         while !stop.is_wanted() {
-            if self.own.membership().is_some() {
+            if self.context.own.membership().is_some() {
                 match stop.or(self.refresh_once()).await {
                     None | Some(Ok(true)) => return,
                     Some(Ok(false)) => {}
@@ -69,9 +46,9 @@ impl RecordUpdater {
 
     /// Returns whether the record is as it should be.
     async fn refresh_once(&self) -> Result<bool, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let key = layout::node_key(self.own.id().0);
+        let key = layout::node_key(self.context.own.id().0);
         // A bootstrap that goes on has not written it yet.
         let Some(entry) = store.get(key.clone(), deadline).await? else { return Ok(false) };
         let known: NodeRecord = decode(&entry.value)?;
@@ -79,12 +56,12 @@ impl RecordUpdater {
         let peer_address = self.peer_address(&recorded.peer_address).await;
         let is_settled = peer_address.is_some();
         let node = v1::Node {
-            id: self.own.id().0,
+            id: self.context.own.id().0,
             client_address: self.client_address(&recorded).to_owned(),
             peer_address: peer_address.unwrap_or_else(|| recorded.peer_address.clone()),
-            ..self.description.clone()
+            ..self.context.description.clone()
         };
-        let listens = &self.description.client_address;
+        let listens = &self.context.description.client_address;
         let stays = &node.client_address;
         if is_settled && stays != listens {
             tracing::warn!(
@@ -94,7 +71,8 @@ impl RecordUpdater {
                  to the address at which clients can reach this node"
             );
         }
-        let next = next_record(&known, node, self.versions.newest(), self.clock.wall());
+        let next =
+            next_record(&known, node, self.context.versions.newest(), self.context.clock.wall());
         if next == known {
             return Ok(is_settled);
         }
@@ -109,8 +87,8 @@ impl RecordUpdater {
 
     /// Returns the client address for the record.
     fn client_address<'a>(&'a self, recorded: &'a v1::Node) -> &'a str {
-        let given = &self.description.client_address;
-        match self.is_client_address_set || was_listener(recorded, given) {
+        let given = &self.context.description.client_address;
+        match self.context.is_client_address_set || was_listener(recorded, given) {
             true => given,
             false => &recorded.client_address,
         }
@@ -120,19 +98,19 @@ impl RecordUpdater {
     /// here as well. `None` while it is not certain that the configured one does: the record then
     /// keeps the known one.
     async fn peer_address(&self, known: &str) -> Option<String> {
-        let given = &self.description.peer_address;
-        if known == given || self.map.peek().nodes.len() <= 1 {
+        let given = &self.context.description.peer_address;
+        if known == given || self.context.map.peek().nodes.len() <= 1 {
             return Some(given.clone());
         }
         let (is_known_right, is_given_right) =
             join(self.leads_here(known), self.leads_here(given)).await;
-        let is_reached = self.transport.is_reached();
+        let is_reached = self.context.transport.is_reached();
         proven((known, is_known_right), (given, is_given_right), is_reached).map(str::to_owned)
     }
 
     async fn leads_here(&self, address: &str) -> bool {
-        let store = self.files.store().to_bytes();
-        let answer = self.transport.probe(address).await;
+        let store = self.context.files.store().to_bytes();
+        let answer = self.context.transport.probe(address).await;
         answer.is_ok_and(|answer| answer.store_id == store.as_slice())
     }
 }

@@ -9,15 +9,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::MapCache;
 use holdfast_kv::LiveCount;
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Pool, Stop};
+use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::peer::v1::Room;
 
-use crate::deps::{CheckOptions, LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 
 /// Time between two steps; each reads what the rate allows in this time.
 const STEP: Duration = Duration::from_millis(100);
@@ -26,34 +23,24 @@ const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The loop that counts the replicas.
 pub(crate) struct LiveDataCounter {
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    pool: Pool,
-    checks: CheckOptions,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
 }
 
 impl LiveDataCounter {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            pool: deps.pool.clone(),
-            checks: deps.checks,
-            rounds: shared.rounds.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Has the replicas of this node counted whose keyspaces have a quota, and no others, until the
     /// node stops.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
             for (hosted, has_quota) in self.miscounted() {
                 if let Some(Err(problem)) = stop.or(self.recount(&hosted, has_quota)).await {
                     let range = hosted.group.range;
                     tracing::debug!(%range, problem, "the live data is not counted yet");
-                    self.rounds.go_on();
+                    self.context.rounds.go_on();
                 }
             }
         }
@@ -62,7 +49,7 @@ impl LiveDataCounter {
     /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
     /// Those whose size is unknown come before those that only prepare for a split.
     fn miscounted(&self) -> Vec<(Arc<Hosted>, bool)> {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let if_wrong = |hosted: &Arc<Hosted>| {
             // Whether a keyspace has a quota is not known before it is in the map.
             let has_quota = map.keyspace_with_id(hosted.range.keyspace)?.has_quota();
@@ -74,7 +61,8 @@ impl LiveDataCounter {
                 hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none();
             (is_wrong && !is_empty).then(|| (hosted.clone(), has_quota))
         };
-        let mut wrong: Vec<_> = self.registry.hosted().values().filter_map(if_wrong).collect();
+        let mut wrong: Vec<_> =
+            self.context.registry.hosted().values().filter_map(if_wrong).collect();
         wrong.sort_by_cached_key(|(hosted, _)| hosted.replica.reader().live().is_some());
         wrong
     }
@@ -82,17 +70,17 @@ impl LiveDataCounter {
     async fn recount(&self, hosted: &Hosted, has_quota: bool) -> Result<(), String> {
         let replica = hosted.replica.clone();
         if !has_quota {
-            let forgotten = self.pool.run(move || replica.forget_live()).await;
+            let forgotten = self.context.pool.run(move || replica.forget_live()).await;
             return forgotten.map_err(|error| error.to_string());
         }
-        if self.registry.room() == Room::None {
+        if self.context.registry.room() == Room::None {
             return Ok(());
         }
-        let begun = self.pool.run(move || replica.count_live()).await;
+        let begun = self.context.pool.run(move || replica.count_live()).await;
         let begun = begun.map_err(|error| error.to_string())?;
         let count = self.read_all(begun.ok_or("the replica is not ready")?).await?;
         let replica = hosted.replica.clone();
-        let ended = self.pool.run(move || replica.end_count(&count)).await;
+        let ended = self.context.pool.run(move || replica.end_count(&count)).await;
         ended.map_err(|error| error.to_string())
     }
 
@@ -102,21 +90,22 @@ impl LiveDataCounter {
         while !count.leave_memory() && !flushed.has_passed() {
             holdfast_runtime::sleep(STEP).await;
         }
-        let bytes = usize::try_from(self.checks.bytes_in(STEP)).unwrap_or(usize::MAX);
+        let bytes = usize::try_from(self.context.checks.bytes_in(STEP)).unwrap_or(usize::MAX);
         loop {
-            if self.registry.room() == Room::None {
+            if self.context.registry.room() == Room::None {
                 return Err("not enough free disk space to count the keyspace's usage".into());
             }
             let step = move || {
                 let read = count.read_on(bytes);
                 (count, read)
             };
-            let (read_on, read) = self.pool.run(step).await.map_err(|error| error.to_string())?;
+            let (read_on, read) =
+                self.context.pool.run(step).await.map_err(|error| error.to_string())?;
             count = read_on;
             if read.map_err(|error| error.to_string())? {
                 return Ok(count);
             }
-            if self.registry.room() == Room::Unspecified {
+            if self.context.registry.room() == Room::Unspecified {
                 holdfast_runtime::sleep(STEP).await;
             }
         }

@@ -20,9 +20,9 @@ impl Quotas {
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
             return;
         };
-        let Some(node) = self.fitness.voter_short_of_space(hosted) else { return };
+        let Some(node) = self.context.fitness.voter_short_of_space(hosted) else { return };
         // History is compacted without any change that would start a round.
-        self.rounds.go_on();
+        self.context.rounds.go_on();
         if oldest >= reader.compacted().0 {
             return;
         }

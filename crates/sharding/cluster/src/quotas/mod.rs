@@ -15,16 +15,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::Usage;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
 
 use self::sizes::{Local, Sizes, Sources};
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::fitness::Fitness;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 
 pub(crate) use count::LiveDataCounter;
 
@@ -44,11 +40,7 @@ type Usages = BTreeMap<KeyspaceId, Usage>;
 
 /// The usage of keyspaces, and the refusal of writes that add data.
 pub struct Quotas {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    rounds: Arc<Rounds>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
     /// Usage of the keyspaces with a quota.
     usages: ArcSwap<Usages>,
     /// The sizes of the last measurement.
@@ -58,13 +50,9 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            rounds: shared.rounds.clone(),
-            fitness: shared.fitness.clone(),
+            context: context.clone(),
             usages: ArcSwap::default(),
             sizes: ArcSwap::default(),
             measuring: Mutex::default(),
@@ -78,7 +66,7 @@ impl Quotas {
 
     /// Returns the keyspaces with limits.
     pub fn limited_keyspaces(&self) -> Vec<LimitedKeyspace> {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let usages = self.usages.load();
         let limited = |keyspace: &KeyspaceDescriptor| LimitedKeyspace {
             name: keyspace.name.clone(),
@@ -92,7 +80,7 @@ impl Quotas {
     /// Whether `range` takes growth again, which it has just refused because of a quota: enough may
     /// have been deleted since the last round.
     pub fn has_room_again(&self, range: RangeId) -> bool {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let Some(keyspace) = map.keyspace_of_range(range) else { return false };
         if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
             return has_room;
@@ -122,7 +110,7 @@ impl Quotas {
     }
 
     fn measure(&self) -> Usages {
-        let map = self.map.load();
+        let map = self.context.map.load();
         let (usages, sizes): (Usages, _) = self.with_sources(|sources| {
             let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
             let measured = limited.map(|keyspace| {
@@ -132,11 +120,11 @@ impl Quotas {
             measured.unzip()
         });
         self.sizes.store(Arc::new(sizes));
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         let led =
             hosted.values().filter(|one| usages.contains_key(&one.range.keyspace) && one.leads());
         let reports = led.filter_map(|one| Some(Local::of(one)?.report(one.group.range)));
-        self.transport.tell_sizes(reports.collect());
+        self.context.transport.tell_sizes(reports.collect());
         usages
     }
 
@@ -159,9 +147,9 @@ impl Quotas {
     }
 
     fn with_sources<T>(&self, measure: impl FnOnce(&Sources<'_>) -> T) -> T {
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         // Usually all ranges are hosted here.
-        let told = LazyCell::new(|| self.transport.sizes());
+        let told = LazyCell::new(|| self.context.transport.sizes());
         measure(&Sources {
             local: &|range| Local::of(hosted.get(&range)?),
             told: &|range| told.get(&range).copied(),
@@ -170,7 +158,7 @@ impl Quotas {
 
     /// Logs the keyspaces that have used up their quota or have room again.
     fn note_changes(&self, before: &Usages, now: &Usages) {
-        let map = self.map.load();
+        let map = self.context.map.load();
         for keyspace in map.keyspaces.values() {
             let used_up = |usages: &Usages| usages.get(&keyspace.id).and_then(Usage::used_up);
             let name = keyspace.name.as_str();
@@ -192,17 +180,17 @@ impl Quotas {
         self.with_usages(|usages| {
             if usages.values().any(Usage::is_used_up) {
                 // Compactions make room without any further change.
-                self.rounds.go_on();
+                self.context.rounds.go_on();
             }
             // Followers refuse nothing: one may lead again before the next round.
-            for hosted in self.registry.hosted().values() {
+            for hosted in self.context.registry.hosted().values() {
                 let usage = usages.get(&hosted.range.keyspace);
                 let is_used_up = usage.is_some_and(Usage::is_used_up);
                 // Refused writes no longer trigger the compactions that remove dead data.
                 hosted.want_space(is_used_up);
                 // A keyspace may have been above its quota when it was backed up.
                 let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
-                let has_room = || !is_limited && self.fitness.has_room_for(hosted);
+                let has_room = || !is_limited && self.context.fitness.has_room_for(hosted);
                 hosted.replica.refuse_growth(hosted.leads() && !has_room());
             }
         });

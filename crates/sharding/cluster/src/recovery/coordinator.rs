@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holdfast_env::Entropy;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
 use holdfast_model::{KeyspaceKind, NodeId, RangeId, ReplicaId, revision_floor};
@@ -38,12 +37,8 @@ use super::mend::{self, Mending, OPERATIONS_MAX};
 use super::plan::{check_survivors, is_worse, plan, reported};
 use super::surveys::{SYSTEM_RANGE, Surveys, listed};
 use super::{Participant, backups};
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::first_placement::descriptors;
-use crate::shared::own_node::OwnNode;
-use crate::system_range::SystemRange;
-use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{ACCESS_TIMEOUT, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
@@ -64,11 +59,8 @@ const TERM_MARGIN: u64 = 1_000;
 
 /// Serves the requests of the service `Recovery`.
 pub(crate) struct Coordinator {
-    entropy: Arc<dyn Entropy>,
+    context: Arc<Context>,
     silence_min: Duration,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
     participant: Arc<Participant>,
     /// Held during a recovery, since nodes cannot tell two coordinators on one node apart.
     turn: tokio::sync::Mutex<()>,
@@ -104,13 +96,10 @@ struct Round {
 }
 
 impl Coordinator {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, participant: &Arc<Participant>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, participant: &Arc<Participant>) -> Self {
         Self {
-            entropy: deps.entropy.clone(),
-            silence_min: SILENCE_MIN.min(deps.dead_after),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
+            context: context.clone(),
+            silence_min: SILENCE_MIN.min(context.dead_after),
             participant: participant.clone(),
             turn: tokio::sync::Mutex::default(),
         }
@@ -127,12 +116,12 @@ impl Coordinator {
     ) -> Result<v1::RecoveryPlan, ApiError> {
         let planned = async {
             let backups = request.backups.as_ref();
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             let mut lost = request.lost_node_ids.clone();
             if request.find_lost {
                 let (_, silent) = self.survey_all(&lost, backups, &records).await;
                 lost.extend(
-                    silent.keys().filter(|node| **node != self.own.id()).map(|node| node.0),
+                    silent.keys().filter(|node| **node != self.context.own.id()).map(|node| node.0),
                 );
             }
             let round = self.survey(&lost, backups, records, true).await?;
@@ -155,7 +144,7 @@ impl Coordinator {
     ) -> Result<v1::RecoverResponse, ApiError> {
         let without_survivor = request.without_survivor();
         let confirmed = request.plan.unwrap_or_default();
-        if confirmed.cluster_id != self.own.cluster().to_bytes().as_slice() {
+        if confirmed.cluster_id != self.context.own.cluster().to_bytes().as_slice() {
             return Err(ApiError::Invalid("the plan was made for another cluster".into()));
         }
         let mut run = Run {
@@ -191,7 +180,7 @@ impl Coordinator {
         backups: Option<&v1::RecoveryBackups>,
         records: &Records,
     ) -> (Surveys, BTreeMap<NodeId, String>) {
-        let own = self.own.id();
+        let own = self.context.own.id();
         let mut surveys = Surveys::new(lost.iter().copied().map(NodeId).collect());
         surveys.backups = backups.cloned().unwrap_or_default();
         let mut failed = BTreeMap::new();
@@ -353,7 +342,7 @@ impl Run<'_> {
 
     /// Reads range 0 once it is available. Until then, returns this node's copy.
     async fn read_system_range(&mut self) -> Arc<Records> {
-        let Coordinator { system_range, follower, .. } = self.coordinator;
+        let Context { system_range, follower, .. } = &*self.coordinator.context;
         let mut limit = READ_MIN;
         while self.reads_system_range {
             let deadline = self.deadline.min(Deadline::after(limit));
@@ -413,7 +402,7 @@ impl Run<'_> {
         (self.attempt, self.reads_system_range) = (Some(attempt), false);
         let fence = RecoveryFence {
             attempt,
-            coordinator_node_id: self.coordinator.own.id().0,
+            coordinator_node_id: self.coordinator.context.own.id().0,
             lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
             started_at_ms: surveys.started_at_ms().unwrap_or_else(|| surveys.wall_ms()),
             plan: surveys.next_notes().encode_to_vec().into(),
@@ -497,7 +486,7 @@ impl Run<'_> {
         let mut transaction = Transaction::new(records);
         let mut next = mend::raised(&transaction.cluster, surveys).next_replica_id;
         let beginnings = Beginnings::of(round);
-        let cluster = Bytes::copy_from_slice(&self.coordinator.own.cluster().to_bytes());
+        let cluster = Bytes::copy_from_slice(&self.coordinator.context.own.cluster().to_bytes());
         let hosts: Vec<NodeId> = surveys.nodes.keys().copied().collect();
         let mut missing: Vec<_> = inventory.ranges().collect();
         missing.retain(|(_, range, _)| ranges.contains(&RangeId(range.id)));
@@ -549,7 +538,7 @@ impl Run<'_> {
         }
         if !self.has_mended {
             let mut key = [0; AUTH_TOKEN_KEY_BYTES];
-            self.coordinator.entropy.fill(&mut key);
+            self.coordinator.context.entropy.fill(&mut key);
             let last = mend::last_transaction(records, surveys, Bytes::copy_from_slice(&key));
             self.has_mended = self.decide(records, last).await;
             return Ok(false);
@@ -577,7 +566,7 @@ impl Run<'_> {
         stall_point("recovery mends range 0").await;
         let Transaction { cluster, compares, steps } = transaction;
         let known = (&cluster, revision_of(records.cluster.as_ref()));
-        let (system_range, deadline) = (&self.coordinator.system_range, self.deadline);
+        let (system_range, deadline) = (&self.coordinator.context.system_range, self.deadline);
         let decided =
             async { system_range.store()?.decide(known, compares, steps, deadline).await };
         match decided.await {

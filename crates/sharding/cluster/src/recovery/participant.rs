@@ -12,12 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::stream::{self, StreamExt};
-use holdfast_env::Clock;
-use holdfast_gateway::roles::Roles;
-use holdfast_gateway::{MapCache, ShownRevisions};
+use holdfast_gateway::ShownRevisions;
 use holdfast_model::{NodeId, RangeId, ReplicaId, millis};
 use holdfast_replica::GroupId;
-use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::force_result::Outcome;
 use holdfast_wire::peer::v1::recover_request::Step;
 use holdfast_wire::peer::v1::{
@@ -26,51 +23,26 @@ use holdfast_wire::peer::v1::{
 };
 use holdfast_wire::v1;
 
-use crate::deps::{NodeFiles, OtherNodes, RecoveringReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::system_range::SystemRange;
-use crate::system_range::follow::Follower;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
 use crate::system_range::layout::Records;
-use crate::versions::{RECOVERY, Versions};
+use crate::versions::RECOVERY;
 
 /// Ranges of one step that are changed at once. They wait for the disk, and share its syncs.
 const RANGES_AT_ONCE: usize = 64;
 
 /// Executes the steps of a recovery on this node, and sends them to others.
 pub struct Participant {
-    clock: Arc<dyn Clock>,
-    files: Arc<dyn NodeFiles>,
-    transport: Arc<dyn OtherNodes>,
-    replicas: Arc<dyn RecoveringReplicas>,
-    map: Arc<MapCache>,
-    pool: Pool,
-    versions: Versions,
-    description: v1::Node,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    follower: Arc<Follower>,
-    roles: Arc<Roles>,
+    context: Arc<Context>,
     shown: OnceLock<ShownRevisions>,
     /// Held during a step.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Participant {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            replicas: deps.recovering.clone(),
-            map: deps.map.clone(),
-            pool: deps.pool.clone(),
-            versions: deps.versions.clone(),
-            description: deps.description.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            follower: shared.follower.clone(),
-            roles: shared.roles.clone(),
+            context: context.clone(),
             shown: OnceLock::new(),
             turn: tokio::sync::Mutex::default(),
         }
@@ -94,14 +66,14 @@ impl Participant {
         step: Step,
     ) -> Result<RecoverResponse, String> {
         let request = RecoverRequest {
-            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
             to_node: node.0,
             step: Some(step),
         };
-        if node == self.own.id() {
+        if node == self.context.own.id() {
             return self.clone().execute(request).await;
         }
-        match self.transport.recover(address, request)?.await {
+        match self.context.transport.recover(address, request)?.await {
             Err(problem) if problem.is_empty() => Err("it runs an older version".into()),
             response => response,
         }
@@ -112,12 +84,12 @@ impl Participant {
         self: Arc<Self>,
         request: RecoverRequest,
     ) -> Result<RecoverResponse, String> {
-        let own = self.own.id().0;
+        let own = self.context.own.id().0;
         if request.to_node != own {
             return Err(format!("node {own} is responding at its address"));
         }
-        if self.own.phase() != Phase::Serving {
-            return Err(format!("the node is {}", self.own.phase().name()));
+        if self.context.own.phase() != Phase::Serving {
+            return Err(format!("the node is {}", self.context.own.phase().name()));
         }
         let step = request.step.ok_or("the node does not know this step; upgrade it")?;
         // A request that is given up while it waits here is not executed.
@@ -149,8 +121,8 @@ impl Participant {
     }
 
     async fn survey(&self, lost: &[u64]) -> NodeSurvey {
-        let mut replicas = self.replicas.survey().await;
-        let records = self.system_range.load();
+        let mut replicas = self.context.recovering.survey().await;
+        let records = self.context.system_range.load();
         for replica in &mut replicas {
             let distrusted = records.distrusted(RangeId(replica.range_id));
             replica.distrusted = distrusted == Some(ReplicaId(replica.replica_id));
@@ -159,56 +131,55 @@ impl Participant {
         let shown = shown.map(|(range, at)| ShownRevision { range_id: range.0, revision: at.0 });
         let silence = |node: &u64| NodeSilence {
             node_id: *node,
-            connected: self.transport.is_connected(NodeId(*node)),
-            silent_ms: millis(self.transport.unheard_for(NodeId(*node))),
+            connected: self.context.transport.is_connected(NodeId(*node)),
+            silent_ms: millis(self.context.transport.unheard_for(NodeId(*node))),
         };
-        let record = self.files.recovery();
-        let node_id = self.own.id().0;
+        let record = self.context.files.recovery();
+        let node_id = self.context.own.id().0;
         let survey = NodeSurvey {
             node_id,
-            wall_ms: millis(self.clock.wall()),
-            cluster_version: self.versions.current(),
-            newest_version: self.versions.newest(),
+            wall_ms: millis(self.context.clock.wall()),
+            cluster_version: self.context.versions.current(),
+            newest_version: self.context.versions.newest(),
             replicas,
             shown: shown.collect(),
-            map: Some(v1::MapResponse::from(&*self.map.load())),
+            map: Some(v1::MapResponse::from(&*self.context.map.load())),
             highest: None,
             silences: lost.iter().map(silence).collect(),
             fence: record.fence.clone(),
             attempt: record.attempt,
             refused_node_ids: record.refused_node_ids.clone(),
-            known: self.files.known_nodes(),
-            removed: self.replicas.removed(),
-            node: Some(v1::Node { id: node_id, ..self.description.clone() }),
-            store_id: self.files.store().to_bytes().to_vec().into(),
-            users_revision: self.roles.revision(),
+            known: self.context.files.known_nodes(),
+            removed: self.context.recovering.removed(),
+            node: Some(v1::Node { id: node_id, ..self.context.description.clone() }),
+            store_id: self.context.files.store().to_bytes().to_vec().into(),
+            users_revision: self.context.roles.revision(),
             records_revision: records.revision,
         };
         NodeSurvey { highest: Some(highest_ids(&survey, &records)), ..survey }
     }
 
     async fn raise_fence(&self, fence: RecoveryFence) -> Result<(), String> {
-        if let Some(problem) = self.versions.outdated(RECOVERY) {
+        if let Some(problem) = self.context.versions.outdated(RECOVERY) {
             return Err(problem);
         }
-        let stored = self.files.recovery();
-        let next = fenced(&stored, fence, self.own.id())?;
+        let stored = self.context.files.recovery();
+        let next = fenced(&stored, fence, self.context.own.id())?;
         if stored.fence.is_none() {
             let lost = &next.refused_node_ids;
             tracing::warn!(?lost, "a recovery has begun; the lost nodes are permanently refused");
         }
         self.store(next).await?;
         // The transport leaves out the nodes that are refused now.
-        self.follower.connect();
-        self.replicas.hold().await
+        self.context.follower.connect();
+        self.context.recovering.hold().await
     }
 
     async fn force(&self, step: ForceStep) -> Result<Vec<ForceResult>, String> {
         self.check_held(step.attempt, step.ranges.iter().map(|range| range.range_id))?;
-        let forced = step
-            .ranges
-            .into_iter()
-            .map(|range| async move { result(range.range_id, self.replicas.force(range).await) });
+        let forced = step.ranges.into_iter().map(|range| async move {
+            result(range.range_id, self.context.recovering.force(range).await)
+        });
         Ok(stream::iter(forced).buffered(RANGES_AT_ONCE).collect().await)
     }
 
@@ -219,7 +190,7 @@ impl Participant {
         };
         self.check_held(step.attempt, step.ranges.iter().map(id))?;
         let created = step.ranges.into_iter().map(|empty| async move {
-            result(id(&empty), self.replicas.create_empty(empty).await.map(Some))
+            result(id(&empty), self.context.recovering.create_empty(empty).await.map(Some))
         });
         Ok(stream::iter(created).buffered(RANGES_AT_ONCE).collect().await)
     }
@@ -228,18 +199,18 @@ impl Participant {
         self.check_held(step.attempt, step.replicas.iter().map(|replica| replica.range_id))?;
         let discarded = step.replicas.into_iter().map(|one| {
             let (range, replica) = (RangeId(one.range_id), ReplicaId(one.replica_id));
-            self.replicas.discard(GroupId { range, replica })
+            self.context.recovering.discard(GroupId { range, replica })
         });
         let discarded = stream::iter(discarded).buffer_unordered(RANGES_AT_ONCE);
         discarded.collect::<Vec<_>>().await.into_iter().collect()
     }
 
     async fn release(&self, attempt: u64) -> Result<(), String> {
-        let Some(next) = released(&self.files.recovery(), attempt)? else { return Ok(()) };
+        let Some(next) = released(&self.context.files.recovery(), attempt)? else { return Ok(()) };
         // Restarts the replicas that a failed step has left stopped.
-        self.replicas.hold().await?;
+        self.context.recovering.hold().await?;
         self.store(next).await?;
-        self.replicas.end_hold();
+        self.context.recovering.end_hold();
         tracing::info!("the recovery is finished on this node");
         Ok(())
     }
@@ -250,7 +221,7 @@ impl Participant {
         attempt: u64,
         mut ranges: impl Iterator<Item = u64>,
     ) -> Result<(), String> {
-        let record = self.files.recovery();
+        let record = self.context.files.recovery();
         let fence = record.fence.as_ref().filter(|fence| fence.attempt == attempt);
         let fence = fence.ok_or_else(|| superseded(&record, attempt))?;
         match ranges.find(|range| !fence.held_range_ids.contains(range)) {
@@ -260,8 +231,8 @@ impl Participant {
     }
 
     async fn store(&self, record: RecoveryRecord) -> Result<(), String> {
-        let files = self.files.clone();
-        let stored = self.pool.run(move || {
+        let files = self.context.files.clone();
+        let stored = self.context.pool.run(move || {
             // An older binary would ignore the file, and admit the lost nodes.
             files.raise(RECOVERY)?;
             files.store_recovery(record)

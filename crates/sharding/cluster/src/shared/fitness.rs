@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, defect};
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_health::{Availability, View};
 use holdfast_model::{NodeId, RangeId};
@@ -20,15 +19,12 @@ use super::links::Links;
 use super::own_node::OwnNode;
 use super::ranking::{Obstacle, Ranking, Strain};
 use super::voters::{other_voters, voter_nodes};
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::deps::SystemDeps;
 use crate::system_range::{SystemRange, convert};
 
 /// The state of the disks and connections of all nodes, as far as this node knows it.
 pub struct Fitness {
-    clock: Arc<dyn Clock>,
-    pub(super) transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
+    pub(super) deps: Arc<SystemDeps>,
     system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
     // These are locked because the transport asks from any reactor.
@@ -37,12 +33,13 @@ pub struct Fitness {
 }
 
 impl Fitness {
-    pub(crate) fn new(deps: &SystemDeps, own: &Arc<OwnNode>, records: &Arc<SystemRange>) -> Self {
+    pub(crate) fn new(
+        deps: &Arc<SystemDeps>,
+        own: &Arc<OwnNode>,
+        records: &Arc<SystemRange>,
+    ) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
+            deps: deps.clone(),
             system_range: records.clone(),
             own: own.clone(),
             links: Mutex::default(),
@@ -52,13 +49,13 @@ impl Fitness {
 
     /// Publishes the delays of this node, and updates what it knows of the other nodes.
     pub(super) fn look(&self) {
-        let (own, now) = (self.own.id(), self.clock.monotonic());
-        let sync = self.registry.sync_time().unwrap_or_default();
-        let (round_trips, reach) = (self.transport.round_trips(), self.transport.reach());
-        let mut published = self.transport.delays();
+        let (own, now) = (self.own.id(), self.deps.clock.monotonic());
+        let sync = self.deps.registry.sync_time().unwrap_or_default();
+        let (round_trips, reach) = (self.deps.transport.round_trips(), self.deps.transport.reach());
+        let mut published = self.deps.transport.delays();
         let (own_delays, delays) = &mut *self.delays.lock();
         let own_delays = own_delays.update(sync, &round_trips, now);
-        self.transport.publish_delays(own_delays.clone());
+        self.deps.transport.publish_delays(own_delays.clone());
         published.insert(own, own_delays);
         delays.update(published, now);
         self.links.lock().update(own, &reach, delays, now);
@@ -67,24 +64,28 @@ impl Fitness {
     /// Returns the current measurements of this node.
     pub(crate) fn latencies(&self) -> NodeLatencies {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
-        let mut round_trips = self.transport.round_trips();
-        round_trips.retain(|trip| self.transport.is_connected(NodeId(trip.node_id)));
-        NodeLatencies { sync_us: self.registry.sync_time().map_or(0, micros), round_trips }
+        let mut round_trips = self.deps.transport.round_trips();
+        round_trips.retain(|trip| self.deps.transport.is_connected(NodeId(trip.node_id)));
+        NodeLatencies { sync_us: self.deps.registry.sync_time().map_or(0, micros), round_trips }
     }
 
     /// Returns the room on the disk of `node`, as far as this node knows.
     pub(crate) fn room(&self, node: NodeId) -> Room {
-        if node == self.own.id() { self.registry.room() } else { self.transport.room(node) }
+        if node == self.own.id() {
+            self.deps.registry.room()
+        } else {
+            self.deps.transport.room(node)
+        }
     }
 
     /// Returns the faults of `node` that concern all of its ranges, as far as this node knows.
     fn faults(&self, node: NodeId) -> Strain {
         let (hangs, do_flushes_fail) = if node == self.own.id() {
-            let space = self.registry.space();
+            let space = self.deps.registry.space();
             // As the other nodes are told, so that all rank this node alike.
             (space.does_disk_hang || space.do_logs_stand_still, space.do_flushes_fail)
         } else {
-            (self.transport.does_disk_hang(node), self.transport.do_flushes_fail(node))
+            (self.deps.transport.does_disk_hang(node), self.deps.transport.do_flushes_fail(node))
         };
         Strain::default()
             .with(Obstacle::HungDisk, hangs)
@@ -96,7 +97,7 @@ impl Fitness {
 
     /// Ranks the nodes that answer as leaders. Cost: a look at each node.
     pub(crate) fn ranking(&self) -> Ranking {
-        let (map, records) = (self.map.load(), self.system_range.load());
+        let (map, records) = (self.deps.map.load(), self.system_range.load());
         let preferences = records.leader_preferences();
         let wanted = map.nodes.values().filter(|node| node.zone == preferences.zone);
         let wanted: BTreeSet<NodeId> =
@@ -108,7 +109,7 @@ impl Fitness {
                 .with(Obstacle::Avoided, preferences.avoided_node_ids.contains(&node.0))
                 .with(Obstacle::OutsideZone, !wanted.is_empty() && !wanted.contains(&node))
         };
-        let (answering, published) = (self.answering(), self.transport.delays());
+        let (answering, published) = (self.answering(), self.deps.transport.delays());
         let delays = Some(self.delays.lock().1.clone());
         Ranking {
             strains: answering.iter().map(|node| (*node, strain(*node))).collect(),
@@ -124,7 +125,7 @@ impl Fitness {
     pub(crate) fn repels_leaderships(&self) -> bool {
         let ranking = self.ranking();
         let strain = ranking.strain(self.own.id(), &ranking.nodes);
-        let is_before_0_3 = || self.transport.reach().reported.values().any(Option::is_none);
+        let is_before_0_3 = || self.deps.transport.reach().reported.values().any(Option::is_none);
         let is_unseen = strain.has(Obstacle::Slow)
             || (strain.has(Obstacle::PoorConnection) || strain.has(Obstacle::FailingFlushes))
                 && is_before_0_3();
@@ -133,20 +134,21 @@ impl Fitness {
 
     /// Whether growth is refused because the disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.registry.room() == Room::None
+        self.deps.registry.room() == Room::None
     }
 
     /// Returns the nodes that answer, this one included.
     pub(crate) fn answering(&self) -> BTreeSet<NodeId> {
-        self.transport.connected().into_iter().chain([self.own.id()]).collect()
+        self.deps.transport.connected().into_iter().chain([self.own.id()]).collect()
     }
 
     /// Returns the connections and disks of all nodes, as far as this node knows them.
     pub(crate) fn view(&self) -> View {
         let own = self.own.id();
-        let reach = self.transport.reach();
-        let space = self.registry.space();
-        let hanging = reach.reported.keys().filter(|node| self.transport.does_disk_hang(**node));
+        let reach = self.deps.transport.reach();
+        let space = self.deps.registry.space();
+        let hanging =
+            reach.reported.keys().filter(|node| self.deps.transport.does_disk_hang(**node));
         let mut stalled: BTreeSet<NodeId> = hanging.copied().collect();
         stalled.extend((space.does_disk_hang || space.do_logs_stand_still).then_some(own));
         let reported = reach.reported.into_iter().filter_map(|(node, of)| Some((node, of?)));
@@ -176,7 +178,7 @@ impl Fitness {
     /// Returns the error that lists the voters of `range` whose disks are full. If there is none,
     /// growth was refused by this node's journal, and this node is listed.
     pub fn full_disks(&self, range: RangeId) -> ApiError {
-        let hosted = self.registry.hosted();
+        let hosted = self.deps.registry.hosted();
         let mut voters = hosted.get(&range).map(|hosted| other_voters(hosted)).unwrap_or_default();
         voters.insert(self.own.id());
         voters.retain(|node| self.room(*node) == Room::None);
@@ -187,9 +189,9 @@ impl Fitness {
     fn error_for_full(&self, nodes: Vec<NodeId>) -> ApiError {
         let (inodes, bytes) = nodes.into_iter().partition(|node| {
             if *node == self.own.id() {
-                return self.registry.space().scarce_inodes.is_some();
+                return self.deps.registry.space().scarce_inodes.is_some();
             }
-            self.transport.lacks_inodes(*node)
+            self.deps.transport.lacks_inodes(*node)
         });
         ApiError::DisksFull { bytes, inodes }
     }
@@ -199,8 +201,8 @@ impl Fitness {
     pub(crate) fn voter_short_of_space(&self, hosted: &Hosted) -> Option<NodeId> {
         let mut voters = other_voters(hosted).into_iter().chain([self.own.id()]);
         let hangs = |node| match node == self.own.id() {
-            true => self.registry.space().does_disk_hang,
-            false => self.transport.does_disk_hang(node),
+            true => self.deps.registry.space().does_disk_hang,
+            false => self.deps.transport.does_disk_hang(node),
         };
         voters.find(|node| match self.room(*node) {
             Room::Scarce => !hangs(*node),
@@ -210,7 +212,8 @@ impl Fitness {
 
     /// Whether `node` has less room than this node, so that a range is better led here.
     pub(crate) fn has_less_room(&self, node: NodeId) -> bool {
-        self.room(node) > self.registry.room() && self.faults(node) > self.faults(self.own.id())
+        self.room(node) > self.deps.registry.room()
+            && self.faults(node) > self.faults(self.own.id())
     }
 
     pub(crate) fn has_room_for(&self, hosted: &Hosted) -> bool {
@@ -221,7 +224,7 @@ impl Fitness {
 
     /// Whether a range with voters on `nodes` has the disk space for writes.
     pub(crate) fn has_room_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let voters = nodes.map(|node| (self.room(node), self.transport.is_away(node)));
+        let voters = nodes.map(|node| (self.room(node), self.deps.transport.is_away(node)));
         has_majority_with_room(&voters.collect::<Vec<_>>())
     }
 }

@@ -111,7 +111,7 @@ impl Fitness {
             return None;
         }
         let others: Vec<NodeId> = self.links.lock().cut_from(node).collect();
-        let describe = |other: &NodeId| match self.transport.is_connected(*other) {
+        let describe = |other: &NodeId| match self.deps.transport.is_connected(*other) {
             true => format!("node {} cannot connect to this node", other.0),
             false => format!("this node cannot connect to node {}", other.0),
         };

@@ -17,6 +17,7 @@ pub(crate) mod splits;
 pub(crate) mod succession;
 pub(crate) mod voters;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use holdfast_gateway::roles::Roles;
@@ -30,32 +31,49 @@ use crate::deps::SystemDeps;
 use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
 
-/// The services, for the constructors of the parts. A part clones those that it needs.
-pub(crate) struct Shared {
+/// The node's dependencies and the services built on them. Every part holds an `Arc` of it.
+///
+/// It dereferences to [`SystemDeps`], so `context.clock` and `context.rounds` read alike.
+///
+/// Nothing in here may hold a `Context` or a part. That would be a reference cycle, which keeps the
+/// files and replicas of a stopped node open. So the services hold only the dependencies and each
+/// other.
+pub(crate) struct Context {
+    deps: Arc<SystemDeps>,
     pub(crate) own: Arc<OwnNode>,
     pub(crate) system_range: Arc<SystemRange>,
     pub(crate) roles: Arc<Roles>,
     pub(crate) follower: Arc<Follower>,
-    pub(crate) rounds: Arc<Rounds>,
+    pub(crate) rounds: Rounds,
     pub(crate) cut_pause: Arc<CutPause>,
     pub(crate) fitness: Arc<Fitness>,
-    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) reporter: Reporter,
 }
 
-impl Shared {
-    pub(crate) fn new(deps: &SystemDeps) -> Self {
-        let own = Arc::new(OwnNode::new(deps));
+impl Context {
+    pub(crate) fn new(deps: SystemDeps) -> Self {
+        let deps = Arc::new(deps);
+        let own = Arc::new(OwnNode::new(&deps));
         let system_range = Arc::new(SystemRange::new(&own));
         let roles = Arc::new(Roles::new(deps.auth_staleness_max));
         Self {
-            follower: Arc::new(Follower::new(deps, &own, &system_range, &roles)),
-            rounds: Arc::new(Rounds::new(deps.clock.clone())),
+            follower: Arc::new(Follower::new(&deps, &own, &system_range, &roles)),
+            rounds: Rounds::new(deps.clock.clone()),
             cut_pause: Arc::default(),
-            fitness: Arc::new(Fitness::new(deps, &own, &system_range)),
-            reporter: Arc::new(Reporter::new(deps, &own)),
+            fitness: Arc::new(Fitness::new(&deps, &own, &system_range)),
+            reporter: Reporter::new(&deps, &own),
+            deps,
             own,
             system_range,
             roles,
         }
+    }
+}
+
+impl Deref for Context {
+    type Target = SystemDeps;
+
+    fn deref(&self) -> &SystemDeps {
+        &self.deps
     }
 }

@@ -4,11 +4,8 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_model::{NodeId, ReplicaId, millis};
 use holdfast_placement::split::is_overloaded;
 use holdfast_replica::Hosted;
@@ -19,18 +16,13 @@ use super::own_node::OwnNode;
 use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
-use crate::deps::{Loads, LocalReplicas, OtherNodes, RangeLoad, Slots, SystemDeps};
+use crate::deps::{RangeLoad, Slots, SystemDeps};
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
 
 /// Makes this node's report, and gathers those of the others.
 pub(crate) struct Reporter {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    loads: Arc<dyn Loads>,
-    map: Arc<MapCache>,
-    dead_after: Duration,
+    deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
     /// The samples of keys that the reports of this node quote.
     pub(crate) samples: Samples,
@@ -40,14 +32,9 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    pub(crate) fn new(deps: &SystemDeps, own: &Arc<OwnNode>) -> Self {
+    pub(crate) fn new(deps: &Arc<SystemDeps>, own: &Arc<OwnNode>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            dead_after: deps.dead_after,
-            loads: deps.loads.clone(),
-            map: deps.map.clone(),
+            deps: deps.clone(),
             own: own.clone(),
             samples: Samples::default(),
             rewrites: Rewrites::default(),
@@ -58,18 +45,18 @@ impl Reporter {
     /// Returns what this node knows of itself and of the ranges that it leads. Cost: a look at the
     /// replicas that it hosts.
     pub(crate) fn own_report(&self) -> NodeReport {
-        let connected: BTreeSet<NodeId> = self.transport.connected().into_iter().collect();
-        let hosted = self.registry.hosted();
+        let connected: BTreeSet<NodeId> = self.deps.transport.connected().into_iter().collect();
+        let hosted = self.deps.registry.hosted();
         let leading = hosted.values().filter(|hosted| hosted.leads());
-        let Slots { incoming, outgoing } = self.transport.free_slots();
-        let space = self.registry.space();
+        let Slots { incoming, outgoing } = self.deps.transport.free_slots();
+        let space = self.deps.registry.space();
         // One that needed its bad sector to apply an entry has stopped, and no longer votes.
         let (stopped, unreadable): (Vec<_>, Vec<_>) =
-            self.registry.unreadable().into_keys().partition(|group| {
+            self.deps.registry.unreadable().into_keys().partition(|group| {
                 hosted.get(&group.range).is_some_and(|hosted| hosted.replica.failure().is_some())
             });
-        let damaged = self.registry.retired().into_iter().chain(stopped);
-        let loads = LazyCell::new(|| self.loads.ranges());
+        let damaged = self.deps.registry.retired().into_iter().chain(stopped);
+        let loads = LazyCell::new(|| self.deps.loads.ranges());
         let led = leading.map(|hosted| {
             let load = || loads.get(&hosted.group.range).copied().unwrap_or_default();
             self.led_range(hosted, &connected, load)
@@ -88,10 +75,10 @@ impl Reporter {
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
-            idlest_busy_milli: self.loads.idlest_busy_milli(),
-            traffic: self.loads.traffic(self.own.id()).as_ref().map(convert::traffic_record),
+            idlest_busy_milli: self.deps.loads.idlest_busy_milli(),
+            traffic: self.deps.loads.traffic(self.own.id()).as_ref().map(convert::traffic_record),
             foreign_replica_ids: foreign.iter().map(|hosted| hosted.group.replica.0).collect(),
-            rewrites: self.rewrites.report(&foreign, self.clock.monotonic()),
+            rewrites: self.rewrites.report(&foreign, self.deps.clock.monotonic()),
         }
     }
 
@@ -108,7 +95,8 @@ impl Reporter {
         let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
         // A split that is planned on other members than the current ones would be void at once.
         let is_published = || {
-            let copy = self.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
+            let copy =
+                self.deps.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
             copy == membership.position.map(|position| position.index.0)
         };
         let config = hosted.range_config().filter(|config| config.may_split && is_published());
@@ -147,7 +135,7 @@ impl Reporter {
 
     /// Returns the ranges whose quota would not stay exact on this node if they split now.
     fn counting_ranges(&self) -> Vec<u64> {
-        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let (hosted, map) = (self.deps.registry.hosted(), self.deps.map.load());
         let counting = hosted.values().filter(|hosted| {
             let keyspace = map.keyspace_with_id(hosted.range.keyspace);
             keyspace.is_some_and(|keyspace| keyspace.has_quota())
@@ -161,11 +149,11 @@ impl Reporter {
         if node == self.own.id() {
             return Some(self.own_report());
         }
-        if !self.transport.is_connected(node) {
+        if !self.deps.transport.is_connected(node) {
             return None;
         }
         let request = ReportRequest { cluster_id: self.own.cluster().to_bytes().to_vec().into() };
-        self.transport.report(node, request).ok()?.await.ok()
+        self.deps.transport.report(node, request).ok()?.await.ok()
     }
 
     /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old
@@ -183,14 +171,14 @@ impl Reporter {
         let has_candidates = led.filter_map(|range| range.split.as_ref()).any(is_candidate);
         self.has_candidates.store(has_candidates, Ordering::Relaxed);
         self.update_silences(records, heard);
-        heard.now = self.clock.wall();
-        heard.dead_after = self.dead_after;
+        heard.now = self.deps.clock.wall();
+        heard.dead_after = self.deps.dead_after;
         heard.superseded = superseded(records, heard);
     }
 
     /// Records which nodes are silent now, and for how long. Sends no request.
     pub(crate) fn update_silences(&self, records: &Records, heard: &mut NodeReports) {
-        let silence = |node| Some((node, self.transport.silence(node)?));
+        let silence = |node| Some((node, self.deps.transport.silence(node)?));
         heard.silences = records.nodes.keys().copied().map(NodeId).filter_map(silence).collect();
     }
 }

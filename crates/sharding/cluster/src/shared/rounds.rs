@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_kv::{LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
 use holdfast_replica::{GroupId, Hosted, LeaderInfo};
@@ -24,14 +23,10 @@ use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::peer::v1::RangeSize;
 use tokio::sync::watch;
 
-use super::Shared;
-use super::fitness::Fitness;
-use super::own_node::{OwnNode, Phase};
+use super::own_node::Phase;
 use super::preferences::SETTLED;
 use super::ranking::Strain;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::system_range::SystemRange;
-use crate::versions::Versions;
+use crate::shared::Context;
 
 /// Interval between two looks. Loops of this crate and the keepers of replicas wake up at multiples
 /// of it, so that an idle node wakes up once for all of them.
@@ -194,59 +189,43 @@ impl Pace {
 
 /// The loop that decides when the other loops have a round.
 pub(crate) struct RoundTimer {
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
-    fitness: Arc<Fitness>,
+    context: Arc<Context>,
 }
 
 impl RoundTimer {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            fitness: shared.fitness.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Has rounds begin when they are due, until the node stops.
     pub(crate) async fn run(self, stop: Stop) {
         let (mut pace, mut standings) = (Pace::new(), Standings::default());
-        while stop.or(self.rounds.rest(LOOK)).await.is_some() {
+        while stop.or(self.context.rounds.rest(LOOK)).await.is_some() {
             // Cleared before the look, so that work left over afterwards counts for the next one.
-            let goes_on = self.rounds.goes_on.swap(false, Ordering::AcqRel);
-            self.fitness.look();
+            let goes_on = self.context.rounds.goes_on.swap(false, Ordering::AcqRel);
+            self.context.fitness.look();
             let has_changed = self.look_at_replicas(&mut standings);
             if pace.is_due(self.sight(), goes_on || has_changed) {
-                self.rounds.due.send_replace(());
+                self.context.rounds.due.send_replace(());
             }
         }
     }
 
     /// Returns whether replicas have changed since the last look, as far as it matters to rounds.
     fn look_at_replicas(&self, standings: &mut Standings) -> bool {
-        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let (hosted, map) = (self.context.registry.hosted(), self.context.map.load());
         let replicas = hosted.values().map(|hosted| (hosted.group, progress(hosted), hosted));
         standings.update(replicas, |hosted, progress| Standing::of(hosted, progress, &map))
     }
 
     fn sight(&self) -> Sight {
         Sight {
-            state: self.own.phase(),
-            revision: self.system_range.peek().revision,
-            map: self.map.peek().revision,
-            apply_version: self.versions.apply_version(),
-            nodes: self.fitness.ranking().all(),
-            sizes: self.transport.sizes(),
+            state: self.context.own.phase(),
+            revision: self.context.system_range.peek().revision,
+            map: self.context.map.peek().revision,
+            apply_version: self.context.versions.apply_version(),
+            nodes: self.context.fitness.ranking().all(),
+            sizes: self.context.transport.sizes(),
         }
     }
 }

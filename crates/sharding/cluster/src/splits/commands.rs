@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 use holdfast_model::{RangeId, Span, Splits, millis};
@@ -14,29 +13,21 @@ use holdfast_wire::v1;
 
 use super::status::describe;
 use super::writes::is_manual;
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
+use crate::shared::Context;
 use crate::shared::splits::was_replaced;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
+use crate::system_range::{ATTEMPTS_MAX, BUSY};
 use crate::versions::{OLD_VERSION, SPLITS};
 
 /// Serves the command that splits a range.
 pub(crate) struct SplitCommands {
-    clock: Arc<dyn Clock>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
 }
 
 impl SplitCommands {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Records that a range is to split, unless it has done so since the epoch of the request.
@@ -49,19 +40,19 @@ impl SplitCommands {
         request: v1::SplitRangeRequest,
         deadline: Deadline,
     ) -> Result<v1::Split, ApiError> {
-        if let Some(recovery) = self.own.unfinished_recovery() {
+        if let Some(recovery) = self.context.own.unfinished_recovery() {
             return Err(ApiError::NotReady(recovery));
         }
         let (range, mut epoch) = (RangeId(request.range_id), request.epoch);
-        let now_ms = millis(self.clock.wall());
+        let now_ms = millis(self.context.clock.wall());
         for _ in 0..ATTEMPTS_MAX {
-            let records = self.system_range.current_records(true, deadline).await?;
+            let records = self.context.system_range.current_records(true, deadline).await?;
             let (transaction, split) = record_request(&records, range, epoch, now_ms)?;
             // If the range splits before the next attempt, the request is fulfilled.
             epoch = split.epoch;
             let Transaction { compares, steps, .. } = transaction;
             if steps.is_empty()
-                || self.system_range.store()?.transact(compares, steps, deadline).await?
+                || self.context.system_range.store()?.transact(compares, steps, deadline).await?
             {
                 return Ok(split);
             }

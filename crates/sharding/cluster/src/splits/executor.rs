@@ -12,8 +12,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, sometimes};
-use holdfast_gateway::MapCache;
+use holdfast_env::sometimes;
 use holdfast_kv::{Command, LogPosition, Operation};
 use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_placement::split::{Parent, ParentStep, may_publish, parent_step};
@@ -25,15 +24,13 @@ use holdfast_wire::v1;
 
 use super::status::SplitStatus;
 use super::{eighths, writes};
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::keyspaces::ReplicaCreator;
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
+use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::Transaction;
-use crate::system_range::{POLL, SystemRange};
 
 /// Pause of a split whose last step has failed.
 const RETRY: Duration = Duration::from_millis(500);
@@ -74,42 +71,25 @@ struct Turn {
 
 /// The loop that takes the steps of splits for the ranges that this node leads.
 pub(crate) struct SplitExecutor {
-    clock: Arc<dyn Clock>,
-    transport: Arc<dyn OtherNodes>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     creator: Arc<ReplicaCreator>,
     status: Arc<SplitStatus>,
 }
 
 impl SplitExecutor {
     pub(crate) fn new(
-        deps: &SystemDeps,
-        shared: &Shared,
+        context: &Arc<Context>,
         creator: &Arc<ReplicaCreator>,
         status: &Arc<SplitStatus>,
     ) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            transport: deps.transport.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            creator: creator.clone(),
-            status: status.clone(),
-        }
+        Self { context: context.clone(), creator: creator.clone(), status: status.clone() }
     }
 
     /// Takes steps until the node stops. Each side of each split has turns of its own, so that none
     /// waits for another.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.map.watch();
-        let mut rounds = self.rounds.follow();
+        let mut changes = self.context.map.watch();
+        let mut rounds = self.context.rounds.follow();
         let mut turns: FuturesUnordered<BoxFuture<'_, Task>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut memories: BTreeMap<Task, Arc<Mutex<Memory>>> = BTreeMap::new();
@@ -133,7 +113,7 @@ impl SplitExecutor {
                     _ = &mut woken => break,
                 }
             }
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             self.status.note_applied(&records);
             let led = self.led(&records);
             memories.retain(|task, _| led.contains_key(task));
@@ -152,7 +132,7 @@ impl SplitExecutor {
 
     /// Whether this node has a replica of the parent or the child of a planned split.
     fn is_involved(&self) -> bool {
-        let (records, hosted) = (self.system_range.peek(), self.registry.hosted());
+        let (records, hosted) = (self.context.system_range.peek(), self.context.registry.hosted());
         let mut ranges = records.planned_splits().flat_map(|(id, child)| [id, RangeId(child.id)]);
         ranges.any(|range| hosted.contains_key(&range))
     }
@@ -160,10 +140,10 @@ impl SplitExecutor {
     /// Returns the sides of planned splits that are led here, each with the parent and its leader.
     fn led(&self, records: &Records) -> BTreeMap<Task, (RangeId, Arc<Hosted>)> {
         let mut led = BTreeMap::new();
-        if self.own.phase() != Phase::Serving || self.own.recoveries().is_none() {
+        if self.context.own.phase() != Phase::Serving || self.context.own.recoveries().is_none() {
             return led;
         }
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         for (parent, child) in records.planned_splits() {
             let child = RangeId(child.id);
             for (side, range) in [(Side::Parent, parent), (Side::Child, child)] {
@@ -177,7 +157,7 @@ impl SplitExecutor {
 
     fn failing_for(&self, memory: &Memory) -> Duration {
         let since = memory.problem.as_ref().map(|(_, since)| *since);
-        since.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+        since.map_or(Duration::ZERO, |since| self.context.clock.monotonic().saturating_sub(since))
     }
 
     fn lasting_problem(&self, memory: &Mutex<Memory>) -> Option<String> {
@@ -194,8 +174,10 @@ impl SplitExecutor {
         let Err(problem) = stepped else { return };
         {
             let mut memory = turn.memory.lock();
-            let (last, since) =
-                memory.problem.take().unwrap_or_else(|| (String::new(), self.clock.monotonic()));
+            let (last, since) = memory
+                .problem
+                .take()
+                .unwrap_or_else(|| (String::new(), self.context.clock.monotonic()));
             if last != problem {
                 tracing::info!(range = %turn.parent, problem, "split cannot continue yet");
             }
@@ -230,7 +212,7 @@ impl SplitExecutor {
                 epoch: config.epoch,
                 last_membership: Some(position.index),
                 may_split: config.may_split,
-                node: self.own.id(),
+                node: self.context.own.id(),
                 unconfirmed: nodes.filter(|node| !memory.created.contains(node)).collect(),
                 failing_for: self.failing_for(&memory),
             })
@@ -284,16 +266,16 @@ impl SplitExecutor {
 
     async fn create_on(&self, node: NodeId, replica: ReplicaDescriptor) -> Result<(), String> {
         let creating = async {
-            if node == self.own.id() {
+            if node == self.context.own.id() {
                 return self.creator.create_here(vec![replica]).await;
             }
-            if !self.transport.is_connected(node) {
+            if !self.context.transport.is_connected(node) {
                 return Err("it is unreachable".into());
             }
             let cluster_id = replica.cluster_id.clone();
             let request =
                 CreateReplicaRequest { cluster_id, replicas: vec![replica], from_node: 0 };
-            self.transport.create_replicas(node, request)?.await
+            self.context.transport.create_replicas(node, request)?.await
         };
         // The node continues after a timeout, and the next attempt finds the replica.
         let created = timeout(CREATE_TIMEOUT, creating).await;
@@ -317,7 +299,7 @@ impl SplitExecutor {
         if !may_publish(child.leads(), child.replica.has_committed_since_birth()) {
             return Ok(());
         }
-        let copy = child.copy(self.own.id());
+        let copy = child.copy(self.context.own.id());
         let Some(transaction) = copy.and_then(|copy| writes::publish(&turn.records, copy)) else {
             return Ok(());
         };
@@ -333,15 +315,15 @@ impl SplitExecutor {
     /// Runs a transaction that takes no IDs, and so need not compete with decisions. Returns false
     /// if its records have changed, or a recovery has begun.
     async fn write(&self, transaction: Transaction, step: &'static str) -> Result<bool, String> {
-        let recoveries = self.own.recoveries();
+        let recoveries = self.context.own.recoveries();
         stall_point(step).await;
-        if recoveries.is_none() || self.own.recoveries() != recoveries {
+        if recoveries.is_none() || self.context.own.recoveries() != recoveries {
             return Ok(false);
         }
         let Transaction { compares, steps, .. } = transaction;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let written =
-            async { self.system_range.store()?.transact(compares, steps, deadline).await };
+            async { self.context.system_range.store()?.transact(compares, steps, deadline).await };
         written
             .await
             .map_err(|error| format!("cannot write to the system range (range 0): {error}"))

@@ -9,23 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{KeyspaceDescriptor, RangeId, millis};
 use holdfast_placement::split::{ROUND_PAUSE, SplitCause};
-use holdfast_runtime::{Deadline, Pool, Stop, sleep, timeout};
+use holdfast_runtime::{Deadline, Stop, sleep, timeout};
 
 use super::failures::FailedSplits;
 use super::status::SplitStatus;
 use super::{view, writes};
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
+use crate::shared::Context;
 use crate::shared::cluster_view::NodeReports;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::reports::Reporter;
-use crate::shared::rounds::Rounds;
-use crate::system_range::SystemRange;
+use crate::shared::own_node::Phase;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::Transaction;
@@ -61,14 +55,7 @@ impl AutomaticRounds {
 
 /// The loop that plans the splits of all ranges.
 pub(crate) struct SplitPlanner {
-    clock: Arc<dyn Clock>,
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    pool: Pool,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
-    reporter: Arc<Reporter>,
+    context: Arc<Context>,
     status: Arc<SplitStatus>,
     automatic: AutomaticRounds,
     failed: FailedSplits,
@@ -77,16 +64,9 @@ pub(crate) struct SplitPlanner {
 }
 
 impl SplitPlanner {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, status: &Arc<SplitStatus>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, status: &Arc<SplitStatus>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            pool: deps.pool.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            reporter: shared.reporter.clone(),
+            context: context.clone(),
             status: status.clone(),
             automatic: AutomaticRounds::default(),
             failed: FailedSplits::default(),
@@ -96,8 +76,8 @@ impl SplitPlanner {
 
     /// Plans splits while this node leads range 0.
     pub(crate) async fn run(mut self, stop: Stop) {
-        let mut changes = self.map.watch();
-        let mut rounds = self.rounds.follow();
+        let mut changes = self.context.map.watch();
+        let mut rounds = self.context.rounds.follow();
         let mut next_look = Deadline::after(Duration::ZERO);
         let mut next_idle_look = next_look;
         // The wait for the next plan, if one is needed whether or not anything changes here.
@@ -115,13 +95,13 @@ impl SplitPlanner {
             };
             let Some(has_changed) = stop.or(woken).await else { return };
             // On every node, so that a new leader of range 0 keeps the pauses.
-            self.failed.observe(&self.system_range.peek(), self.clock.monotonic());
+            self.failed.observe(&self.context.system_range.peek(), self.context.clock.monotonic());
             // A new node or another setting may make a split due.
             self.is_idle &= !has_changed;
             let is_planner = self.is_planner();
             let longer = pause.filter(|_| !has_changed).map_or(PAUSE_MIN, |pause| 2 * pause);
             pause = (is_planner && self.has_requests()).then_some(longer.min(PAUSE_MAX));
-            if pause.is_none() && !(is_planner && self.reporter.has_split_candidates()) {
+            if pause.is_none() && !(is_planner && self.context.reporter.has_split_candidates()) {
                 self.status.set_waiting(BTreeMap::new());
                 self.is_idle = false;
                 continue;
@@ -137,7 +117,8 @@ impl SplitPlanner {
                 if let Err(error) = self.plan_once().await {
                     tracing::debug!(%error, "splits are not planned now");
                 }
-                let ranges = u32::try_from(self.map.peek().ranges.len()).unwrap_or(u32::MAX);
+                let ranges =
+                    u32::try_from(self.context.map.peek().ranges.len()).unwrap_or(u32::MAX);
                 sleep((PAUSE_PER_RANGE * ranges).clamp(PAUSE_MIN, PAUSE_MAX)).await;
             };
             if stop.or(planned).await.is_none() {
@@ -148,10 +129,10 @@ impl SplitPlanner {
 
     /// Whether this node leads range 0, as far as it knows, and ranges can split.
     fn is_planner(&self) -> bool {
-        self.own.phase() == Phase::Serving
-            && self.own.recoveries().is_some()
-            && self.system_range.peek().cluster_version() >= SPLITS
-            && self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
+        self.context.own.phase() == Phase::Serving
+            && self.context.own.recoveries().is_some()
+            && self.context.system_range.peek().cluster_version() >= SPLITS
+            && self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
     }
 
     /// Whether a split is requested or planned, or a keyspace lacks requested ranges.
@@ -160,22 +141,25 @@ impl SplitPlanner {
             let was_replaced = one.suspended && one.original_name.is_some();
             one.splits.may_split() && one.ranges < one.ranges_requested && !was_replaced
         };
-        !self.system_range.peek().splits.is_empty() || self.map.peek().keyspaces.values().any(lacks)
+        !self.context.system_range.peek().splits.is_empty()
+            || self.context.map.peek().keyspaces.values().any(lacks)
     }
 
     /// Deletes stale records and plans as many splits as one transaction takes.
     async fn plan_once(&mut self) -> Result<(), ApiError> {
         // The reports come second, so that they show the foreign tables of every published half.
-        let records = self.system_range.load();
-        self.failed.observe(&records, self.clock.monotonic());
+        let records = self.context.system_range.load();
+        self.failed.observe(&records, self.context.clock.monotonic());
         let mut heard = NodeReports::default();
-        self.reporter.gather(&records, &mut heard).await;
+        self.context.reporter.gather(&records, &mut heard).await;
         let now_ms = millis(heard.now);
-        let (known, resting) = (records.clone(), self.automatic.resting(self.clock.monotonic()));
+        let (known, resting) =
+            (records.clone(), self.automatic.resting(self.context.clock.monotonic()));
         let is_between_rounds = !resting.is_empty();
-        let failures = self.failed.by_range(self.clock.monotonic());
+        let failures = self.failed.by_range(self.context.clock.monotonic());
         // It takes a while with many ranges, and clients are served on this thread.
-        let planned = self.pool.run(move || view::plan(&known, &heard, &resting, &failures));
+        let planned =
+            self.context.pool.run(move || view::plan(&known, &heard, &resting, &failures));
         let Ok(plan) = planned.await else { return Ok(()) };
         self.is_idle = plan.splits.is_empty() && plan.waiting.is_empty() && !is_between_rounds;
         self.status.set_waiting(plan.waiting);
@@ -191,11 +175,12 @@ impl SplitPlanner {
             return Ok(());
         }
         holdfast_runtime::stall_point("driver plans splits").await;
-        if !self.system_range.commit(&records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+        if !self.context.system_range.commit(&records, all, Deadline::after(ACCESS_TIMEOUT)).await?
+        {
             tracing::debug!("range 0 has changed since the plan of splits");
             return Ok(());
         }
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         self.automatic.note(&automatic(&records, begun), &automatic(&records, left), now);
         for (range, cause) in begun {
             tracing::info!(%range, ?cause, "splitting the range");

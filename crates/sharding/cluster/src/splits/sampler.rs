@@ -4,16 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, RangeEpoch, Splits};
 use holdfast_placement::split::size_to_sample;
 use holdfast_replica::Hosted;
 use holdfast_runtime::{Deadline, Stop};
 
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::reports::Reporter;
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
 use crate::shared::samples::Sample;
 
 /// Shortest pause between two looks at the sizes of the ranges.
@@ -21,25 +17,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The loop that keeps the samples current which this node reports.
 pub(crate) struct KeySampler {
-    registry: Arc<dyn LocalReplicas>,
-    map: Arc<MapCache>,
-    rounds: Arc<Rounds>,
-    reporter: Arc<Reporter>,
+    context: Arc<Context>,
 }
 
 impl KeySampler {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            map: deps.map.clone(),
-            rounds: shared.rounds.clone(),
-            reporter: shared.reporter.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Takes samples, one at a time, until the node stops.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         let mut pause = Deadline::after(Duration::ZERO);
         while stop.or(rounds.due()).await.is_some() {
             if pause.has_passed() {
@@ -50,11 +38,11 @@ impl KeySampler {
     }
 
     async fn sample(&self) {
-        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let (hosted, map) = (self.context.registry.hosted(), self.context.map.load());
         let large =
             hosted.iter().filter_map(|(id, hosted)| Some((*id, (hosted, large(hosted, &map)?))));
         let large: BTreeMap<_, _> = large.collect();
-        let samples = &self.reporter.samples;
+        let samples = &self.context.reporter.samples;
         samples.retain(|range| large.contains_key(&range));
         for (range, (hosted, (epoch, stored_bytes))) in large {
             if !samples.is_current(range, epoch, stored_bytes)

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::MapCache;
 use holdfast_health::SPLIT_WAIT;
 use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_placement::split::SplitWait;
@@ -16,9 +14,7 @@ use holdfast_wire::system::v1::SplitRecord;
 use holdfast_wire::system::v1::split_record::Cause;
 use holdfast_wire::v1;
 
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::system_range::SystemRange;
+use crate::shared::Context;
 use crate::system_range::layout::Records;
 
 /// Figures about splits, as far as they concern one node. Each split counts on one node only.
@@ -39,10 +35,7 @@ pub struct SplitFigures {
 
 /// The splits in progress, and the reasons why others wait.
 pub struct SplitStatus {
-    clock: Arc<dyn Clock>,
-    map: Arc<MapCache>,
-    registry: Arc<dyn LocalReplicas>,
-    system_range: Arc<SystemRange>,
+    context: Arc<Context>,
     /// The reasons of the planner; empty on other nodes.
     waiting: Mutex<BTreeMap<RangeId, SplitWait>>,
     /// The problems of planned splits whose steps fail here again and again, by parent.
@@ -54,12 +47,9 @@ pub struct SplitStatus {
 }
 
 impl SplitStatus {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
-            clock: deps.clock.clone(),
-            map: deps.map.clone(),
-            registry: deps.registry.clone(),
-            system_range: shared.system_range.clone(),
+            context: context.clone(),
             waiting: Mutex::default(),
             failing: Mutex::default(),
             applied: Mutex::default(),
@@ -70,7 +60,7 @@ impl SplitStatus {
 
     /// Returns figures about splits. Cost: a look at the records of all splits.
     pub fn figures(&self) -> SplitFigures {
-        let (records, hosted) = (self.system_range.load(), self.registry.hosted());
+        let (records, hosted) = (self.context.system_range.load(), self.context.registry.hosted());
         let is_led = |range: &RangeId| hosted.get(range).is_some_and(|hosted| hosted.leads());
         let led = records.splits.iter().filter(|(range, _)| is_led(range));
         let (planned, requested): (Vec<_>, Vec<_>) =
@@ -87,7 +77,7 @@ impl SplitStatus {
 
     /// Returns the requested and the planned splits.
     pub(crate) fn list(&self) -> Vec<v1::Split> {
-        let records = self.system_range.load();
+        let records = self.context.system_range.load();
         records
             .splits
             .iter()
@@ -116,7 +106,7 @@ impl SplitStatus {
         if parent.range_config()?.epoch < epoch {
             return None;
         }
-        let now = self.clock.monotonic();
+        let now = self.context.clock.monotonic();
         let since = *self.applied.lock().entry((id, child)).or_insert(now);
         Some((child, now.saturating_sub(since)))
     }
@@ -126,14 +116,21 @@ impl SplitStatus {
         self.applied.lock().retain(|(parent, child), _| {
             self.planned_child(*parent).is_some_and(|(planned, _)| planned == *child)
         });
-        let hosted = self.registry.hosted();
+        let hosted = self.context.registry.hosted();
         for parent in records.planned_splits().filter_map(|(id, _)| hosted.get(&id)) {
             self.unpublished_half(parent);
         }
     }
 
     fn planned_child(&self, parent: RangeId) -> Option<(RangeId, RangeEpoch)> {
-        self.map.peek().ranges.get(&parent)?.child.as_ref().map(|child| (child.id, child.epoch))
+        self.context
+            .map
+            .peek()
+            .ranges
+            .get(&parent)?
+            .child
+            .as_ref()
+            .map(|child| (child.id, child.epoch))
     }
 
     pub(super) fn set_waiting(&self, reasons: BTreeMap<RangeId, SplitWait>) {

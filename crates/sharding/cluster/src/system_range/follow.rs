@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, Items, ReadLevel, WatchItem};
 use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
@@ -18,7 +17,7 @@ use tokio::sync::Notify;
 use super::layout::{self, Records};
 use super::store::ACCESS_TIMEOUT;
 use super::{OTHERS_MAX, POLL, SystemRange};
-use crate::deps::{OtherNodes, SystemDeps};
+use crate::deps::SystemDeps;
 use crate::shared::own_node::OwnNode;
 
 /// Wait before range 0 is read again after the watch has ended.
@@ -33,8 +32,7 @@ const REST_MAX: Duration = Duration::from_millis(500);
 
 /// The only writer of this node's copies of range 0: the records, the map and the users.
 pub(crate) struct Follower {
-    transport: Arc<dyn OtherNodes>,
-    map: Arc<MapCache>,
+    deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     roles: Arc<Roles>,
@@ -50,14 +48,13 @@ pub(crate) struct Follower {
 
 impl Follower {
     pub(crate) fn new(
-        deps: &SystemDeps,
+        deps: &Arc<SystemDeps>,
         own: &Arc<OwnNode>,
         system_range: &Arc<SystemRange>,
         roles: &Arc<Roles>,
     ) -> Self {
         Self {
-            transport: deps.transport.clone(),
-            map: deps.map.clone(),
+            deps: deps.clone(),
             own: own.clone(),
             system_range: system_range.clone(),
             roles: roles.clone(),
@@ -128,7 +125,7 @@ impl Follower {
                 && !map.ranges.contains_key(&range)
                 && map.parent_of(range).is_none()
         };
-        if !may_lack(&self.map.peek()) {
+        if !may_lack(&self.deps.map.peek()) {
             return Ok(());
         }
         self.reload_if(may_lack, deadline).await
@@ -138,7 +135,7 @@ impl Follower {
     /// [`Follower::look_for_keyspace`].
     pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), ApiError> {
         let newest = self.system_range.store()?.newest_revision(deadline).await?;
-        if self.map.revision() >= newest {
+        if self.deps.map.revision() >= newest {
             return Ok(());
         }
         self.reload_if(|map| map.revision < newest, deadline).await
@@ -153,7 +150,7 @@ impl Follower {
         let turn = deadline.limit(self.catching_up.lock()).await;
         let _turn =
             turn.map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
-        if is_behind(&self.map.peek()) {
+        if is_behind(&self.deps.map.peek()) {
             let store = self.system_range.store()?;
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
             self.publish(&records);
@@ -174,7 +171,7 @@ impl Follower {
             Ok(map) if self.own.membership().is_some_and(|(c, _)| c == map.cluster) => {
                 // Before the map: a node that shows it acts by the users of the same revision.
                 self.publish_users(records);
-                self.map.publish(map);
+                self.deps.map.publish(map);
                 self.system_range.copy.store(Arc::new(records.clone()));
                 self.connect();
                 self.changed.notify_one();
@@ -193,15 +190,15 @@ impl Follower {
     pub(crate) fn take_map(&self, map: ClusterMap) {
         // The nodes that the transport gets must be those of the newest map, too.
         let _one_at_a_time = self.publishing.lock();
-        self.map.publish(map);
+        self.deps.map.publish(map);
         self.connect();
     }
 
     /// Passes the map's nodes to the transport.
     pub(crate) fn connect(&self) {
-        let map = self.map.load();
+        let map = self.deps.map.load();
         let nodes = map.nodes.values().map(|n| (n.id, n.peer_address.clone())).collect();
-        self.transport.set_nodes(&nodes);
+        self.deps.transport.set_nodes(&nodes);
     }
 
     /// Has this node judge callers by the users in `records`, unless it knows newer ones.
@@ -216,12 +213,12 @@ impl Follower {
     /// that a keyspace exists must not hear the opposite from the next node. Slow nodes are waited
     /// for at most [`OTHERS_MAX`].
     pub(crate) async fn await_others(&self, deadline: Deadline) {
-        let map = self.map.load();
-        let connected = self.transport.connected();
+        let map = self.deps.map.load();
+        let connected = self.deps.transport.connected();
         let others = connected.iter().filter_map(|node| map.nodes.get(node));
         let seen = others.map(async |node| {
             let sees = async || {
-                let answer = self.transport.probe(&node.peer_address).await;
+                let answer = self.deps.transport.probe(&node.peer_address).await;
                 answer.is_ok_and(|answer| answer.map_revision >= map.revision.0)
             };
             while !sees().await {

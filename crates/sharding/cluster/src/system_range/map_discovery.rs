@@ -9,17 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::ReadMapRequest;
-use holdfast_wire::v1;
 
-use super::follow::Follower;
-use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::Rounds;
+use crate::shared::Context;
+use crate::shared::own_node::Phase;
 
 /// Interval between two looks at the own map. One that follows range 0 is never behind for longer.
 const LOOK: Duration = Duration::from_secs(2);
@@ -30,38 +25,22 @@ const ASKED_AT_ONCE: usize = 64;
 
 /// The loop that asks other nodes for their maps.
 pub(crate) struct MapDiscovery {
-    files: Arc<dyn NodeFiles>,
-    transport: Arc<dyn OtherNodes>,
-    map: Arc<MapCache>,
-    description: v1::Node,
-    seeds: Vec<String>,
-    own: Arc<OwnNode>,
-    follower: Arc<Follower>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
 }
 
 impl MapDiscovery {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            files: deps.files.clone(),
-            transport: deps.transport.clone(),
-            map: deps.map.clone(),
-            description: deps.description.clone(),
-            seeds: deps.seeds.clone(),
-            own: shared.own.clone(),
-            follower: shared.follower.clone(),
-            rounds: shared.rounds.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Takes a newer map whenever this node's own has stood still between two looks.
     pub(crate) async fn run(self, stop: Stop) {
         let mut last = None;
-        while stop.or(self.rounds.rest(LOOK)).await.is_some() {
-            let revision = self.map.peek().revision;
+        while stop.or(self.context.rounds.rest(LOOK)).await.is_some() {
+            let revision = self.context.map.peek().revision;
             let stands_still = last.replace(revision) == Some(revision);
             if stands_still
-                && self.own.phase() == Phase::Serving
+                && self.context.own.phase() == Phase::Serving
                 && let Some(Err(problem)) = stop.or(self.take_newer_map()).await
             {
                 tracing::debug!(problem, "no map from another node");
@@ -70,18 +49,18 @@ impl MapDiscovery {
     }
 
     async fn take_newer_map(&self) -> Result<(), String> {
-        let own = self.map.peek().revision.0;
-        let told = self.transport.maps().into_iter().max();
-        let is_cut_off = told.is_none() || !self.follower.is_following();
+        let own = self.context.map.peek().revision.0;
+        let told = self.context.transport.maps().into_iter().max();
+        let is_cut_off = told.is_none() || !self.context.follower.is_following();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
         let newest = match told.filter(is_newer) {
             None if is_cut_off => self.ask_around().await.filter(is_newer),
             newest => newest,
         };
         let Some((revision, address)) = newest else { return Ok(()) };
-        let cluster = self.own.cluster();
+        let cluster = self.context.own.cluster();
         let request = ReadMapRequest { cluster_id: cluster.to_bytes().to_vec().into() };
-        let read = self.transport.read_map(&address, request)?;
+        let read = self.context.transport.read_map(&address, request)?;
         let read = holdfast_runtime::timeout(ANSWER_MAX, read).await;
         let map = read.map_err(|_| format!("{address} is not responding"))??;
         let map = ClusterMap::try_from(map).map_err(|error| error.to_string())?;
@@ -89,23 +68,24 @@ impl MapDiscovery {
             return Err(format!("{address} belongs to cluster {}", map.cluster));
         }
         tracing::info!(address, revision, "adopted the cluster map of another node");
-        self.follower.take_map(map);
+        self.context.follower.take_map(map);
         Ok(())
     }
 
     /// Asks at the addresses where nodes were met, and the seeds; returns the newest revision of a
     /// map with the address of its node. Nodes that have moved are called where they answered.
     async fn ask_around(&self) -> Option<(u64, String)> {
-        let mut addresses: BTreeSet<String> = self.files.known_addresses().into_iter().collect();
-        addresses.extend(self.seeds.iter().cloned());
-        addresses.remove(&self.description.peer_address);
-        let cluster = self.own.cluster().to_bytes();
+        let mut addresses: BTreeSet<String> =
+            self.context.files.known_addresses().into_iter().collect();
+        addresses.extend(self.context.seeds.iter().cloned());
+        addresses.remove(&self.context.description.peer_address);
+        let cluster = self.context.own.cluster().to_bytes();
         let asked = addresses.into_iter().map(|address| async move {
-            let answer = self.transport.probe(&address).await.ok()?;
+            let answer = self.context.transport.probe(&address).await.ok()?;
             if answer.cluster_id != cluster.as_slice() {
                 return None;
             }
-            self.transport.note_address(NodeId(answer.node_id), &address);
+            self.context.transport.note_address(NodeId(answer.node_id), &address);
             Some((answer.map_revision, address))
         });
         let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>();

@@ -4,15 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::roles::Roles;
 use holdfast_runtime::{Deadline, Stop};
 
 use super::Users;
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
-use crate::system_range::SystemRange;
+use crate::shared::Context;
 use crate::system_range::transaction::revision_of;
 
 /// Attempts to confirm the users while the last confirmation counts.
@@ -22,31 +18,24 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// The loop that confirms the users with range 0.
 pub(crate) struct UserConfirmation {
-    clock: Arc<dyn Clock>,
-    system_range: Arc<SystemRange>,
-    roles: Arc<Roles>,
+    context: Arc<Context>,
     users: Arc<Users>,
 }
 
 impl UserConfirmation {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, users: &Arc<Users>) -> Self {
-        Self {
-            clock: deps.clock.clone(),
-            system_range: shared.system_range.clone(),
-            roles: shared.roles.clone(),
-            users: users.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, users: &Arc<Users>) -> Self {
+        Self { context: context.clone(), users: users.clone() }
     }
 
     /// Confirms again and again that this node knows the newest users, if they count only for a
     /// limited time without that.
     pub(crate) async fn run(self, stop: Stop) {
-        let Some(most) = self.roles.staleness_max() else { return };
+        let Some(most) = self.context.roles.staleness_max() else { return };
         let interval = most / CONFIRMATIONS;
         while !stop.is_wanted() {
             let confirmed = stop.or(self.confirm_users_once(Deadline::after(interval))).await;
-            if self.roles.is_stale(self.clock.monotonic()) {
-                self.roles.judge_again();
+            if self.context.roles.is_stale(self.context.clock.monotonic()) {
+                self.context.roles.judge_again();
             }
             let pause = match confirmed {
                 Some(Err(error)) => {
@@ -60,10 +49,12 @@ impl UserConfirmation {
     }
 
     async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
-        let asked = self.clock.monotonic();
+        let asked = self.context.clock.monotonic();
         let newest = revision_of(self.users.current_users(deadline).await?.auth.as_ref());
-        if self.roles.are_known() && revision_of(self.system_range.peek().auth.as_ref()) >= newest {
-            self.roles.confirm(asked);
+        if self.context.roles.are_known()
+            && revision_of(self.context.system_range.peek().auth.as_ref()) >= newest
+        {
+            self.context.roles.confirm(asked);
         }
         Ok(())
     }

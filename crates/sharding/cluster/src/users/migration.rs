@@ -9,38 +9,28 @@ use holdfast_model::RangeId;
 use holdfast_runtime::{Deadline, Stop};
 
 use super::Users;
-use crate::deps::{LocalReplicas, SystemDeps};
-use crate::shared::Shared;
-use crate::shared::rounds::Rounds;
-use crate::system_range::SystemRange;
+use crate::shared::Context;
 
 /// Longest time for one attempt to migrate the users. The next attempt continues it.
 const MIGRATION_MAX: Duration = Duration::from_secs(60);
 
 /// The loop that starts the migration.
 pub(crate) struct UserMigration {
-    registry: Arc<dyn LocalReplicas>,
-    system_range: Arc<SystemRange>,
-    rounds: Arc<Rounds>,
+    context: Arc<Context>,
     users: Arc<Users>,
 }
 
 impl UserMigration {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, users: &Arc<Users>) -> Self {
-        Self {
-            registry: deps.registry.clone(),
-            system_range: shared.system_range.clone(),
-            rounds: shared.rounds.clone(),
-            users: users.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>, users: &Arc<Users>) -> Self {
+        Self { context: context.clone(), users: users.clone() }
     }
 
     /// Writes the records once all nodes can read them. The leader of range 0 does it, so that not
     /// every node writes the same copies.
     pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.context.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
-            if self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
+            if self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
                 && let Some(Err(error)) = stop.or(self.migrate()).await
             {
                 tracing::warn!(%error, "cannot migrate the users yet; will retry");
@@ -49,7 +39,8 @@ impl UserMigration {
     }
 
     async fn migrate(&self) -> Result<(), ApiError> {
-        let (records, deadline) = (self.system_range.load(), Deadline::after(MIGRATION_MAX));
+        let (records, deadline) =
+            (self.context.system_range.load(), Deadline::after(MIGRATION_MAX));
         // A single record without users may belong to an import that is in progress.
         let has_users = records.auth.as_ref().is_some_and(|auth| !auth.value.users.is_empty());
         if has_users && self.users.allows_separate_users() {
@@ -57,7 +48,7 @@ impl UserMigration {
         }
         let owners = records.writes_of_implied_owners();
         if !owners.is_empty() {
-            self.rounds.go_on();
+            self.context.rounds.go_on();
             self.users.write_with_users(&records, owners, deadline).await?;
         }
         Ok(())

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_gateway::roles::{Roles, UserChange};
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -16,15 +15,12 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::AuthRecord;
 use prost::Message;
 
-use crate::deps::SystemDeps;
-use crate::shared::Shared;
-use crate::shared::own_node::OwnNode;
-use crate::system_range::follow::Follower;
+use crate::shared::Context;
 use crate::system_range::layout::{AUTH, Records};
 use crate::system_range::store::{at_revision, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL, SystemRange};
-use crate::versions::{OLD_VERSION, USER_RECORDS, USERS, Versions};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL};
+use crate::versions::{OLD_VERSION, USER_RECORDS, USERS};
 
 pub(crate) use confirmation::UserConfirmation;
 pub(crate) use migration::UserMigration;
@@ -38,29 +34,17 @@ const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
 
 /// Reads and changes the users of the cluster.
 pub struct Users {
-    map: Arc<MapCache>,
-    versions: Versions,
-    own: Arc<OwnNode>,
-    system_range: Arc<SystemRange>,
-    roles: Arc<Roles>,
-    follower: Arc<Follower>,
+    context: Arc<Context>,
 }
 
 impl Users {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self {
-            map: deps.map.clone(),
-            versions: deps.versions.clone(),
-            own: shared.own.clone(),
-            system_range: shared.system_range.clone(),
-            roles: shared.roles.clone(),
-            follower: shared.follower.clone(),
-        }
+    pub(crate) fn new(context: &Arc<Context>) -> Self {
+        Self { context: context.clone() }
     }
 
     /// Returns the node's copy of the cluster's users.
     pub fn roles(&self) -> &Arc<Roles> {
-        &self.roles
+        &self.context.roles
     }
 
     /// Waits until this node knows the users as well as the nodes that it has met, for some seconds
@@ -69,13 +53,13 @@ impl Users {
     ///
     /// `met` is the newest revision of a map that another node has reported.
     pub async fn know_users(&self, met: u64) {
-        let is_current = || self.map.peek().revision.0 >= met;
-        let is_open = !self.map.peek().has_users && is_current();
-        if self.own.membership().is_none() || is_open {
+        let is_current = || self.context.map.peek().revision.0 >= met;
+        let is_open = !self.context.map.peek().has_users && is_current();
+        if self.context.own.membership().is_none() || is_open {
             return;
         }
         let known = async {
-            while !(self.roles.are_known() && is_current()) {
+            while !(self.context.roles.are_known() && is_current()) {
                 holdfast_runtime::sleep(POLL).await;
             }
         };
@@ -90,11 +74,11 @@ impl Users {
     /// Returns a copy of range 0 with every change of the users that was complete before this call.
     /// Cost: a linearizable read of one revision; of all of range 0 only if this node's copy lags.
     pub(crate) async fn current_users(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let newest = store.revision(Bytes::from_static(AUTH), deadline).await?;
         let delivered = Deadline::after(DELIVERY_MAX.min(deadline.remaining() / 2));
         loop {
-            let own = self.system_range.load();
+            let own = self.context.system_range.load();
             if own.cluster.is_some() && revision_of(own.auth.as_ref()) >= newest {
                 return Ok(own);
             }
@@ -104,7 +88,7 @@ impl Users {
             holdfast_runtime::sleep(POLL.min(delivered.remaining())).await;
         }
         let records = store.records(ReadLevel::Linearizable, deadline).await?;
-        self.follower.publish(&records);
+        self.context.follower.publish(&records);
         Ok(Arc::new(records))
     }
 
@@ -119,7 +103,7 @@ impl Users {
         change: UserChange<'_>,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let records = self.system_range.records_for_version(USERS, deadline).await?;
+        let records = self.context.system_range.records_for_version(USERS, deadline).await?;
         let version = records.cluster_version();
         if version < USERS {
             return Err(ApiError::FailedPrecondition(format!(
@@ -182,7 +166,7 @@ impl Users {
         next: AuthRecord,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let key = Bytes::from_static(AUTH);
         // Separate records are ignored beside a single record, until the last step writes the head.
         let single = put_step(key.clone(), records.users().encode_to_vec());
@@ -203,7 +187,7 @@ impl Users {
 
     /// Whether all nodes have reached the version in which each user has its own record.
     fn allows_separate_users(&self) -> bool {
-        self.versions.common() >= USER_RECORDS
+        self.context.versions.common() >= USER_RECORDS
     }
 
     /// Replaces the single record of users in `records` by separate ones. Stops without an error if
@@ -243,7 +227,7 @@ impl Users {
         change.steps.extend(records.change_of_users(next, steps_max));
         let is_written = self.write_with_users(records, change, deadline).await?;
         if has_owners && !is_written {
-            self.follower.catch_up(deadline).await?;
+            self.context.follower.catch_up(deadline).await?;
         }
         Ok(is_written)
     }
@@ -256,14 +240,14 @@ impl Users {
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
         change.require(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
-        self.system_range.store()?.transact(change.compares, change.steps, deadline).await
+        self.context.system_range.store()?.transact(change.compares, change.steps, deadline).await
     }
 
     /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are
     /// waited for some seconds at most.
     async fn await_users(&self, revision: u64, deadline: Deadline) {
         let is_known = || {
-            let records = self.system_range.peek();
+            let records = self.context.system_range.peek();
             records.auth.as_ref().is_some_and(|auth| auth.value.revision >= revision)
         };
         let known = async {
@@ -273,6 +257,6 @@ impl Users {
         };
         // A node that takes longer learns of the change later; that is not an error.
         let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(known).await;
-        self.follower.await_others(deadline).await;
+        self.context.follower.await_others(deadline).await;
     }
 }

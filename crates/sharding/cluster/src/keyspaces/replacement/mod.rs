@@ -82,12 +82,12 @@ impl Keyspaces {
         self.can_see_changes()?;
         let begun_at = self.begin_replacement(request, deadline).await?;
         loop {
-            let records = self.system_range.load();
+            let records = self.context.system_range.load();
             if records.revision >= begun_at {
                 match progress(&records, request) {
                     Ok(Progress::Running) => {}
                     Ok(Progress::Done { successor }) => {
-                        self.follower.await_others(deadline).await;
+                        self.context.follower.await_others(deadline).await;
                         return Ok(response(&records, request, successor));
                     }
                     Ok(Progress::Absent { .. }) if request.only_if_empty => {
@@ -119,9 +119,9 @@ impl Keyspaces {
         request: &v1::ReplaceKeyspaceRequest,
         deadline: Deadline,
     ) -> Result<u64, ApiError> {
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         for _ in 0..ATTEMPTS_MAX {
-            let records = self.system_range.current_records(true, deadline).await?;
+            let records = self.context.system_range.current_records(true, deadline).await?;
             let Progress::Absent { successor } = progress(&records, request)? else {
                 return Ok(records.revision);
             };
@@ -131,7 +131,7 @@ impl Keyspaces {
             let checked = deadline.limit(check_ranges(&store, &records, request, &successor.value));
             checked.await.map_err(|_| ApiError::Deadline("checking the ranges".into()))??;
             if let Some(revision) =
-                self.system_range.commit_at(&records, transaction, deadline).await?
+                self.context.system_range.commit_at(&records, transaction, deadline).await?
             {
                 return Ok(revision);
             }

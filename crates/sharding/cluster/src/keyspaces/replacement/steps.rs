@@ -60,7 +60,7 @@ impl KeyspaceReconciler {
 
     async fn take_replacement_step(&self, running: &Running<'_>) -> Result<(), ApiError> {
         let Running { records, plan, successor, .. } = *running;
-        let store = self.system_range.store()?;
+        let store = self.context.system_range.store()?;
         let commands = Commands { store: &store, records, order: successor.revision };
         let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
         let transaction = match plan.step() {
@@ -72,7 +72,7 @@ impl KeyspaceReconciler {
                 }
                 commands.resume(&successor.value).await?;
                 let mut swap = running.swap();
-                running.note_restore(&mut swap, self.clock.wall());
+                running.note_restore(&mut swap, self.context.clock.wall());
                 swap
             }
             Step::Cancel => {
@@ -90,9 +90,9 @@ impl KeyspaceReconciler {
         holdfast_runtime::stall_point("node records a step of a replacement").await;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         // Other decisions may have been made meanwhile. Only the two records must be unchanged.
-        let newest = self.system_range.load();
+        let newest = self.context.system_range.load();
         let transaction = Transaction { cluster: Transaction::new(&newest).cluster, ..transaction };
-        let committed = self.system_range.commit(&newest, transaction, deadline).await?;
+        let committed = self.context.system_range.commit(&newest, transaction, deadline).await?;
         if committed && swaps {
             tracing::info!(keyspace = plan.name, with = running.with, "replaced the keyspace");
             if let (true, Some(replaced)) = (defect!(SWAP_BEFORE_SUSPEND), running.replaced) {
