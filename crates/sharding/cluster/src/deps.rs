@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::MapCache;
-use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId, millis};
+use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Splits, StoreId, millis};
 use holdfast_placement::Traffic;
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
@@ -28,7 +28,7 @@ use holdfast_wire::peer::v1::{
 use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
 use holdfast_wire::v1::{self, MapResponse};
 
-use crate::BootstrapSettings;
+use crate::skew::ClockSkew;
 use crate::versions::Versions;
 
 /// The dependencies of [`System`](crate::System).
@@ -96,6 +96,17 @@ impl CheckOptions {
     pub(crate) fn bytes_in(&self, time: Duration) -> u64 {
         self.bytes_per_second.saturating_mul(millis(time)) / 1_000
     }
+}
+
+/// The settings that decide whether and how an empty node bootstraps a cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BootstrapSettings {
+    /// Whether the ranges of the default keyspace split, in a bootstrap without a command.
+    pub splits: Splits,
+    /// Whether a new cluster begins with authentication enabled.
+    pub has_auth: bool,
+    /// The only cluster that this node may belong to.
+    pub expected: Option<ClusterId>,
 }
 
 /// The replicas of this node. Errors are texts for operators.
@@ -355,7 +366,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>);
 
     /// The offset of this node's wall clock from theirs; `None` while none of theirs is known.
-    fn clock_skew(&self) -> Option<crate::ClockSkew> {
+    fn clock_skew(&self) -> Option<ClockSkew> {
         None
     }
 

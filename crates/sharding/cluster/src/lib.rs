@@ -13,20 +13,26 @@
 //!
 //! # Structure
 //!
-//! | layer | modules | may use |
-//! |---|---|---|
-//! | root | `system`, `admin` | everything |
-//! | summaries | `upkeep`, `health` | the parts and the services |
-//! | parts | `bootstrap`, `consistency`, `keyspaces`, `leaders`, `moves`, … | the services |
-//! | services | `shared`, `system_range` | the node, through the traits of `deps` |
+//! Modules, from the top down. Each uses only those that are listed after it:
+//! * `loops`: tests of the whole crate on fakes of its dependencies.
+//! * `admin`, `system`: build the parts, and route the requests of operators and peers to them.
+//! * `upkeep`, `health`: combine several parts, to maintain ranges and to report the node's status.
+//! * `recovery`, `splits`, `cuts`, `consistency`: parts that use one of the parts below.
+//! * `backups`, `bootstrap`, `keyspaces`, `leaders`, `moves`, `nodes`, `quotas`, `upgrade`,
+//!   `users`: the other parts. A part is one feature, with its requests and its control loops.
+//! * `shared`: the `Context` that every part holds, and the services and pure functions that
+//!   several parts use.
+//! * `system_range`: the records of range 0, and this node's copy of them.
+//! * `control`, `own_node`: the driver of control loops; this node's identity and phase.
+//! * `deps`, `skew`, `versions`: the traits and types through which the crate reaches the node.
 //!
-//! Each control loop is a struct with a `run` method. Its constructor clones the dependencies that
-//! it needs, and its task owns it. No part holds [`System`]. A part that needs another one gets it
-//! as an argument from the root, as `consistency` gets the transfers of `leaders`.
+//! No part holds [`System`]. A part that needs another one gets it as an argument from `system`, as
+//! `consistency` gets the transfers of `leaders`.
 //!
 //! # Adding a part
 //!
-//! 1. Create a directory with one struct for the part's requests, and one for each loop.
+//! 1. Create a directory with one struct for the part's requests, and one for each loop. A loop
+//!    implements `ControlLoop`. List the directory above.
 //! 2. Add its records to `system_range/layout.rs`, and their cluster version to [`versions`].
 //! 3. Build the part in [`System::new`], and spawn its loops last in [`System::start`].
 //! 4. Route its requests to it: those of operators in `admin.rs`, those of peers in `system.rs`.
@@ -35,6 +41,7 @@ mod admin;
 mod backups;
 mod bootstrap;
 mod consistency;
+mod control;
 mod cuts;
 mod deps;
 mod health;
@@ -44,6 +51,7 @@ mod leaders;
 mod loops;
 mod moves;
 mod nodes;
+mod own_node;
 mod quotas;
 mod recovery;
 mod shared;
@@ -58,19 +66,20 @@ pub mod versions;
 
 pub use admin::Admin;
 pub use backups::BackupSchedules;
-pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap, BootstrapSettings};
+pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::Verdicts;
 pub use deps::{
-    Asked, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles, OtherNodes,
-    RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps, SystemHandler,
+    Asked, BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas,
+    NodeFiles, OtherNodes, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
+    SystemHandler,
 };
 pub use health::{Health, RangeView};
 pub use leaders::Transfers;
 pub use moves::{MoveFigures, MoveStatus};
+pub use own_node::{OwnNode, Phase};
 pub use quotas::{LimitedKeyspace, Quotas};
 pub use recovery::Participant;
 pub use shared::fitness::Fitness;
-pub use shared::own_node::{OwnNode, Phase};
 pub use shared::voters::other_voters;
 pub use skew::ClockSkew;
 pub use splits::{SplitFigures, SplitStatus};

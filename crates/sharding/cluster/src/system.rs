@@ -10,10 +10,11 @@ use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::MapResponse;
 
 use crate::backups::BackupSchedules;
-use crate::bootstrap::{Bootstrap, BootstrapSettings, Joiner};
+use crate::bootstrap::{Bootstrap, Joiner};
 use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
+use crate::control::{ControlLoop, Driver};
 use crate::cuts::Cuts;
-use crate::deps::{Digests, SystemDeps, SystemHandler};
+use crate::deps::{BootstrapSettings, Digests, SystemDeps, SystemHandler};
 use crate::health::Health;
 use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplacementProblems, ReplicaCreator};
 use crate::leaders::Transfers;
@@ -21,11 +22,11 @@ use crate::moves::{
     JointMonitor, MoveCommands, MoveExecutor, MovePlanner, MoveStatus, ReplicaCleanup, Waits,
 };
 use crate::nodes::{NodeAdmission, RecordUpdater};
+use crate::own_node::{OwnNode, Phase};
 use crate::quotas::{LiveDataCounter, Quotas};
 use crate::recovery::{Coordinator, Participant};
 use crate::shared::Context;
 use crate::shared::fitness::Fitness;
-use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::rounds::RoundTimer;
 use crate::splits::{KeySampler, SplitCommands, SplitExecutor, SplitPlanner, SplitStatus};
 use crate::system_range::map_discovery::MapDiscovery;
@@ -73,7 +74,7 @@ pub struct System {
     replacements: Arc<ReplacementProblems>,
     digests: Arc<DigestReader>,
     waits: Arc<Waits>,
-    map_saver: MapSaver,
+    pub(crate) driver: Driver,
     pub(crate) context: Arc<Context>,
 }
 
@@ -113,7 +114,7 @@ impl System {
             split_commands: SplitCommands::new(context),
             checker: Arc::new(Checker::new(context, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(context)),
-            map_saver: MapSaver::new(context),
+            driver: Driver::new(&context.rounds, &context.map),
             quotas,
             moves,
             splits,
@@ -136,34 +137,37 @@ impl System {
         context.system_range.attach(kv);
         context.follower.connect();
         context.own.set_phase(Phase::Serving);
-        let stop = || tasks.stop_signal();
         // A seed of the simulation replays the same run only if this order stays the same.
         tasks.spawn_until_stop(self.bootstrap.clone().resume());
-        tasks.spawn(RoundTimer::new(context).run(stop()));
-        tasks.spawn(context.follower.clone().run(stop()));
-        tasks.spawn(UserConfirmation::new(context, &self.users).run(stop()));
-        tasks.spawn(UserMigration::new(context, &self.users).run(stop()));
-        tasks.spawn(MapDiscovery::new(context).run(stop()));
-        tasks.spawn(self.map_saver.clone().run(stop()));
-        tasks.spawn(VersionFollower::new(context, &self.upgrades).run(stop()));
-        tasks.spawn(RecordUpdater::new(context).run(stop()));
-        tasks.spawn(RangeUpkeep::new(context, &self.quotas, &self.transfers).run(stop()));
+        self.spawn(tasks, RoundTimer::new(context));
+        self.spawn(tasks, context.follower.clone());
+        self.spawn(tasks, UserConfirmation::new(context, &self.users));
+        self.spawn(tasks, UserMigration::new(context, &self.users));
+        self.spawn(tasks, MapDiscovery::new(&context.deps, &context.own, &context.follower));
+        self.spawn(tasks, MapSaver::new(&context.deps));
+        self.spawn(tasks, VersionFollower::new(context, &self.upgrades));
+        self.spawn(tasks, RecordUpdater::new(context));
+        self.spawn(tasks, RangeUpkeep::new(context, &self.quotas, &self.transfers));
         let reconciler = KeyspaceReconciler::new(context, &self.creator, &self.replacements);
-        tasks.spawn(reconciler.run(stop()));
-        tasks.spawn(ReplicaCleanup::new(context).run(stop()));
-        tasks.spawn(MovePlanner::new(context, &self.waits).run(stop()));
-        tasks.spawn(MoveExecutor::new(context, &self.waits).run(stop()));
-        tasks.spawn(JointMonitor::new(context, &self.waits).run(stop()));
-        tasks.spawn(CheckScheduler::new(context, &self.checker).run(stop()));
-        tasks.spawn(LiveDataCounter::new(context).run(stop()));
-        tasks.spawn(Joiner::new(context, &self.bootstrap).run(stop()));
-        tasks.spawn(SplitPlanner::new(context, &self.splits).run(stop()));
-        tasks.spawn(SplitExecutor::new(context, &self.creator, &self.splits).run(stop()));
-        tasks.spawn(KeySampler::new(context).run(stop()));
+        self.spawn(tasks, reconciler.into_loop());
+        self.spawn(tasks, ReplicaCleanup::new(context));
+        self.spawn(tasks, MovePlanner::new(context, &self.waits));
+        self.spawn(tasks, MoveExecutor::new(context, &self.waits));
+        self.spawn(tasks, JointMonitor::new(context, &self.waits));
+        self.spawn(tasks, CheckScheduler::new(context, &self.checker));
+        self.spawn(tasks, LiveDataCounter::new(context));
+        self.spawn(tasks, Joiner::new(context, &self.bootstrap));
+        self.spawn(tasks, SplitPlanner::new(context, &self.splits));
+        self.spawn(tasks, SplitExecutor::new(context, &self.creator, &self.splits).into_loop());
+        self.spawn(tasks, KeySampler::new(context));
         tasks.spawn_until_stop(self.health.clone().settle());
         if !context.founders.is_empty() {
             tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
         }
+    }
+
+    pub(crate) fn spawn(&self, tasks: &Tasks, control: impl ControlLoop) {
+        tasks.spawn(self.driver.clone().run(control, tasks.stop_signal()));
     }
 }
 

@@ -17,9 +17,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeDescriptor, NodeId};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::ClusterVersion;
 
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::layout::VERSION;
 use crate::system_range::store::ACCESS_TIMEOUT;
@@ -102,39 +103,13 @@ impl Upgrades {
 pub(crate) struct VersionFollower {
     context: Arc<Context>,
     upgrades: Arc<Upgrades>,
+    /// Whether the last attempt to raise this node's version failed.
+    is_late: bool,
 }
 
 impl VersionFollower {
     pub(crate) fn new(context: &Arc<Context>, upgrades: &Arc<Upgrades>) -> Self {
-        Self { context: context.clone(), upgrades: upgrades.clone() }
-    }
-
-    /// Keeps this node at the cluster's version until the node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        while !stop.is_wanted() {
-            let wanted = self.context.system_range.peek().cluster_version();
-            let versions = &self.context.versions;
-            if let Some(problem) = versions.outdated(wanted) {
-                self.context.transport.outdated(problem);
-                return;
-            }
-            let mut is_late = false;
-            if wanted > versions.current() {
-                match self.raise(wanted).await {
-                    Ok(()) => tracing::info!(version = wanted, "upgraded to the cluster version"),
-                    Err(problem) => {
-                        is_late = true;
-                        tracing::warn!(version = wanted, problem, "cannot upgrade yet; will retry");
-                    }
-                }
-            }
-            let looked = stop.or(self.look_around()).await;
-            match is_late || looked == Some(false) {
-                true => stop.or(holdfast_runtime::sleep(ASK_AGAIN)).await,
-                false => stop.or(rounds.due()).await,
-            };
-        }
+        Self { context: context.clone(), upgrades: upgrades.clone(), is_late: false }
     }
 
     /// Raises this node to `version`, which cannot be undone. Refuses while another node runs a
@@ -188,6 +163,38 @@ impl VersionFollower {
         transaction.put(Bytes::from_static(VERSION), known.revision, &record);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         self.context.system_range.commit(&records, transaction, deadline).await == Ok(true)
+    }
+}
+
+impl ControlLoop for VersionFollower {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Now
+    }
+
+    /// Raises this node to the cluster's version, if it is behind.
+    async fn persist(&mut self) {
+        let wanted = self.context.system_range.peek().cluster_version();
+        let versions = &self.context.versions;
+        self.is_late = false;
+        if wanted > versions.current() && versions.outdated(wanted).is_none() {
+            match self.raise(wanted).await {
+                Ok(()) => tracing::info!(version = wanted, "upgraded to the cluster version"),
+                Err(problem) => {
+                    self.is_late = true;
+                    tracing::warn!(version = wanted, problem, "cannot upgrade yet; will retry");
+                }
+            }
+        }
+    }
+
+    async fn step(&mut self) -> Trigger {
+        let wanted = self.context.system_range.peek().cluster_version();
+        if let Some(problem) = self.context.versions.outdated(wanted) {
+            self.context.transport.outdated(problem);
+            return Trigger::Exit;
+        }
+        let have_all_reached = self.look_around().await;
+        if have_all_reached && !self.is_late { Trigger::Round } else { Trigger::After(ASK_AGAIN) }
     }
 }
 

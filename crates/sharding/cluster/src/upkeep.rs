@@ -15,16 +15,16 @@ use holdfast_kv::command::{Condition, Configure};
 use holdfast_kv::{Command, Operation};
 use holdfast_model::{History, RangeId, Splits};
 use holdfast_replica::{Hosted, LeaderInfo};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::RangeRecord;
 use prost::Message;
 
 use crate::consistency::Quarantine;
+use crate::control::{ControlLoop, LOOK, Trigger};
 use crate::leaders::{Balancer, Evacuation, Transfers};
+use crate::own_node::Phase;
 use crate::quotas::Quotas;
 use crate::shared::Context;
-use crate::shared::own_node::Phase;
-use crate::shared::rounds::LOOK;
 use crate::system_range::layout::{self, Records, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, put};
 use crate::versions::APPLY_SPLITS;
@@ -43,6 +43,8 @@ pub(crate) struct RangeUpkeep {
     evacuation: Evacuation,
     quarantine: Quarantine,
     balancer: Balancer,
+    /// The last logged leader of each range.
+    leaders: BTreeMap<RangeId, LeaderInfo>,
 }
 
 impl RangeUpkeep {
@@ -57,40 +59,13 @@ impl RangeUpkeep {
             evacuation: Evacuation::new(context, transfers),
             quarantine: Quarantine::new(context, transfers),
             balancer: Balancer::new(context, transfers),
-        }
-    }
-
-    /// Looks after this node's ranges until the node stops.
-    pub(crate) async fn run(mut self, stop: Stop) {
-        let mut leaders = BTreeMap::new();
-        let mut rounds = self.context.rounds.follow();
-        while !stop.is_wanted() {
-            // A change of range 0 does not wait for the next look.
-            let woken = async {
-                tokio::select! {
-                    biased;
-                    () = self.context.follower.changed() => {}
-                    () = rounds.due() => {}
-                }
-            };
-            if stop.or(woken).await.is_none() {
-                return;
-            }
-            if self.context.own.phase() != Phase::Serving {
-                continue;
-            }
-            self.note_leaders(&mut leaders);
-            if stop.or(self.round()).await.is_none() {
-                return;
-            }
-            let replicas = u32::try_from(self.context.registry.hosted().len()).unwrap_or(u32::MAX);
-            let pause = (PAUSE_PER_REPLICA * replicas).clamp(PAUSE, LOOK);
-            stop.or(holdfast_runtime::sleep(pause)).await;
+            leaders: BTreeMap::new(),
         }
     }
 
     /// Logs the leader of each of this node's ranges when it changes.
-    fn note_leaders(&self, known: &mut BTreeMap<RangeId, LeaderInfo>) {
+    fn note_leaders(&mut self) {
+        let known = &mut self.leaders;
         for (range, hosted) in &*self.context.registry.hosted() {
             let now = hosted.replica.leader();
             if known.get(range) != Some(&now) {
@@ -197,5 +172,26 @@ impl RangeUpkeep {
         }
         self.context.rounds.go_on();
         self.context.system_range.store()?.write(writes, Deadline::after(ACCESS_TIMEOUT)).await
+    }
+}
+
+impl ControlLoop for RangeUpkeep {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    /// A change of range 0 does not wait for the next round.
+    async fn while_waiting(&mut self) {
+        self.context.follower.changed().await;
+    }
+
+    async fn step(&mut self) -> Trigger {
+        if self.context.own.phase() == Phase::Serving {
+            self.note_leaders();
+            self.round().await;
+            let replicas = u32::try_from(self.context.registry.hosted().len()).unwrap_or(u32::MAX);
+            holdfast_runtime::sleep((PAUSE_PER_REPLICA * replicas).clamp(PAUSE, LOOK)).await;
+        }
+        Trigger::Round
     }
 }

@@ -9,7 +9,8 @@ use holdfast_model::ClusterId;
 use holdfast_wire::peer::v1::HandshakeResponse;
 
 use super::founders::cluster_of;
-use super::{Bootstrap, BootstrapSettings, refused};
+use super::{Bootstrap, refused};
+use crate::deps::BootstrapSettings;
 use crate::versions::INITIAL_AUTH;
 
 impl BootstrapSettings {

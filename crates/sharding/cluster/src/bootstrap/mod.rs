@@ -33,6 +33,7 @@ use holdfast_wire::system::v1::{
 use holdfast_wire::v1;
 use prost::Message;
 
+use crate::deps::BootstrapSettings;
 use crate::shared::Context;
 use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
 use crate::system_range::layout::{self, AUTH, CLUSTER, Records, VERSION};
@@ -52,17 +53,6 @@ const RETRY: Duration = Duration::from_millis(100);
 
 fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
-}
-
-/// The settings that decide whether and how an empty node bootstraps a cluster.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct BootstrapSettings {
-    /// Whether the ranges of the default keyspace split, in a bootstrap without a command.
-    pub splits: Splits,
-    /// Whether a new cluster begins with authentication enabled.
-    pub has_auth: bool,
-    /// The only cluster that this node may belong to.
-    pub expected: Option<ClusterId>,
 }
 
 /// Makes an empty node a member of a new cluster.

@@ -15,10 +15,10 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::ClusterId;
-use holdfast_runtime::Stop;
 
 use super::Bootstrap;
 use super::join::Refusal;
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 
 /// Seeds asked at once.
@@ -93,25 +93,12 @@ impl Search {
 pub(crate) struct Joiner {
     pub(super) context: Arc<Context>,
     pub(super) bootstrap: Arc<Bootstrap>,
+    search: Search,
 }
 
 impl Joiner {
     pub(crate) fn new(context: &Arc<Context>, bootstrap: &Arc<Bootstrap>) -> Self {
-        Self { context: context.clone(), bootstrap: bootstrap.clone() }
-    }
-
-    /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut search = Search::default();
-        while self.context.own.membership().is_none() {
-            let looked = async {
-                holdfast_runtime::sleep(search.pause()).await;
-                self.look_at_seeds(&mut search).await;
-            };
-            if stop.or(looked).await.is_none() {
-                return;
-            }
-        }
+        Self { context: context.clone(), bootstrap: bootstrap.clone(), search: Search::default() }
     }
 
     async fn look_at_seeds(&self, search: &mut Search) {
@@ -150,6 +137,23 @@ impl Joiner {
         {
             tracing::error!("{}", not_taken_in(seed, &refusal));
         }
+    }
+}
+
+impl ControlLoop for Joiner {
+    fn first_trigger(&self) -> Trigger {
+        if self.context.own.membership().is_some() {
+            return Trigger::Exit;
+        }
+        Trigger::After(self.search.pause())
+    }
+
+    /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
+    async fn step(&mut self) -> Trigger {
+        let mut search = std::mem::take(&mut self.search);
+        self.look_at_seeds(&mut search).await;
+        self.search = search;
+        self.first_trigger()
     }
 }
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_model::RangeId;
-use holdfast_runtime::Stop;
 
 use super::check::{Checker, Progress, is_repeated, is_unpublished};
+use crate::control::{ControlLoop, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
-use crate::shared::own_node::Phase;
 
 /// Pause between two looks for ranges that are due.
 const ROUND: Duration = Duration::from_secs(1);
@@ -23,42 +23,18 @@ const RETRY: Duration = Duration::from_secs(600);
 pub(crate) struct CheckScheduler {
     context: Arc<Context>,
     checker: Arc<Checker>,
+    schedule: Schedule,
+    /// For each child range, the revision of its parent's verdict that last caused a check.
+    suspects: BTreeMap<RangeId, u64>,
 }
 
 impl CheckScheduler {
     pub(crate) fn new(context: &Arc<Context>, checker: &Arc<Checker>) -> Self {
-        Self { context: context.clone(), checker: checker.clone() }
-    }
-
-    /// Compares each range that is led here once per interval, until the node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let interval = self.context.checks.interval;
-        if interval.is_zero() {
-            return;
-        }
-        let mut schedule = Schedule::default();
-        let mut suspects = BTreeMap::new();
-        while stop.or(self.context.rounds.rest(ROUND)).await.is_some() {
-            if self.context.own.phase() != Phase::Serving {
-                continue;
-            }
-            let mut due = schedule.due(&self.leading_ranges(), interval, self.context.clock.wall());
-            due.extend(self.new_suspects(&mut suspects));
-            due.sort_unstable();
-            due.dedup();
-            for range in due {
-                let progress = Progress::default();
-                let check = self.checker.check_range(range, false, &progress);
-                let Some(checked) = stop.or(check).await else { return };
-                let obstacle = match checked {
-                    Ok(result) => result.obstacle,
-                    Err(error) => error.to_string(),
-                };
-                if is_repeated(&obstacle, &progress) {
-                    tracing::debug!(%range, obstacle, "replicas are compared later");
-                    schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));
-                }
-            }
+        Self {
+            context: context.clone(),
+            checker: checker.clone(),
+            schedule: Schedule::default(),
+            suspects: BTreeMap::new(),
         }
     }
 
@@ -69,21 +45,51 @@ impl CheckScheduler {
         led.map(|hosted| hosted.group.range).collect()
     }
 
-    /// Returns the published children led here whose parents have a verdict that is not in `known`,
-    /// which has the revision of the last one for each child.
-    fn new_suspects(&self, known: &mut BTreeMap<RangeId, u64>) -> Vec<RangeId> {
+    /// Returns the published children led here whose parents have a new verdict.
+    fn new_suspects(&mut self) -> Vec<RangeId> {
         let (hosted, records) = (self.context.registry.hosted(), self.context.system_range.peek());
         if records.divergences.is_empty() {
-            known.clear();
+            self.suspects.clear();
             return Vec::new();
         }
         let led = hosted.values().filter(|one| one.leads() && !is_unpublished(one, &records));
         let new = led.filter_map(|child| {
             let (range, birth) = (child.group.range, child.replica.reader().lineage().birth?);
             let verdict = records.divergences.get(&birth.parent)?.revision;
-            (known.insert(range, verdict) != Some(verdict)).then_some(range)
+            (self.suspects.insert(range, verdict) != Some(verdict)).then_some(range)
         });
         new.collect()
+    }
+}
+
+impl ControlLoop for CheckScheduler {
+    fn first_trigger(&self) -> Trigger {
+        if self.context.checks.interval.is_zero() { Trigger::Exit } else { Trigger::Tick(ROUND) }
+    }
+
+    /// Checks the ranges that this node leads and that are due, one after another.
+    async fn step(&mut self) -> Trigger {
+        if self.context.own.phase() != Phase::Serving {
+            return Trigger::Tick(ROUND);
+        }
+        let interval = self.context.checks.interval;
+        let leading = self.leading_ranges();
+        let mut due = self.schedule.due(&leading, interval, self.context.clock.wall());
+        due.extend(self.new_suspects());
+        due.sort_unstable();
+        due.dedup();
+        for range in due {
+            let progress = Progress::default();
+            let obstacle = match self.checker.check_range(range, false, &progress).await {
+                Ok(result) => result.obstacle,
+                Err(error) => error.to_string(),
+            };
+            if is_repeated(&obstacle, &progress) {
+                tracing::debug!(%range, obstacle, "replicas are compared later");
+                self.schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));
+            }
+        }
+        Trigger::Tick(ROUND)
     }
 }
 

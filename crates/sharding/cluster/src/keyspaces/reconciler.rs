@@ -9,20 +9,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::join_all;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::Condition;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{NodeId, RangeId, revision_floor};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
@@ -32,9 +29,10 @@ use super::creation::ReplicaCreator;
 use super::first_leader::Leaderless;
 use super::ranges::{Commands, kind_of};
 use super::replacement::ReplacementProblems;
+use crate::control::{ControlLoop, TaskPool, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
 use crate::shared::first_placement::{self, descriptors};
-use crate::shared::own_node::Phase;
 use crate::system_range::layout::{self, Records, Versioned, forget_plan, has_published_leader};
 use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
 
@@ -102,7 +100,7 @@ fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     due.into_iter().map(|(_, step)| step).collect()
 }
 
-/// The loop that completes creations, replacements and drops of keyspaces.
+/// Completes creations, replacements and drops of keyspaces.
 pub(crate) struct KeyspaceReconciler {
     pub(super) context: Arc<Context>,
     creator: Arc<ReplicaCreator>,
@@ -127,70 +125,11 @@ impl KeyspaceReconciler {
         }
     }
 
-    /// Completes unfinished keyspaces while this node leads range 0.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.context.map.watch();
-        let mut rounds = self.context.rounds.follow();
-        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> =
-            FuturesUnordered::new();
-        let mut busy = BTreeSet::new();
-        let mut last = String::new();
-        while !stop.is_wanted() {
-            let woken = async {
-                holdfast_runtime::sleep(PAUSE).await;
-                tokio::select! {
-                    biased;
-                    // A new map does not wait for the next look.
-                    _ = changes.changed() => {}
-                    () = rounds.due() => {}
-                }
-            };
-            let mut woken = pin!(stop.or(woken));
-            loop {
-                tokio::select! {
-                    _ = &mut woken => break,
-                    Some(done) = under_way.next() => drop(busy.remove(&done)),
-                }
-            }
-            let leads = self.context.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if !leads
-                || self.context.own.phase() != Phase::Serving
-                || self.context.own.recoveries().is_none()
-            {
-                under_way.clear();
-                busy.clear();
-                self.leaderless.clear();
-                self.problems.retain(|_| false);
-                continue;
-            }
-            let records = self.context.system_range.load();
-            self.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
-            let due = due(&records, &last);
-            let is_due = |id| due.iter().any(|due| (due.1, due.2) == (id, KeyspaceStep::Replace));
-            self.problems.retain(is_due);
-            for (name, id, step) in due {
-                let of_kind = busy.iter().filter(|(_, other)| *other == step).count();
-                if of_kind >= STEPS_MAX || !busy.insert((id, step)) {
-                    continue;
-                }
-                if step == KeyspaceStep::Create {
-                    last.clone_from(&name);
-                }
-                let taken = self.take_step(records.clone(), name, step);
-                under_way.push(Box::pin(async move {
-                    taken.await;
-                    (id, step)
-                }));
-            }
-            assert_eq!(busy.len(), under_way.len(), "each step of a keyspace runs once at a time");
-            if !busy.is_empty() {
-                // A step that fails is taken again.
-                self.context.rounds.go_on();
-            }
-        }
+    pub(crate) fn into_loop(self) -> impl ControlLoop {
+        ReconcilerLoop { reconciler: Arc::new(self), tasks: TaskPool::new(), cursor: String::new() }
     }
 
-    async fn take_step(&self, records: Arc<Records>, name: String, step: KeyspaceStep) {
+    async fn take_step(self: Arc<Self>, records: Arc<Records>, name: String, step: KeyspaceStep) {
         let Some(record) = records.keyspaces.get(&name) else { return };
         if matches!(step, KeyspaceStep::Open | KeyspaceStep::Drop) {
             self.leaderless.forget(record.value.keyspace.as_ref().map_or(0, |k| k.id));
@@ -379,6 +318,68 @@ impl KeyspaceReconciler {
         holdfast_runtime::stall_point("node requests replicas").await;
         let request = CreateReplicaRequest { cluster_id, replicas, from_node: 0 };
         self.context.transport.create_replicas(node, request)?.await
+    }
+}
+
+/// The control loop of a [`KeyspaceReconciler`].
+struct ReconcilerLoop {
+    reconciler: Arc<KeyspaceReconciler>,
+    /// The steps in progress, by the ID of the keyspace and the kind of step.
+    tasks: TaskPool<(u64, KeyspaceStep)>,
+    /// The keyspace whose creation was started last. The next pass begins after it.
+    cursor: String,
+}
+
+impl ReconcilerLoop {
+    /// Starts a task for each step that is due and not in progress.
+    fn start_tasks(&mut self) {
+        let reconciler = &self.reconciler;
+        let records = reconciler.context.system_range.load();
+        reconciler.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
+        let due = due(&records, &self.cursor);
+        let is_due = |id| due.iter().any(|due| (due.1, due.2) == (id, KeyspaceStep::Replace));
+        reconciler.problems.retain(is_due);
+        for (name, id, step) in due {
+            let running = self.tasks.running();
+            let of_kind = running.iter().filter(|(_, other)| *other == step).count();
+            if of_kind >= STEPS_MAX || running.contains(&(id, step)) {
+                continue;
+            }
+            if step == KeyspaceStep::Create {
+                self.cursor.clone_from(&name);
+            }
+            self.tasks.start((id, step), reconciler.clone().take_step(records.clone(), name, step));
+        }
+        if !self.tasks.running().is_empty() {
+            // A step that fails is taken again.
+            reconciler.context.rounds.go_on();
+        }
+    }
+}
+
+impl ControlLoop for ReconcilerLoop {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::RoundOrMapChange
+    }
+
+    async fn while_waiting(&mut self) {
+        self.tasks.drive(drop).await;
+    }
+
+    /// Completes unfinished keyspaces while this node leads range 0.
+    async fn step(&mut self) -> Trigger {
+        let context = &self.reconciler.context;
+        let leads = context.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
+        if leads && context.own.phase() == Phase::Serving && context.own.recoveries().is_some() {
+            self.start_tasks();
+        } else {
+            self.tasks = TaskPool::new();
+            self.reconciler.leaderless.clear();
+            self.reconciler.problems.retain(|_| false);
+        }
+        // The tasks continue during the pause.
+        let _ = holdfast_runtime::timeout(PAUSE, self.while_waiting()).await;
+        Trigger::RoundOrMapChange
     }
 }
 

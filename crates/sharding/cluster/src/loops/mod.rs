@@ -22,7 +22,7 @@ use holdfast_wire::v1::Node;
 
 use crate::bootstrap::Joiner;
 use crate::deps::{CheckOptions, SystemDeps};
-use crate::shared::own_node::Phase;
+use crate::own_node::Phase;
 use crate::system::System;
 use crate::system_range::map_discovery::MapDiscovery;
 use crate::system_range::map_file::MapSaver;
@@ -72,7 +72,10 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     assert_eq!(system.own.phase(), Phase::Empty);
 
     let tasks = Tasks::new();
-    let joining = Joiner::new(&system.context, &system.bootstrap).run(tasks.stop_signal());
+    let joining = system
+        .driver
+        .clone()
+        .run(Joiner::new(&system.context, &system.bootstrap), tasks.stop_signal());
     assert!(timeout(PATIENCE, joining).await.is_ok(), "a member stops asking");
 
     network.asked.lock().sort();
@@ -92,8 +95,10 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
     let system = started(files.clone(), network.clone());
 
     let tasks = Tasks::new();
-    let looking = MapDiscovery::new(&system.context).run(tasks.stop_signal());
-    let saving = MapSaver::new(&system.context).run(tasks.stop_signal());
+    let context = &system.context;
+    let discovery = MapDiscovery::new(&context.deps, &context.own, &context.follower);
+    let looking = system.driver.clone().run(discovery, tasks.stop_signal());
+    let saving = system.driver.clone().run(MapSaver::new(&context.deps), tasks.stop_signal());
     // The map arrives before the saver first runs.
     assert!(timeout(PATIENCE, looking).await.is_err(), "it runs until the stop");
     assert!(timeout(PATIENCE, saving).await.is_err(), "it runs until the stop");

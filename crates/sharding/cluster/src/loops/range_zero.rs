@@ -80,7 +80,7 @@ impl RangeZero {
         system.context.versions.all_reached(common);
         let kv: Arc<dyn Kv> = self.clone();
         system.context.system_range.attach(&kv);
-        self.tasks.spawn(system.context.follower.clone().run(self.tasks.stop_signal()));
+        system.spawn(&self.tasks, system.context.follower.clone());
         self.deliver(&system).await;
         system
     }

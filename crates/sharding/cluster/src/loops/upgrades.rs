@@ -103,7 +103,7 @@ async fn range_0_records_that_all_nodes_have_reached_the_version() {
     range.deliver(&system).await;
     let tasks = Tasks::new();
     let follower = VersionFollower::new(&system.context, &system.upgrades);
-    tasks.spawn(follower.run(tasks.stop_signal()));
+    system.spawn(&tasks, follower);
     sleep(PATIENCE).await;
     assert_eq!(range.records().version.unwrap().value.reached, NEWEST);
 }

@@ -17,9 +17,10 @@ use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_placement::{Membership, Verdict, destroy};
 use holdfast_replica::GroupId;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::ReplicaRecord;
 
+use crate::control::{ControlLoop, Trigger};
 use crate::deps::LocalReplicas;
 use crate::shared::Context;
 use crate::system_range::layout::{self, Records};
@@ -39,28 +40,13 @@ type Condemned = (GroupId, u64);
 /// The loop that destroys removed replicas.
 pub(crate) struct ReplicaCleanup {
     context: Arc<Context>,
+    /// The removed replicas that were already logged as still being members.
+    contradictions: BTreeSet<GroupId>,
 }
 
 impl ReplicaCleanup {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self { context: context.clone() }
-    }
-
-    /// Destroys removed replicas of this node whenever range 0 changes. Runs apart from the
-    /// upkeep of ranges, since destroying waits for the disk.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.context.map.watch();
-        let mut contradictions = BTreeSet::new();
-        while !stop.is_wanted() {
-            let woken = holdfast_runtime::timeout(LOOK_FOR_REMOVED, changes.changed());
-            if stop.or(woken).await.is_none() {
-                return;
-            }
-            let records = self.context.system_range.load();
-            if stop.or(self.destroy_removed(&records, &mut contradictions)).await.is_none() {
-                return;
-            }
-        }
+        Self { context: context.clone(), contradictions: BTreeSet::new() }
     }
 
     /// Destroys the replicas of this node that range 0 marks as removed. Those that are members of
@@ -150,6 +136,22 @@ impl ReplicaCleanup {
             .store()?
             .write(vec![deletion], Deadline::after(ACCESS_TIMEOUT))
             .await
+    }
+}
+
+impl ControlLoop for ReplicaCleanup {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::MapChangeOrAfter(LOOK_FOR_REMOVED)
+    }
+
+    /// Destroys removed replicas of this node whenever range 0 changes. Runs apart from the
+    /// upkeep of ranges, since destroying waits for the disk.
+    async fn step(&mut self) -> Trigger {
+        let records = self.context.system_range.load();
+        let mut contradictions = std::mem::take(&mut self.contradictions);
+        self.destroy_removed(&records, &mut contradictions).await;
+        self.contradictions = contradictions;
+        Trigger::MapChangeOrAfter(LOOK_FOR_REMOVED)
     }
 }
 

@@ -5,25 +5,22 @@
 //! progress of a move is not stored: a step that fails is simply chosen again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
 use holdfast_replica::Hosted;
-use holdfast_runtime::Stop;
 
 use super::local_range::{LocalRange, MoveMemory};
 use super::waits::Waits;
+use crate::control::{ControlLoop, LOOK, TaskPool, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
-use crate::shared::own_node::Phase;
-use crate::shared::rounds::{LOOK, progress};
+use crate::shared::rounds::progress;
 use crate::system_range::layout;
 
 /// Pause of a range whose last step has failed.
@@ -155,75 +152,57 @@ pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>,
 pub(crate) struct MoveExecutor {
     context: Arc<Context>,
     waits: Arc<Waits>,
+    /// The steps in progress. Each returns whether its range has nothing more to do.
+    tasks: TaskPool<RangeId, bool>,
+    /// Whether tasks were running after the previous pass.
+    had_tasks: bool,
+    /// Whether all tasks that have finished since then left nothing to do.
+    are_all_idle: bool,
+    memories: BTreeMap<RangeId, Arc<MoveMemory>>,
+    /// This node's copy of range 0 at the previous pass, and the same records grouped by range.
+    known: Arc<layout::Records>,
+    copies: BTreeMap<RangeId, RangeRecords>,
 }
 
 impl MoveExecutor {
     pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
-        Self { context: context.clone(), waits: waits.clone() }
+        Self {
+            context: context.clone(),
+            waits: waits.clone(),
+            tasks: TaskPool::new(),
+            had_tasks: false,
+            are_all_idle: true,
+            memories: BTreeMap::new(),
+            known: Arc::default(),
+            copies: BTreeMap::new(),
+        }
     }
 
-    /// Moves the replicas of the ranges that this node leads, until it stops.
-    ///
-    /// Each range takes its steps in a turn of its own, so that none waits for another. One with
-    /// nothing to do takes no further turn until something has changed.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
-        let mut busy = BTreeSet::new();
-        let mut memories: BTreeMap<RangeId, Arc<MoveMemory>> = BTreeMap::new();
-        let mut known = self.context.system_range.load();
-        let mut copies = known.by_range();
+    /// Starts a task for the next step of each range that this node leads. A range that had nothing
+    /// to do is skipped until something has changed.
+    fn start_tasks(&mut self) {
+        let records = self.context.system_range.load();
+        if !Arc::ptr_eq(&records, &self.known) {
+            self.copies = records.by_range();
+            self.known = records;
+        }
+        let leading = self.movable(&self.known);
+        self.memories.retain(|range, _| leading.contains_key(range));
+        let reasons = self.memories.iter().filter_map(|(id, memory)| Some((*id, memory.reason()?)));
+        self.waits.set_moving(reasons.collect());
+        let lasting = self.memories.iter();
+        let lasting = lasting.filter_map(|(id, memory)| Some((*id, memory.lasting_problem()?)));
+        self.waits.set_failing(lasting.collect());
         let unknown = RangeRecords::default();
-        while !stop.is_wanted() {
-            // A range that has taken a turn may have more to do.
-            let had_turns = !busy.is_empty();
-            let woken = async {
-                match had_turns {
-                    true => self.context.rounds.rest(LOOK).await,
-                    false => rounds.due().await,
-                }
-            };
-            let mut woken = pin!(stop.or(woken));
-            let mut do_all_rest = true;
-            loop {
-                tokio::select! {
-                    _ = &mut woken => break,
-                    Some((range, rests)) = turns.next() => {
-                        busy.remove(&range);
-                        do_all_rest &= rests;
-                    }
-                }
-            }
-            if had_turns && do_all_rest && busy.is_empty() {
-                // Otherwise ranges that are written to would have each other looked at for ever.
+        for (id, hosted) in leading {
+            let memory = self.memories.entry(id).or_default();
+            let copy = self.copies.get(&id).unwrap_or(&unknown);
+            if self.tasks.running().contains(&id) || memory.rests(copy, progress(&hosted)) {
                 continue;
             }
-            let records = self.context.system_range.load();
-            if !Arc::ptr_eq(&records, &known) {
-                copies = records.by_range();
-                known = records;
-            }
-            let leading = self.movable(&known);
-            memories.retain(|range, _| leading.contains_key(range));
-            let reasons = memories.iter().filter_map(|(id, memory)| Some((*id, memory.reason()?)));
-            self.waits.set_moving(reasons.collect());
-            let lasting = memories.iter();
-            let lasting = lasting.filter_map(|(id, memory)| Some((*id, memory.lasting_problem()?)));
-            self.waits.set_failing(lasting.collect());
-            for (range, hosted) in leading {
-                let memory = memories.entry(range).or_default();
-                let copy = copies.get(&range).unwrap_or(&unknown);
-                if busy.contains(&range) || memory.rests(copy, progress(&hosted)) {
-                    continue;
-                }
-                busy.insert(range);
-                let copy = copy.clone();
-                let memory = memory.clone();
-                let turn =
-                    take_turn(LocalRange::new(&self.context, hosted, known.clone(), copy, memory));
-                turns.push(Box::pin(turn.map(move |rests| (range, rests))));
-            }
-            assert_eq!(busy.len(), turns.len(), "a range takes one step at a time");
+            let known = self.known.clone();
+            let range = LocalRange::new(&self.context, hosted, known, copy.clone(), memory.clone());
+            self.tasks.start(id, take_turn(range));
         }
     }
 
@@ -243,8 +222,29 @@ impl MoveExecutor {
     }
 }
 
+impl ControlLoop for MoveExecutor {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    async fn while_waiting(&mut self) {
+        self.tasks.drive(|is_idle| self.are_all_idle &= is_idle).await;
+    }
+
+    async fn step(&mut self) -> Trigger {
+        let are_all_idle = std::mem::replace(&mut self.are_all_idle, true);
+        // Without this check, ranges that receive writes would keep triggering passes forever.
+        if !(self.had_tasks && are_all_idle && self.tasks.running().is_empty()) {
+            self.start_tasks();
+        }
+        self.had_tasks = !self.tasks.running().is_empty();
+        // A range that has taken a step may have more to do.
+        if self.had_tasks { Trigger::Tick(LOOK) } else { Trigger::Round }
+    }
+}
+
 /// Takes the next step of a range. Returns whether it leaves nothing for another pass.
-async fn take_turn(mut range: LocalRange<'_>) -> bool {
+async fn take_turn(mut range: LocalRange) -> bool {
     range.ask_hosts().await;
     let stepped = advance(&range).await;
     // Only the next pass tells operators that the range no longer waits.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::Reason;
 use holdfast_replica::GroupId;
-use holdfast_runtime::Stop;
 
 use super::status::MoveStatus;
 use super::waits::Waits;
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::layout::{Records, is_removed};
 
@@ -65,16 +65,6 @@ impl JointMonitor {
         Self { context: context.clone(), waits: waits.clone() }
     }
 
-    /// Notes since when the ranges that are led here have had two sets of voters.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        while stop.or(rounds.due()).await.is_some() {
-            let joint = self.joint_memberships();
-            self.waits.joint.lock().update(joint, self.context.clock.monotonic());
-            stop.or(self.context.rounds.rest(ROUND)).await;
-        }
-    }
-
     /// Returns the ranges led here with two sets of voters, each with the entry that began it.
     fn joint_memberships(&self) -> BTreeMap<RangeId, LogIndex> {
         let hosted = self.context.registry.hosted();
@@ -85,6 +75,20 @@ impl JointMonitor {
             Some((*range, position.index))
         });
         joint.collect()
+    }
+}
+
+impl ControlLoop for JointMonitor {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    /// Notes since when the ranges that are led here have had two sets of voters.
+    async fn step(&mut self) -> Trigger {
+        let joint = self.joint_memberships();
+        self.waits.joint.lock().update(joint, self.context.clock.monotonic());
+        self.context.rounds.rest(ROUND).await;
+        Trigger::Round
     }
 }
 

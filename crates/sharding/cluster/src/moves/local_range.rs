@@ -25,9 +25,10 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::executor::{Change, LeaderView, MovingRange};
+use crate::control::LOOK;
 use crate::shared::Context;
 use crate::shared::cluster_view::ROOM_UNKNOWN;
-use crate::shared::rounds::{CALM, LOOK, ReplicaProgress, progress};
+use crate::shared::rounds::{CALM, ReplicaProgress, progress};
 use crate::system_range::convert;
 use crate::system_range::layout::{self, forget_plan, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
@@ -146,8 +147,8 @@ impl Commits {
 }
 
 /// A range that is led here, for one step.
-pub(super) struct LocalRange<'a> {
-    context: &'a Context,
+pub(super) struct LocalRange {
+    context: Arc<Context>,
     hosted: Arc<Hosted>,
     /// This node's copy of range 0 ...
     known: Arc<layout::Records>,
@@ -162,9 +163,9 @@ pub(super) struct LocalRange<'a> {
     present: OnceLock<layout::Records>,
 }
 
-impl<'a> LocalRange<'a> {
+impl LocalRange {
     pub(super) fn new(
-        context: &'a Context,
+        context: &Arc<Context>,
         hosted: Arc<Hosted>,
         known: Arc<layout::Records>,
         copy: RangeRecords,
@@ -172,7 +173,7 @@ impl<'a> LocalRange<'a> {
     ) -> Self {
         let (reports, present) = (BTreeMap::new(), OnceLock::new());
         let progress = progress(&hosted);
-        Self { context, hosted, known, copy, progress, memory, reports, present }
+        Self { context: context.clone(), hosted, known, copy, progress, memory, reports, present }
     }
 
     /// Whether the range's last step had to wait, or has failed.
@@ -273,7 +274,7 @@ impl<'a> LocalRange<'a> {
     }
 }
 
-impl MovingRange for LocalRange<'_> {
+impl MovingRange for LocalRange {
     fn view(&self) -> Option<LeaderView> {
         let status = self.hosted.replica.status();
         let position = status.membership.position.filter(|_| status.role == Role::Leader)?;

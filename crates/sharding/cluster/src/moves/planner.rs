@@ -15,14 +15,15 @@ use std::time::Duration;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_placement::{ClusterView, Decision, Drift, NodeState, Plan, plan_moves};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
 use super::waits::Waits;
 use super::{superseded, traffic};
+use crate::control::{ControlLoop, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
-use crate::shared::own_node::Phase;
 use crate::shared::succession;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
@@ -84,27 +85,12 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
 pub(crate) struct MovePlanner {
     context: Arc<Context>,
     waits: Arc<Waits>,
+    tenure: Tenure,
 }
 
 impl MovePlanner {
     pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
-        Self { context: context.clone(), waits: waits.clone() }
-    }
-
-    /// Plans for all ranges while this node leads range 0.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut tenure = Tenure::default();
-        while stop.or(self.context.rounds.rest(ROUND)).await.is_some() {
-            if !self.is_planner() || !self.context.system_range.peek().allows_moves() {
-                tenure = Tenure::default();
-                self.waits.set_planned(BTreeMap::new(), 0);
-                self.context.transport.end_reports();
-                continue;
-            }
-            if stop.or(self.plan_once(&mut tenure)).await.is_none() {
-                return;
-            }
-        }
+        Self { context: context.clone(), waits: waits.clone(), tenure: Tenure::default() }
     }
 
     /// Whether this node leads range 0, as far as it knows.
@@ -210,6 +196,25 @@ impl MovePlanner {
             self.waits.cancelled.lock().note(records, decision, now);
         }
         Ok(())
+    }
+}
+
+impl ControlLoop for MovePlanner {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Tick(ROUND)
+    }
+
+    /// Plans for all ranges while this node leads range 0.
+    async fn step(&mut self) -> Trigger {
+        let mut tenure = std::mem::take(&mut self.tenure);
+        if self.is_planner() && self.context.system_range.peek().allows_moves() {
+            self.plan_once(&mut tenure).await;
+            self.tenure = tenure;
+        } else {
+            self.waits.set_planned(BTreeMap::new(), 0);
+            self.context.transport.end_reports();
+        }
+        Trigger::Tick(ROUND)
     }
 }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures_util::future::join;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::millis;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
 use crate::system_range::{decode, layout};
@@ -27,21 +28,6 @@ pub(crate) struct RecordUpdater {
 impl RecordUpdater {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone() }
-    }
-
-    /// Compares the record with this start's addresses, zone, weight and version, and rewrites it
-    /// once if they differ.
-    pub(crate) async fn run(self, stop: Stop) {
-        while !stop.is_wanted() {
-            if self.context.own.membership().is_some() {
-                match stop.or(self.refresh_once()).await {
-                    None | Some(Ok(true)) => return,
-                    Some(Ok(false)) => {}
-                    Some(Err(error)) => tracing::debug!(%error, "cannot compare the node's record"),
-                }
-            }
-            stop.or(holdfast_runtime::sleep(RETRY)).await;
-        }
     }
 
     /// Returns whether the record is as it should be.
@@ -112,6 +98,25 @@ impl RecordUpdater {
         let store = self.context.files.store().to_bytes();
         let answer = self.context.transport.probe(address).await;
         answer.is_ok_and(|answer| answer.store_id == store.as_slice())
+    }
+}
+
+impl ControlLoop for RecordUpdater {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Now
+    }
+
+    /// Compares the record with this start's addresses, zone, weight and version, and rewrites it
+    /// once if they differ.
+    async fn step(&mut self) -> Trigger {
+        if self.context.own.membership().is_some() {
+            match self.refresh_once().await {
+                Ok(true) => return Trigger::Exit,
+                Ok(false) => {}
+                Err(error) => tracing::debug!(%error, "cannot compare the node's record"),
+            }
+        }
+        Trigger::After(RETRY)
     }
 }
 

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use holdfast_kv::LiveCount;
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::Room;
 
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 
 /// Time between two steps; each reads what the rate allows in this time.
@@ -29,21 +30,6 @@ pub(crate) struct LiveDataCounter {
 impl LiveDataCounter {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone() }
-    }
-
-    /// Has the replicas of this node counted whose keyspaces have a quota, and no others, until the
-    /// node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        while stop.or(rounds.due()).await.is_some() {
-            for (hosted, has_quota) in self.miscounted() {
-                if let Some(Err(problem)) = stop.or(self.recount(&hosted, has_quota)).await {
-                    let range = hosted.group.range;
-                    tracing::debug!(%range, problem, "the live data is not counted yet");
-                    self.context.rounds.go_on();
-                }
-            }
-        }
     }
 
     /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
@@ -109,5 +95,23 @@ impl LiveDataCounter {
                 holdfast_runtime::sleep(STEP).await;
             }
         }
+    }
+}
+
+impl ControlLoop for LiveDataCounter {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    /// Starts counting the replicas whose keyspaces have a quota, and stops counting the others.
+    async fn step(&mut self) -> Trigger {
+        for (hosted, has_quota) in self.miscounted() {
+            if let Err(problem) = self.recount(&hosted, has_quota).await {
+                let range = hosted.group.range;
+                tracing::debug!(%range, problem, "the live data is not counted yet");
+                self.context.rounds.go_on();
+            }
+        }
+        Trigger::Round
     }
 }

@@ -23,8 +23,8 @@ use holdfast_wire::peer::v1::{
 };
 use holdfast_wire::v1;
 
+use crate::own_node::Phase;
 use crate::shared::Context;
-use crate::shared::own_node::Phase;
 use crate::system_range::layout::Records;
 use crate::versions::RECOVERY;
 

@@ -16,10 +16,10 @@ use holdfast_wire::v1::NodeLatencies;
 
 use super::delays::{Delays, OwnDelays};
 use super::links::Links;
-use super::own_node::OwnNode;
 use super::ranking::{Obstacle, Ranking, Strain};
 use super::voters::{other_voters, voter_nodes};
 use crate::deps::SystemDeps;
+use crate::own_node::OwnNode;
 use crate::system_range::{SystemRange, convert};
 
 /// The state of the disks and connections of all nodes, as far as this node knows it.

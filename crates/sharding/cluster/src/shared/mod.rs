@@ -6,7 +6,6 @@ mod delays;
 pub(crate) mod first_placement;
 pub(crate) mod fitness;
 mod links;
-pub(crate) mod own_node;
 pub(crate) mod preferences;
 pub(crate) mod ranking;
 pub(crate) mod reports;
@@ -24,10 +23,10 @@ use holdfast_gateway::roles::Roles;
 
 use self::cut_pause::CutPause;
 use self::fitness::Fitness;
-use self::own_node::OwnNode;
 use self::reports::Reporter;
-use self::rounds::Rounds;
+use crate::control::Rounds;
 use crate::deps::SystemDeps;
+use crate::own_node::OwnNode;
 use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
 
@@ -39,12 +38,12 @@ use crate::system_range::follow::Follower;
 /// files and replicas of a stopped node open. So the services hold only the dependencies and each
 /// other.
 pub(crate) struct Context {
-    deps: Arc<SystemDeps>,
+    pub(crate) deps: Arc<SystemDeps>,
     pub(crate) own: Arc<OwnNode>,
     pub(crate) system_range: Arc<SystemRange>,
     pub(crate) roles: Arc<Roles>,
     pub(crate) follower: Arc<Follower>,
-    pub(crate) rounds: Rounds,
+    pub(crate) rounds: Arc<Rounds>,
     pub(crate) cut_pause: Arc<CutPause>,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) reporter: Reporter,
@@ -58,7 +57,7 @@ impl Context {
         let roles = Arc::new(Roles::new(deps.auth_staleness_max));
         Self {
             follower: Arc::new(Follower::new(&deps, &own, &system_range, &roles)),
-            rounds: Rounds::new(deps.clock.clone()),
+            rounds: Arc::new(Rounds::new(deps.clock.clone())),
             cut_pause: Arc::default(),
             fitness: Arc::new(Fitness::new(&deps, &own, &system_range)),
             reporter: Reporter::new(&deps, &own),

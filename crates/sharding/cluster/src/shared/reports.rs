@@ -12,11 +12,11 @@ use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
 
 use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
-use super::own_node::OwnNode;
 use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
 use crate::deps::{RangeLoad, Slots, SystemDeps};
+use crate::own_node::OwnNode;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
 

@@ -12,25 +12,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_env::Clock;
 use holdfast_kv::{LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
 use holdfast_replica::{GroupId, Hosted, LeaderInfo};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::RangeSize;
-use tokio::sync::watch;
 
-use super::own_node::Phase;
 use super::preferences::SETTLED;
 use super::ranking::Strain;
+use crate::control::{ControlLoop, LOOK, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
 
-/// Interval between two looks. Loops of this crate and the keepers of replicas wake up at multiples
-/// of it, so that an idle node wakes up once for all of them.
-pub(crate) const LOOK: Duration = Duration::from_millis(250);
 /// Time for which rounds follow every look after the last change.
 const RESTLESS: Duration = Duration::from_secs(10);
 /// Longest pause between two rounds.
@@ -114,51 +109,6 @@ struct Sight {
     sizes: BTreeMap<RangeId, RangeSize>,
 }
 
-/// The rounds of all loops.
-pub(crate) struct Rounds {
-    clock: Arc<dyn Clock>,
-    due: watch::Sender<()>,
-    /// Whether something was left to do since the last look.
-    goes_on: AtomicBool,
-}
-
-impl Rounds {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, due: watch::Sender::new(()), goes_on: AtomicBool::new(false) }
-    }
-
-    /// Returns the rounds of one loop.
-    pub(crate) fn follow(&self) -> Following {
-        Following(self.due.subscribe())
-    }
-
-    /// Has further rounds follow, since there is something left to do that may become possible
-    /// without a change that a look shows.
-    pub(crate) fn go_on(&self) {
-        self.goes_on.store(true, Ordering::Release);
-    }
-
-    /// Waits for about `time`, a multiple of [`LOOK`], until the node wakes up anyway.
-    pub(crate) async fn rest(&self, time: Duration) {
-        holdfast_runtime::sleep(until_look(self.clock.monotonic(), time)).await;
-    }
-}
-
-/// The rounds of one loop.
-#[derive(Debug)]
-pub(crate) struct Following(watch::Receiver<()>);
-
-impl Following {
-    /// Waits until a round is due; returns at once if one has become due since the last call.
-    /// Cancel safe.
-    pub(crate) async fn due(&mut self) {
-        if self.0.changed().await.is_err() {
-            // The system part has ended, and its loops with it.
-            std::future::pending().await
-        }
-    }
-}
-
 /// The decision after each look whether a round is due.
 struct Pace {
     seen: Option<Sight>,
@@ -190,32 +140,20 @@ impl Pace {
 /// The loop that decides when the other loops have a round.
 pub(crate) struct RoundTimer {
     context: Arc<Context>,
+    pace: Pace,
+    standings: Standings,
 }
 
 impl RoundTimer {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self { context: context.clone() }
-    }
-
-    /// Has rounds begin when they are due, until the node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let (mut pace, mut standings) = (Pace::new(), Standings::default());
-        while stop.or(self.context.rounds.rest(LOOK)).await.is_some() {
-            // Cleared before the look, so that work left over afterwards counts for the next one.
-            let goes_on = self.context.rounds.goes_on.swap(false, Ordering::AcqRel);
-            self.context.fitness.look();
-            let has_changed = self.look_at_replicas(&mut standings);
-            if pace.is_due(self.sight(), goes_on || has_changed) {
-                self.context.rounds.due.send_replace(());
-            }
-        }
+        Self { context: context.clone(), pace: Pace::new(), standings: Standings::default() }
     }
 
     /// Returns whether replicas have changed since the last look, as far as it matters to rounds.
-    fn look_at_replicas(&self, standings: &mut Standings) -> bool {
+    fn look_at_replicas(&mut self) -> bool {
         let (hosted, map) = (self.context.registry.hosted(), self.context.map.load());
         let replicas = hosted.values().map(|hosted| (hosted.group, progress(hosted), hosted));
-        standings.update(replicas, |hosted, progress| Standing::of(hosted, progress, &map))
+        self.standings.update(replicas, |hosted, progress| Standing::of(hosted, progress, &map))
     }
 
     fn sight(&self) -> Sight {
@@ -230,14 +168,22 @@ impl RoundTimer {
     }
 }
 
-/// Returns the time from `now` to the look that is closest to `time` from now.
-fn until_look(now: Duration, time: Duration) -> Duration {
-    let beyond = now.as_nanos() % LOOK.as_nanos();
-    let beyond = Duration::from_nanos(u64::try_from(beyond).unwrap_or(0));
-    // Never much shorter than `time`, even if the clock stands still.
-    match beyond <= LOOK / 2 {
-        true => time.saturating_sub(beyond),
-        false => time + (LOOK - beyond),
+impl ControlLoop for RoundTimer {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Tick(LOOK)
+    }
+
+    /// Begins a round if one is due.
+    async fn step(&mut self) -> Trigger {
+        // Cleared before the look, so that work left over afterwards counts for the next one.
+        let is_unfinished = self.context.rounds.take_unfinished();
+        self.context.fitness.look();
+        let has_changed = self.look_at_replicas();
+        let sight = self.sight();
+        if self.pace.is_due(sight, is_unfinished || has_changed) {
+            self.context.rounds.begin();
+        }
+        Trigger::Tick(LOOK)
     }
 }
 
@@ -316,29 +262,6 @@ mod tests {
             let replicas: Vec<_> = ids.iter().map(|id| (*id, 5, true)).collect();
             assert!(update(standings, &replicas).0, "{ids:?}");
             assert_eq!(update(standings, &replicas), (false, 0), "{ids:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_loop_that_is_busy_misses_no_round() {
-        let rounds = Rounds::new(Arc::new(holdfast_env::sim::SimClock::default()));
-        let mut following = rounds.follow();
-        rounds.due.send_replace(());
-        rounds.due.send_replace(());
-        following.due().await;
-        let next = holdfast_runtime::timeout(CALM, following.due()).await;
-        assert!(next.is_err(), "one round makes up for all that were due");
-    }
-
-    #[test]
-    fn loops_wake_up_together_and_rest_though_the_clock_stands_still() {
-        for time in [LOOK, 4 * LOOK] {
-            for now in [0, 1, 124_999_999, 125_000_001, 249_999_999, 7_777_777_777] {
-                let now = Duration::from_nanos(now);
-                let wait = until_look(now, time);
-                assert_eq!((now + wait).as_nanos() % LOOK.as_nanos(), 0, "{now:?}");
-                assert!(wait + LOOK / 2 >= time && wait <= time + LOOK / 2, "{now:?}: {wait:?}");
-            }
         }
     }
 }

@@ -4,29 +4,27 @@
 //! memory of a split only saves work: the next leader asks the nodes again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::future::join_all;
 use holdfast_env::lock::Mutex;
 use holdfast_env::sometimes;
 use holdfast_kv::{Command, LogPosition, Operation};
 use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_placement::split::{Parent, ParentStep, may_publish, parent_step};
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Stop, sleep, stall_point, timeout};
+use holdfast_runtime::{Deadline, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
 
 use super::status::SplitStatus;
 use super::{eighths, writes};
+use crate::control::{ControlLoop, TaskPool, Trigger};
 use crate::keyspaces::ReplicaCreator;
+use crate::own_node::Phase;
 use crate::shared::Context;
-use crate::shared::own_node::Phase;
 use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
@@ -69,7 +67,7 @@ struct Turn {
     memory: Arc<Mutex<Memory>>,
 }
 
-/// The loop that takes the steps of splits for the ranges that this node leads.
+/// Takes the steps of splits for the ranges that this node leads.
 pub(crate) struct SplitExecutor {
     context: Arc<Context>,
     creator: Arc<ReplicaCreator>,
@@ -85,49 +83,8 @@ impl SplitExecutor {
         Self { context: context.clone(), creator: creator.clone(), status: status.clone() }
     }
 
-    /// Takes steps until the node stops. Each side of each split has turns of its own, so that none
-    /// waits for another.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.context.map.watch();
-        let mut rounds = self.context.rounds.follow();
-        let mut turns: FuturesUnordered<BoxFuture<'_, Task>> = FuturesUnordered::new();
-        let mut busy = BTreeSet::new();
-        let mut memories: BTreeMap<Task, Arc<Mutex<Memory>>> = BTreeMap::new();
-        while !stop.is_wanted() {
-            let is_involved = self.is_involved();
-            let woken = async {
-                if is_involved {
-                    return sleep(POLL).await;
-                }
-                tokio::select! {
-                    biased;
-                    _ = changes.changed() => {}
-                    () = rounds.due() => {}
-                }
-            };
-            let mut woken = pin!(stop.or(woken));
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(task) = turns.next() => drop(busy.remove(&task)),
-                    _ = &mut woken => break,
-                }
-            }
-            let records = self.context.system_range.load();
-            self.status.note_applied(&records);
-            let led = self.led(&records);
-            memories.retain(|task, _| led.contains_key(task));
-            let mut problems = BTreeMap::new();
-            for (task, (parent, hosted)) in led {
-                let memory = memories.entry(task).or_default().clone();
-                problems.extend(self.lasting_problem(&memory).map(|problem| (parent, problem)));
-                if busy.insert(task) {
-                    let turn = Turn { records: records.clone(), parent, hosted, memory };
-                    turns.push(Box::pin(self.take_turn(task.1, turn).map(move |()| task)));
-                }
-            }
-            self.status.set_failing(problems);
-        }
+    pub(crate) fn into_loop(self) -> impl ControlLoop {
+        SplitLoop { executor: Arc::new(self), tasks: TaskPool::new(), memories: BTreeMap::new() }
     }
 
     /// Whether this node has a replica of the parent or the child of a planned split.
@@ -166,7 +123,7 @@ impl SplitExecutor {
         problem.map(|(problem, _)| problem.clone())
     }
 
-    async fn take_turn(&self, side: Side, turn: Turn) {
+    async fn take_turn(self: Arc<Self>, side: Side, turn: Turn) {
         let stepped = match side {
             Side::Parent => self.advance(&turn).await,
             Side::Child => self.publish(&turn).await,
@@ -327,6 +284,43 @@ impl SplitExecutor {
         written
             .await
             .map_err(|error| format!("cannot write to the system range (range 0): {error}"))
+    }
+}
+
+/// The control loop of a [`SplitExecutor`].
+struct SplitLoop {
+    executor: Arc<SplitExecutor>,
+    tasks: TaskPool<Task>,
+    memories: BTreeMap<Task, Arc<Mutex<Memory>>>,
+}
+
+impl ControlLoop for SplitLoop {
+    fn first_trigger(&self) -> Trigger {
+        if self.executor.is_involved() { Trigger::After(POLL) } else { Trigger::RoundOrMapChange }
+    }
+
+    async fn while_waiting(&mut self) {
+        self.tasks.drive(drop).await;
+    }
+
+    /// Starts a task for the next step of each side of each split that this node leads.
+    async fn step(&mut self) -> Trigger {
+        let executor = &self.executor;
+        let records = executor.context.system_range.load();
+        executor.status.note_applied(&records);
+        let led = executor.led(&records);
+        self.memories.retain(|task, _| led.contains_key(task));
+        let mut problems = BTreeMap::new();
+        for (task, (parent, hosted)) in led {
+            let memory = self.memories.entry(task).or_default().clone();
+            problems.extend(executor.lasting_problem(&memory).map(|problem| (parent, problem)));
+            if !self.tasks.running().contains(&task) {
+                let turn = Turn { records: records.clone(), parent, hosted, memory };
+                self.tasks.start(task, executor.clone().take_turn(task.1, turn));
+            }
+        }
+        executor.status.set_failing(problems);
+        self.first_trigger()
     }
 }
 

@@ -10,16 +10,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
-use holdfast_model::{KeyspaceDescriptor, RangeId, millis};
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, RangeId, millis};
 use holdfast_placement::split::{ROUND_PAUSE, SplitCause};
-use holdfast_runtime::{Deadline, Stop, sleep, timeout};
+use holdfast_runtime::{Backoff, Deadline, sleep};
+use tokio::sync::watch;
 
 use super::failures::FailedSplits;
 use super::status::SplitStatus;
 use super::{view, writes};
+use crate::control::{ControlLoop, Trigger};
+use crate::own_node::Phase;
 use crate::shared::Context;
 use crate::shared::cluster_view::NodeReports;
-use crate::shared::own_node::Phase;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::Transaction;
@@ -61,6 +63,15 @@ pub(crate) struct SplitPlanner {
     failed: FailedSplits,
     /// Whether the latest plan found nothing that should split, and no keyspace between two rounds.
     is_idle: bool,
+    map_changes: watch::Receiver<Arc<ClusterMap>>,
+    /// Whether a change of the map has triggered the current step.
+    has_map_changed: bool,
+    /// The delays between plans while a split is requested and the map does not change.
+    backoff: Backoff,
+    /// The earliest time of the next plan for automatic splits.
+    next_plan: Deadline,
+    /// The same while `is_idle` is set.
+    next_idle_plan: Deadline,
 }
 
 impl SplitPlanner {
@@ -71,59 +82,11 @@ impl SplitPlanner {
             automatic: AutomaticRounds::default(),
             failed: FailedSplits::default(),
             is_idle: false,
-        }
-    }
-
-    /// Plans splits while this node leads range 0.
-    pub(crate) async fn run(mut self, stop: Stop) {
-        let mut changes = self.context.map.watch();
-        let mut rounds = self.context.rounds.follow();
-        let mut next_look = Deadline::after(Duration::ZERO);
-        let mut next_idle_look = next_look;
-        // The wait for the next plan, if one is needed whether or not anything changes here.
-        let mut pause: Option<Duration> = None;
-        loop {
-            let woken = async {
-                match pause {
-                    Some(pause) => timeout(pause, changes.changed()).await.is_ok(),
-                    None => tokio::select! {
-                        biased;
-                        _ = changes.changed() => true,
-                        () = rounds.due() => false,
-                    },
-                }
-            };
-            let Some(has_changed) = stop.or(woken).await else { return };
-            // On every node, so that a new leader of range 0 keeps the pauses.
-            self.failed.observe(&self.context.system_range.peek(), self.context.clock.monotonic());
-            // A new node or another setting may make a split due.
-            self.is_idle &= !has_changed;
-            let is_planner = self.is_planner();
-            let longer = pause.filter(|_| !has_changed).map_or(PAUSE_MIN, |pause| 2 * pause);
-            pause = (is_planner && self.has_requests()).then_some(longer.min(PAUSE_MAX));
-            if pause.is_none() && !(is_planner && self.context.reporter.has_split_candidates()) {
-                self.status.set_waiting(BTreeMap::new());
-                self.is_idle = false;
-                continue;
-            }
-            let due = if self.is_idle { next_idle_look } else { next_look };
-            if pause.is_none() && !due.has_passed() {
-                continue;
-            }
-            next_look =
-                Deadline::after(if pause.is_none() { AUTOMATIC_PAUSE } else { Duration::ZERO });
-            next_idle_look = Deadline::after(ROUND_PAUSE);
-            let planned = async {
-                if let Err(error) = self.plan_once().await {
-                    tracing::debug!(%error, "splits are not planned now");
-                }
-                let ranges =
-                    u32::try_from(self.context.map.peek().ranges.len()).unwrap_or(u32::MAX);
-                sleep((PAUSE_PER_RANGE * ranges).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            };
-            if stop.or(planned).await.is_none() {
-                return;
-            }
+            map_changes: context.map.watch(),
+            has_map_changed: false,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            next_plan: Deadline::after(Duration::ZERO),
+            next_idle_plan: Deadline::after(Duration::ZERO),
         }
     }
 
@@ -187,6 +150,52 @@ impl SplitPlanner {
             holdfast_env::sometimes!(SPLIT_PLANNED);
         }
         Ok(())
+    }
+}
+
+impl ControlLoop for SplitPlanner {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    async fn while_waiting(&mut self) {
+        self.has_map_changed = self.map_changes.changed().await.is_ok();
+    }
+
+    /// Plans splits while this node leads range 0.
+    async fn step(&mut self) -> Trigger {
+        // On every node, so that a new leader of range 0 keeps the pauses.
+        self.failed.observe(&self.context.system_range.peek(), self.context.clock.monotonic());
+        if std::mem::take(&mut self.has_map_changed) {
+            // A new node or another setting may make a split due.
+            self.is_idle = false;
+            self.backoff.reset();
+        }
+        let is_planner = self.is_planner();
+        let trigger = if is_planner && self.has_requests() {
+            self.next_plan = Deadline::after(Duration::ZERO);
+            Trigger::After(self.backoff.advance())
+        } else {
+            self.backoff.reset();
+            if !(is_planner && self.context.reporter.has_split_candidates()) {
+                self.status.set_waiting(BTreeMap::new());
+                self.is_idle = false;
+                return Trigger::Round;
+            }
+            let due = if self.is_idle { self.next_idle_plan } else { self.next_plan };
+            if !due.has_passed() {
+                return Trigger::Round;
+            }
+            self.next_plan = Deadline::after(AUTOMATIC_PAUSE);
+            Trigger::Round
+        };
+        self.next_idle_plan = Deadline::after(ROUND_PAUSE);
+        if let Err(error) = self.plan_once().await {
+            tracing::debug!(%error, "splits are not planned now");
+        }
+        let ranges = u32::try_from(self.context.map.peek().ranges.len()).unwrap_or(u32::MAX);
+        sleep((PAUSE_PER_RANGE * ranges).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        trigger
     }
 }
 

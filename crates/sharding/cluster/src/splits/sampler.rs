@@ -7,8 +7,9 @@ use std::time::Duration;
 use holdfast_model::{ClusterMap, RangeEpoch, Splits};
 use holdfast_placement::split::size_to_sample;
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::shared::samples::Sample;
 
@@ -18,23 +19,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The loop that keeps the samples current which this node reports.
 pub(crate) struct KeySampler {
     context: Arc<Context>,
+    next_sample: Deadline,
 }
 
 impl KeySampler {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self { context: context.clone() }
-    }
-
-    /// Takes samples, one at a time, until the node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        let mut pause = Deadline::after(Duration::ZERO);
-        while stop.or(rounds.due()).await.is_some() {
-            if pause.has_passed() {
-                stop.or(self.sample()).await;
-                pause = Deadline::after(PAUSE);
-            }
-        }
+        Self { context: context.clone(), next_sample: Deadline::after(Duration::ZERO) }
     }
 
     async fn sample(&self) {
@@ -51,6 +41,20 @@ impl KeySampler {
                 samples.put(range, Sample { epoch, stored_bytes, parted_milli });
             }
         }
+    }
+}
+
+impl ControlLoop for KeySampler {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    async fn step(&mut self) -> Trigger {
+        if self.next_sample.has_passed() {
+            self.sample().await;
+            self.next_sample = Deadline::after(PAUSE);
+        }
+        Trigger::Round
     }
 }
 

@@ -11,14 +11,15 @@ use holdfast_gateway::api::{ApiError, Items, ReadLevel, WatchItem};
 use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
 use holdfast_model::{ClusterMap, RangeId, Revision};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use tokio::sync::Notify;
 
 use super::layout::{self, Records};
 use super::store::ACCESS_TIMEOUT;
 use super::{OTHERS_MAX, POLL, SystemRange};
+use crate::control::{ControlLoop, Trigger};
 use crate::deps::SystemDeps;
-use crate::shared::own_node::OwnNode;
+use crate::own_node::OwnNode;
 
 /// Wait before range 0 is read again after the watch has ended.
 const RETRY: Duration = Duration::from_millis(200);
@@ -62,19 +63,6 @@ impl Follower {
             publishing: Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
             changed: Notify::new(),
-        }
-    }
-
-    /// Follows range 0 until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, stop: Stop) {
-        while !stop.is_wanted() {
-            if self.own.membership().is_some()
-                && let Some(Err(error)) = stop.or(self.follow_once()).await
-            {
-                tracing::debug!(%error, "range 0 cannot be followed now");
-            }
-            self.is_following.store(false, Ordering::Relaxed);
-            stop.or(holdfast_runtime::sleep(RETRY)).await;
         }
     }
 
@@ -237,6 +225,23 @@ impl Follower {
     /// Waits until the copy has changed since the last call. Only one task may wait. Cancel safe.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
+    }
+}
+
+impl ControlLoop for Arc<Follower> {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Now
+    }
+
+    /// Follows range 0 until its watch ends.
+    async fn step(&mut self) -> Trigger {
+        if self.own.membership().is_some()
+            && let Err(error) = self.follow_once().await
+        {
+            tracing::debug!(%error, "range 0 cannot be followed now");
+        }
+        self.is_following.store(false, Ordering::Relaxed);
+        Trigger::After(RETRY)
     }
 }
 

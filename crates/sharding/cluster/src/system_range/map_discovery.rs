@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use holdfast_model::{ClusterMap, NodeId};
-use holdfast_runtime::Stop;
+use holdfast_model::{ClusterMap, NodeId, Revision};
 use holdfast_wire::peer::v1::ReadMapRequest;
 
-use crate::shared::Context;
-use crate::shared::own_node::Phase;
+use super::follow::Follower;
+use crate::control::{ControlLoop, Trigger};
+use crate::deps::SystemDeps;
+use crate::own_node::{OwnNode, Phase};
 
 /// Interval between two looks at the own map. One that follows range 0 is never behind for longer.
 const LOOK: Duration = Duration::from_secs(2);
@@ -25,42 +26,40 @@ const ASKED_AT_ONCE: usize = 64;
 
 /// The loop that asks other nodes for their maps.
 pub(crate) struct MapDiscovery {
-    context: Arc<Context>,
+    deps: Arc<SystemDeps>,
+    own: Arc<OwnNode>,
+    follower: Arc<Follower>,
+    /// The revision of the map at the previous step.
+    last_revision: Option<Revision>,
 }
 
 impl MapDiscovery {
-    pub(crate) fn new(context: &Arc<Context>) -> Self {
-        Self { context: context.clone() }
-    }
-
-    /// Takes a newer map whenever this node's own has stood still between two looks.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut last = None;
-        while stop.or(self.context.rounds.rest(LOOK)).await.is_some() {
-            let revision = self.context.map.peek().revision;
-            let stands_still = last.replace(revision) == Some(revision);
-            if stands_still
-                && self.context.own.phase() == Phase::Serving
-                && let Some(Err(problem)) = stop.or(self.take_newer_map()).await
-            {
-                tracing::debug!(problem, "no map from another node");
-            }
+    pub(crate) fn new(
+        deps: &Arc<SystemDeps>,
+        own: &Arc<OwnNode>,
+        follower: &Arc<Follower>,
+    ) -> Self {
+        Self {
+            deps: deps.clone(),
+            own: own.clone(),
+            follower: follower.clone(),
+            last_revision: None,
         }
     }
 
     async fn take_newer_map(&self) -> Result<(), String> {
-        let own = self.context.map.peek().revision.0;
-        let told = self.context.transport.maps().into_iter().max();
-        let is_cut_off = told.is_none() || !self.context.follower.is_following();
+        let own = self.deps.map.peek().revision.0;
+        let told = self.deps.transport.maps().into_iter().max();
+        let is_cut_off = told.is_none() || !self.follower.is_following();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
         let newest = match told.filter(is_newer) {
             None if is_cut_off => self.ask_around().await.filter(is_newer),
             newest => newest,
         };
         let Some((revision, address)) = newest else { return Ok(()) };
-        let cluster = self.context.own.cluster();
+        let cluster = self.own.cluster();
         let request = ReadMapRequest { cluster_id: cluster.to_bytes().to_vec().into() };
-        let read = self.context.transport.read_map(&address, request)?;
+        let read = self.deps.transport.read_map(&address, request)?;
         let read = holdfast_runtime::timeout(ANSWER_MAX, read).await;
         let map = read.map_err(|_| format!("{address} is not responding"))??;
         let map = ClusterMap::try_from(map).map_err(|error| error.to_string())?;
@@ -68,7 +67,7 @@ impl MapDiscovery {
             return Err(format!("{address} belongs to cluster {}", map.cluster));
         }
         tracing::info!(address, revision, "adopted the cluster map of another node");
-        self.context.follower.take_map(map);
+        self.follower.take_map(map);
         Ok(())
     }
 
@@ -76,19 +75,38 @@ impl MapDiscovery {
     /// map with the address of its node. Nodes that have moved are called where they answered.
     async fn ask_around(&self) -> Option<(u64, String)> {
         let mut addresses: BTreeSet<String> =
-            self.context.files.known_addresses().into_iter().collect();
-        addresses.extend(self.context.seeds.iter().cloned());
-        addresses.remove(&self.context.description.peer_address);
-        let cluster = self.context.own.cluster().to_bytes();
+            self.deps.files.known_addresses().into_iter().collect();
+        addresses.extend(self.deps.seeds.iter().cloned());
+        addresses.remove(&self.deps.description.peer_address);
+        let cluster = self.own.cluster().to_bytes();
         let asked = addresses.into_iter().map(|address| async move {
-            let answer = self.context.transport.probe(&address).await.ok()?;
+            let answer = self.deps.transport.probe(&address).await.ok()?;
             if answer.cluster_id != cluster.as_slice() {
                 return None;
             }
-            self.context.transport.note_address(NodeId(answer.node_id), &address);
+            self.deps.transport.note_address(NodeId(answer.node_id), &address);
             Some((answer.map_revision, address))
         });
         let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>();
         answers.await.into_iter().flatten().max()
+    }
+}
+
+impl ControlLoop for MapDiscovery {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Tick(LOOK)
+    }
+
+    /// Takes a newer map whenever this node's own has stood still between two looks.
+    async fn step(&mut self) -> Trigger {
+        let revision = self.deps.map.peek().revision;
+        let stands_still = self.last_revision.replace(revision) == Some(revision);
+        if stands_still
+            && self.own.phase() == Phase::Serving
+            && let Err(problem) = self.take_newer_map().await
+        {
+            tracing::debug!(problem, "no map from another node");
+        }
+        Trigger::Tick(LOOK)
     }
 }

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_model::ClusterMap;
-use holdfast_runtime::{Pool, Stop};
 use holdfast_wire::v1::MapResponse;
-use tokio::sync::watch;
 
-use crate::deps::{NodeFiles, SystemDeps};
+use crate::control::{ControlLoop, Trigger};
+use crate::deps::SystemDeps;
 
 /// Shortest time between two writes of the copy on disk, and so its greatest lag.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,44 +22,48 @@ pub(crate) fn stored(map: &ClusterMap) -> MapResponse {
 }
 
 /// The loop that saves the map.
-#[derive(Clone)]
 pub(crate) struct MapSaver {
-    files: Arc<dyn NodeFiles>,
-    changes: watch::Receiver<Arc<ClusterMap>>,
-    pool: Pool,
+    deps: Arc<SystemDeps>,
+    /// Whether the map that was saved last requires authentication.
+    has_users: bool,
 }
 
 impl MapSaver {
-    /// Notes every change from now on, also those before the loop runs.
-    pub(crate) fn new(deps: &SystemDeps) -> Self {
-        Self { files: deps.files.clone(), changes: deps.map.watch(), pool: deps.pool.clone() }
+    pub(crate) fn new(deps: &Arc<SystemDeps>) -> Self {
+        Self { deps: deps.clone(), has_users: false }
+    }
+}
+
+impl ControlLoop for MapSaver {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::MapChange
     }
 
-    /// Saves the map whenever it changes, until the node stops.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut changes = self.changes;
-        while let Some(Ok(())) = stop.or(changes.changed()).await {
-            let map = changes.borrow_and_update().clone();
-            let files = self.files.clone();
-            let has_users = map.has_users;
-            let saved = self.pool.run(move || files.save_map(&stored(&map)));
-            match saved.await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(
-                    %error,
-                    "cannot save the cluster map; a restart uses the old copy until a later change \
-                     is saved; check the disk"
-                ),
-                Err(error) => tracing::warn!(
-                    %error,
-                    "cannot save the cluster map; a restart uses the old copy until a later change \
-                     is saved"
-                ),
-            }
-            // That callers have to be users must not be forgotten in a crash.
-            let mut later = changes.clone();
-            let switched = async { later.wait_for(|map| map.has_users != has_users).await.is_ok() };
-            let _ = stop.or(holdfast_runtime::timeout(SAVE_INTERVAL, switched)).await;
+    async fn persist(&mut self) {
+        let map = self.deps.map.watch().borrow().clone();
+        self.has_users = map.has_users;
+        let files = self.deps.files.clone();
+        let saved = self.deps.pool.run(move || files.save_map(&stored(&map)));
+        match saved.await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(
+                %error,
+                "cannot save the cluster map; a restart uses the old copy until a later change \
+                 is saved; check the disk"
+            ),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot save the cluster map; a restart uses the old copy until a later change \
+                 is saved"
+            ),
         }
+    }
+
+    /// Delays the next write, unless authentication is switched: a crash must not undo that.
+    async fn step(&mut self) -> Trigger {
+        let mut maps = self.deps.map.watch();
+        let switched = async { maps.wait_for(|map| map.has_users != self.has_users).await.is_ok() };
+        let _ = holdfast_runtime::timeout(SAVE_INTERVAL, switched).await;
+        Trigger::MapChange
     }
 }

@@ -28,7 +28,7 @@ use prost::Message;
 use self::layout::{CLUSTER, Records};
 use self::store::SystemStore;
 use self::transaction::Transaction;
-use crate::shared::own_node::OwnNode;
+use crate::own_node::OwnNode;
 
 /// Attempts to make a decision while others make theirs.
 pub(crate) const ATTEMPTS_MAX: usize = 16;

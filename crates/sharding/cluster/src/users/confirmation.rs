@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 
 use super::Users;
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::transaction::revision_of;
 
@@ -27,27 +28,6 @@ impl UserConfirmation {
         Self { context: context.clone(), users: users.clone() }
     }
 
-    /// Confirms again and again that this node knows the newest users, if they count only for a
-    /// limited time without that.
-    pub(crate) async fn run(self, stop: Stop) {
-        let Some(most) = self.context.roles.staleness_max() else { return };
-        let interval = most / CONFIRMATIONS;
-        while !stop.is_wanted() {
-            let confirmed = stop.or(self.confirm_users_once(Deadline::after(interval))).await;
-            if self.context.roles.is_stale(self.context.clock.monotonic()) {
-                self.context.roles.judge_again();
-            }
-            let pause = match confirmed {
-                Some(Err(error)) => {
-                    tracing::debug!(%error, "range 0 does not confirm the users");
-                    ASK_AGAIN.min(interval)
-                }
-                _ => interval,
-            };
-            stop.or(holdfast_runtime::sleep(pause)).await;
-        }
-    }
-
     async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
         let asked = self.context.clock.monotonic();
         let newest = revision_of(self.users.current_users(deadline).await?.auth.as_ref());
@@ -57,5 +37,26 @@ impl UserConfirmation {
             self.context.roles.confirm(asked);
         }
         Ok(())
+    }
+}
+
+impl ControlLoop for UserConfirmation {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Now
+    }
+
+    /// Confirms that this node knows the newest users, if they expire without that.
+    async fn step(&mut self) -> Trigger {
+        let Some(staleness_max) = self.context.roles.staleness_max() else { return Trigger::Exit };
+        let interval = staleness_max / CONFIRMATIONS;
+        let confirmed = self.confirm_users_once(Deadline::after(interval)).await;
+        if self.context.roles.is_stale(self.context.clock.monotonic()) {
+            self.context.roles.judge_again();
+        }
+        if let Err(error) = confirmed {
+            tracing::debug!(%error, "range 0 does not confirm the users");
+            return Trigger::After(ASK_AGAIN.min(interval));
+        }
+        Trigger::After(interval)
     }
 }

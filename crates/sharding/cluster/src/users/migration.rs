@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::RangeId;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 
 use super::Users;
+use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 
 /// Longest time for one attempt to migrate the users. The next attempt continues it.
@@ -25,19 +26,6 @@ impl UserMigration {
         Self { context: context.clone(), users: users.clone() }
     }
 
-    /// Writes the records once all nodes can read them. The leader of range 0 does it, so that not
-    /// every node writes the same copies.
-    pub(crate) async fn run(self, stop: Stop) {
-        let mut rounds = self.context.rounds.follow();
-        while stop.or(rounds.due()).await.is_some() {
-            if self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
-                && let Some(Err(error)) = stop.or(self.migrate()).await
-            {
-                tracing::warn!(%error, "cannot migrate the users yet; will retry");
-            }
-        }
-    }
-
     async fn migrate(&self) -> Result<(), ApiError> {
         let (records, deadline) =
             (self.context.system_range.load(), Deadline::after(MIGRATION_MAX));
@@ -52,5 +40,22 @@ impl UserMigration {
             self.users.write_with_users(&records, owners, deadline).await?;
         }
         Ok(())
+    }
+}
+
+impl ControlLoop for UserMigration {
+    fn first_trigger(&self) -> Trigger {
+        Trigger::Round
+    }
+
+    /// Writes the records once all nodes can read them. The leader of range 0 does it, so that not
+    /// every node writes the same copies.
+    async fn step(&mut self) -> Trigger {
+        if self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
+            && let Err(error) = self.migrate().await
+        {
+            tracing::warn!(%error, "cannot migrate the users yet; will retry");
+        }
+        Trigger::Round
     }
 }
