@@ -20,7 +20,7 @@ use holdfast_kv::{Command, Level, Subtree, Subtrees, differing_parts};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::{Comparison, Content, Judgement, judge};
 use holdfast_replica::Hosted;
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Backoff, Deadline};
 use holdfast_wire::peer::v1::digest_response::State as Answered;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
 use holdfast_wire::v1;
@@ -43,8 +43,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(90);
 const REACH_MAX: Duration = Duration::from_secs(10);
 /// Longest time for which a range waits until no member's node reads another one.
 const TURN_MAX: Duration = Duration::from_secs(3600);
-/// Pause between two requests for turns; one that is as long grows no more.
-const PAUSE_MAX: Duration = Duration::from_secs(32);
+/// The delay between two requests for turns doubles until it is at least this long.
+const PAUSE_MAX_MS: u64 = 32_000;
 /// Maximum number of entries that are chosen, if members have applied them before all of them wait.
 const ENTRIES_MAX: usize = 16;
 /// Distance of the entry from the last one in the log, if others follow too fast: the greatest.
@@ -449,17 +449,17 @@ impl Checker {
     ) -> Result<AllAnswers, ApiError> {
         let deadline = Deadline::after(TURN_MAX);
         // Two leaders that wait for each other's nodes do not ask again at the same time.
-        let mut pause = Duration::from_millis(1_000 + 61 * (range.0 % 32));
+        let first_ms = 1_000 + 61 * (range.0 % 32);
+        let last_ms = first_ms * PAUSE_MAX_MS.div_ceil(first_ms).next_power_of_two();
+        let mut backoff =
+            Backoff::new(Duration::from_millis(first_ms), Duration::from_millis(last_ms));
         while !deadline.has_passed() {
             let turns = self.ask_all(range, members, LogIndex(0), false).await;
             if !is_worth_waiting(&turns, is_manual) {
                 return Ok(turns);
             }
             drop(turns);
-            holdfast_runtime::sleep(pause).await;
-            if pause < PAUSE_MAX {
-                pause *= 2;
-            }
+            backoff.sleep().await;
         }
         Err(ApiError::NotReady("the range's nodes are busy checking other ranges".into()))
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use holdfast_env::TokenBucket;
 use holdfast_env::lock::Mutex;
 use holdfast_kv::{Digester, Level, LevelReader, MerkleTree};
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
@@ -88,6 +89,8 @@ struct Reading {
     lineage: u64,
     since: Duration,
     read_bytes: u64,
+    /// Limits the rate of reading.
+    bucket: TokenBucket,
 }
 
 /// The next answer, and what comes after it.
@@ -192,7 +195,16 @@ impl Reading {
     fn new(reader: Arc<DigestReader>, hosted: Arc<Hosted>, turn: Arc<Turn>, holds: bool) -> Self {
         let lineage = reader.lineage(&hosted);
         let since = reader.context.clock.monotonic();
-        Self { reader, hosted, turn, holds, lineage, since, read_bytes: 0 }
+        Self {
+            reader,
+            hosted,
+            turn,
+            holds,
+            lineage,
+            since,
+            read_bytes: 0,
+            bucket: TokenBucket::default(),
+        }
     }
 
     fn progress(&self) -> DigestResponse {
@@ -283,8 +295,9 @@ impl Reading {
         let result = result.map_err(|error| error.to_string())?;
         if result.is_none() {
             self.read_bytes += bytes;
-            let took = self.reader.context.clock.monotonic().saturating_sub(begin);
-            holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
+            // At the configured rate, these bytes cost one step.
+            self.bucket.charge(begin, STEP);
+            holdfast_runtime::sleep(self.bucket.debt(self.reader.context.clock.monotonic())).await;
         }
         Ok((source, result))
     }

@@ -8,12 +8,14 @@ use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision, millis};
 use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
-use holdfast_runtime::{Deadline, sleep};
+use holdfast_runtime::{Backoff, Deadline, sleep};
 use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::pace::{HOLD_MAX, Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros, step_timeout};
+use super::pace::{
+    HOLD_MAX, Hold, RETRY_DELAYS, SPLIT_WAITS_MAX, STEP_TIMEOUTS, cut_time_ms, micros,
+};
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
 use crate::backups::marks_kept_ms;
@@ -65,6 +67,8 @@ struct Job<'a> {
     purpose: Purpose,
     deadline: Deadline,
     failures: u32,
+    step_timeouts: Backoff,
+    retry_delays: Backoff,
     /// The number of attempts that found a split in progress, and whether the last one did.
     split_waits: u32,
     waits_for_split: bool,
@@ -91,7 +95,7 @@ impl Job<'_> {
 
     /// Returns the deadline of a step that begins now, and may have to `wait` for commits.
     fn step_with(&self, wait: Duration) -> Deadline {
-        self.deadline.min(Deadline::after(step_timeout(self.failures) + wait))
+        self.deadline.min(Deadline::after(self.step_timeouts.peek() + wait))
     }
 
     /// Notes the keyspaces that an attempt has found unavailable. One that is so twice in a row is
@@ -107,10 +111,11 @@ impl Job<'_> {
     fn note_failure(&mut self) -> Duration {
         if std::mem::take(&mut self.waits_for_split) && self.split_waits < SPLIT_WAITS_MAX {
             self.split_waits += 1;
-            return backoff(0);
+            return RETRY_DELAYS.peek();
         }
         self.failures += 1;
-        backoff(self.failures - 1)
+        self.step_timeouts.advance();
+        self.retry_delays.advance()
     }
 }
 
@@ -142,6 +147,8 @@ impl Coordinator {
             purpose,
             deadline,
             failures: 0,
+            step_timeouts: STEP_TIMEOUTS,
+            retry_delays: RETRY_DELAYS,
             split_waits: 0,
             waits_for_split: false,
             paused_us: 0,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Backoff, Deadline};
 
 /// Shortest time after which a gate opens by itself.
 const HOLD_MIN: Duration = Duration::from_millis(10);
@@ -16,12 +16,12 @@ const DRAIN_MIN: Duration = Duration::from_millis(100);
 const HOLD_ROUND_TRIPS: u32 = 3;
 /// After a valid cut, a hold above [`FIRST_HOLD_MAX`] is at most this many times its pause.
 const HOLD_PAUSES: u32 = 4;
-/// Time limit of a step in the first attempt, and the most that it grows to.
-const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-const STEP_TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// Pause after the first failed attempt, and the most that it grows to.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The time limit of each step, which doubles with each failed attempt.
+pub(super) const STEP_TIMEOUTS: Backoff =
+    Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+/// The delays after failed attempts.
+pub(super) const RETRY_DELAYS: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// Number of attempts that follow each other without a growing pause while ranges split. They keep
 /// further splits from beginning, so those in progress can finish.
 pub(super) const SPLIT_WAITS_MAX: u32 = 100;
@@ -70,16 +70,6 @@ impl Hold {
     }
 }
 
-/// Returns the time limit of each step after `failures` failed attempts.
-pub(super) fn step_timeout(failures: u32) -> Duration {
-    doubled(STEP_TIMEOUT_MIN, failures).min(STEP_TIMEOUT_MAX)
-}
-
-/// Returns the pause after a failed attempt that followed `failures` others.
-pub(super) fn backoff(failures: u32) -> Duration {
-    doubled(BACKOFF_MIN, failures).min(BACKOFF_MAX)
-}
-
 /// Returns the deadline for work whose result has to reach another process by `deadline`.
 pub(super) fn before(deadline: Deadline) -> Deadline {
     let remaining = deadline.remaining();
@@ -95,10 +85,6 @@ pub(super) fn cut_time_ms(last_ms: u64, wall_ms: u64) -> u64 {
 /// Returns a duration in microseconds.
 pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn doubled(first: Duration, times: u32) -> Duration {
-    first.saturating_mul(2u32.saturating_pow(times))
 }
 
 #[cfg(test)]
@@ -159,11 +145,5 @@ mod tests {
     fn time_of_cuts_ignores_a_small_step_back_but_follows_a_corrected_clock() {
         let times = [9_000_001, 8_999_000, 1_000].map(|wall_ms| cut_time_ms(9_000_000, wall_ms));
         assert_eq!(times, [9_000_001, 9_000_000, 1_000]);
-    }
-
-    #[test]
-    fn retries_slow_down_within_bounds() {
-        assert_eq!([0, 1, u32::MAX].map(backoff), [20, 40, 500].map(ms));
-        assert_eq!([0, 1, u32::MAX].map(step_timeout), [1_000, 2_000, 8_000].map(ms));
     }
 }

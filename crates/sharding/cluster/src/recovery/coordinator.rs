@@ -21,7 +21,7 @@ use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
 use holdfast_model::{KeyspaceKind, NodeId, RangeId, ReplicaId, revision_floor};
 use holdfast_placement::recovery::{RecoveryStep, Situation, Survivor, recovery_step};
-use holdfast_runtime::{Deadline, sleep, stall_point, timeout};
+use holdfast_runtime::{Backoff, Deadline, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::force_result::Outcome;
 use holdfast_wire::peer::v1::recover_request::Step;
 use holdfast_wire::peer::v1::{
@@ -343,10 +343,9 @@ impl Run<'_> {
     /// Reads range 0 once it is available. Until then, returns this node's copy.
     async fn read_system_range(&mut self) -> Arc<Records> {
         let Context { system_range, follower, .. } = &*self.coordinator.context;
-        let mut limit = READ_MIN;
+        let mut timeouts = Backoff::new(READ_MIN, ACCESS_TIMEOUT);
         while self.reads_system_range {
-            let deadline = self.deadline.min(Deadline::after(limit));
-            limit = ACCESS_TIMEOUT.min(2 * limit);
+            let deadline = self.deadline.min(Deadline::after(timeouts.advance()));
             let read =
                 async { system_range.store()?.records(ReadLevel::Linearizable, deadline).await };
             match read.await {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_model::NodeId;
+use holdfast_runtime::Backoff;
 use holdfast_wire::peer::v1::{self as wire, delays::Link};
 use holdfast_wire::v1::RoundTrip;
 
@@ -35,13 +36,21 @@ const HOLD_MAX: Duration = Duration::from_secs(240);
 const RELAPSE: Duration = Duration::from_secs(60);
 
 /// A delay that rises at once, falls late, and ignores small changes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Held {
     delay: Duration,
     /// The time since which all measurements were clearly lower, and the highest of them.
     low: Option<(Duration, Duration)>,
     fell_at: Option<Duration>,
-    relapses: u32,
+    /// The time for which measurements must stay low.
+    hold: Backoff,
+}
+
+impl Default for Held {
+    fn default() -> Self {
+        let hold = Backoff::new(HOLD_MIN, HOLD_MAX);
+        Self { delay: Duration::ZERO, low: None, fell_at: None, hold }
+    }
 }
 
 impl Held {
@@ -53,12 +62,15 @@ impl Held {
             self.delay = measured;
             // A load that slows down whichever node leads must not chase the leaders around.
             if let Some(fell_at) = self.fell_at.take() {
-                self.relapses = if now < fell_at + RELAPSE { self.relapses + 1 } else { 0 };
+                if now < fell_at + RELAPSE {
+                    self.hold.advance();
+                } else {
+                    self.hold.reset();
+                }
             }
         } else if measured < self.delay * 2 / 3 {
             let (since, peak) = low.unwrap_or((now, measured));
-            let hold = HOLD_MIN.saturating_mul(2_u32.saturating_pow(self.relapses)).min(HOLD_MAX);
-            if now < since + hold {
+            if now < since + self.hold.peek() {
                 self.low = Some((since, peak.max(measured)));
             } else {
                 (self.delay, self.fell_at) = (peak, Some(now));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use holdfast_model::RangeId;
 use holdfast_placement::split::Failures;
+use holdfast_runtime::Backoff;
 
 use crate::system_range::layout::Records;
 
@@ -31,6 +32,7 @@ struct Attempt {
 struct Series {
     epoch: u64,
     count: u32,
+    backoff: Backoff,
     paused_until: Duration,
 }
 
@@ -55,10 +57,13 @@ impl FailedSplits {
         let planned = planned.collect();
         for (id, attempt) in std::mem::replace(&mut self.planned, planned) {
             if self.planned.get(&id) != Some(&attempt) && is_at(id, attempt.epoch) {
-                let before = self.failed.get(&id).map_or(0, |series| series.count);
-                let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(before)).min(PAUSE_MAX);
-                let (epoch, count) = (attempt.epoch, before.saturating_add(1));
-                self.failed.insert(id, Series { epoch, count, paused_until: now + pause });
+                let before = self.failed.get(&id);
+                let count = before.map_or(1, |series| series.count.saturating_add(1));
+                let mut backoff =
+                    before.map_or(Backoff::new(PAUSE_MIN, PAUSE_MAX), |series| series.backoff);
+                let paused_until = now + backoff.advance();
+                self.failed
+                    .insert(id, Series { epoch: attempt.epoch, count, backoff, paused_until });
             }
         }
     }
