@@ -1,17 +1,15 @@
 //! The executor: takes the steps by which a range that is led here gets and loses replicas.
 //!
-//! [`holdfast_placement::step()`] says what comes next. This module carries it out through
-//! [`MovingRange`], so that tests can put anything in the place of Raft, network and range 0. The
-//! progress of a move is not stored: a step that fails is simply chosen again.
+//! [`holdfast_placement::step()`] chooses the next step, and this module carries it out on a
+//! [`LocalRange`]. The progress of a move is not stored: a step that fails is simply chosen again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
-use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
 use holdfast_replica::Hosted;
 
@@ -62,57 +60,11 @@ impl LeaderView {
     }
 }
 
-/// A change of members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    /// Ends a joint membership with its new set.
-    Finish,
-    /// Makes these replicas the voters. The current ones again are a fence.
-    Voters(BTreeSet<ReplicaId>),
-    /// Adds learners, all in one entry.
-    AddLearners(BTreeMap<ReplicaId, NodeId>),
-    /// Removes a learner.
-    RemoveLearner(ReplicaId),
-}
-
-/// A range that is led here. Errors mean that the step is to be chosen again.
-pub(super) trait MovingRange: Send + Sync {
-    /// Returns the current state; `None` if the range is not led here any more.
-    fn view(&self) -> Option<LeaderView>;
-
-    /// Reads the range's records from range 0, linearizably.
-    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>>;
-
-    /// Changes the members, if the last ones are still those that `planned_on` set.
-    fn change(
-        &self,
-        change: Change,
-        planned_on: LogPosition,
-    ) -> BoxFuture<'_, Result<(), ApiError>>;
-
-    /// Hands leadership to a replica.
-    fn hand_over(&self, to: ReplicaId) -> BoxFuture<'_, Result<(), ApiError>>;
-
-    /// Has the nodes create these replicas, empty. [`Peer::is_created`] says so afterwards.
-    fn create(&self, replicas: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<(), ApiError>>;
-
-    /// Stores the evidence against a replica, if its record has not changed since it was read.
-    fn condemn(
-        &self,
-        replica: ReplicaId,
-        removed_at: LogIndex,
-    ) -> BoxFuture<'_, Result<(), ApiError>>;
-
-    /// Publishes the range's copy and deletes its planned move, in one transaction that compares
-    /// both.
-    fn end_move(&self) -> BoxFuture<'_, Result<(), ApiError>>;
-}
-
 /// Takes the next step of a range, and returns it; `None` if the range is not led here any more.
 ///
 /// # Errors
 /// The step was not taken, or its outcome is unknown: call again.
-pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>, ApiError> {
+async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
     let Some(view) = range.view() else { return Ok(None) };
     let next = match view.next(None) {
         // Every change compares the position, so the view may be older than the records.
@@ -125,20 +77,27 @@ pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>,
     if !matches!(next, MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read) {
         holdfast_runtime::stall_point("mover takes a step").await;
     }
-    let change = |change| range.change(change, view.position);
+    let replica = &range.hosted.replica;
+    // Raft refuses each change unless the last members are still those that this entry set.
+    let at = view.position;
+    let refused = |error: holdfast_replica::Error| ApiError::FailedPrecondition(error.to_string());
     match next.clone() {
-        MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => {}
-        MoveStep::Finish(_) => change(Change::Finish).await?,
+        MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => Ok(()),
+        MoveStep::Finish(_) => replica.finish_joint(at).await.map_err(refused),
         MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => {
-            change(Change::Voters(voters)).await?
+            replica.change_voters(voters, at).await.map_err(refused)
         }
-        MoveStep::AddLearners(learners) => change(Change::AddLearners(learners)).await?,
-        MoveStep::RemoveLearner(learner) => change(Change::RemoveLearner(learner)).await?,
-        MoveStep::HandOver(to) => range.hand_over(to).await?,
-        MoveStep::Create(replicas) => range.create(replicas).await?,
-        MoveStep::Condemn(replica) => range.condemn(replica, view.position.index).await?,
-        MoveStep::EndMove => range.end_move().await?,
-    }
+        MoveStep::AddLearners(learners) => {
+            replica.add_learners(learners, at).await.map_err(refused)
+        }
+        MoveStep::RemoveLearner(learner) => {
+            replica.remove_learner(learner, at).await.map_err(refused)
+        }
+        MoveStep::HandOver(to) => range.hand_over(to).await,
+        MoveStep::Create(replicas) => range.create(replicas).await,
+        MoveStep::Condemn(replica) => range.condemn(replica, at.index).await,
+        MoveStep::EndMove => range.end_move().await,
+    }?;
     match next {
         MoveStep::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
         MoveStep::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),

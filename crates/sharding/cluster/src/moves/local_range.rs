@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{ApiError, ReadLevel};
-use holdfast_kv::LogPosition;
 use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
@@ -24,7 +23,7 @@ use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::executor::{Change, LeaderView, MovingRange};
+use super::executor::LeaderView;
 use crate::control::LOOK;
 use crate::shared::Context;
 use crate::shared::cluster_view::ROOM_UNKNOWN;
@@ -149,7 +148,7 @@ impl Commits {
 /// A range that is led here, for one step.
 pub(super) struct LocalRange {
     context: Arc<Context>,
-    hosted: Arc<Hosted>,
+    pub(super) hosted: Arc<Hosted>,
     /// This node's copy of range 0 ...
     known: Arc<layout::Records>,
     /// ... and what it says of the range.
@@ -272,10 +271,9 @@ impl LocalRange {
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
         created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
-}
 
-impl MovingRange for LocalRange {
-    fn view(&self) -> Option<LeaderView> {
+    /// Returns the current state; `None` if this node no longer leads the range.
+    pub(super) fn view(&self) -> Option<LeaderView> {
         let status = self.hosted.replica.status();
         let position = status.membership.position.filter(|_| status.role == Role::Leader)?;
         let arriving = self.copy.planned_move.iter().flat_map(|planned_move| &planned_move.add);
@@ -308,84 +306,70 @@ impl MovingRange for LocalRange {
         })
     }
 
-    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
-        Box::pin(async move {
-            let store = self.context.system_range.store()?;
-            let deadline = Deadline::after(ACCESS_TIMEOUT);
-            let records = store.records(ReadLevel::Linearizable, deadline).await?;
-            Ok(self.present.get_or_init(|| records).of_range(self.hosted.group.range))
-        })
+    /// Reads the range's records from range 0, linearizably.
+    pub(super) async fn read(&self) -> Result<RangeRecords, ApiError> {
+        let store = self.context.system_range.store()?;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let records = store.records(ReadLevel::Linearizable, deadline).await?;
+        Ok(self.present.get_or_init(|| records).of_range(self.hosted.group.range))
     }
 
-    fn change(
+    /// Transfers leadership to a replica.
+    pub(super) async fn hand_over(&self, to: ReplicaId) -> Result<(), ApiError> {
+        let replica = &self.hosted.replica;
+        let host = replica.membership().members.get(&to).copied();
+        // Without a host any voter would do, even one that leaves.
+        let Some(host) = host else {
+            let text = format!("replica {} is no longer a member of the range", to.0);
+            return Err(ApiError::FailedPrecondition(text));
+        };
+        let handed_over = replica.transfer_leader(Some(host)).await.map(drop);
+        handed_over.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
+    }
+
+    /// Has the nodes create these replicas, empty. [`Peer::is_created`] is set afterwards.
+    pub(super) async fn create(
         &self,
-        change: Change,
-        planned_on: LogPosition,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async move {
-            let replica = &self.hosted.replica;
-            let changed = match change {
-                Change::Finish => replica.finish_joint(planned_on),
-                Change::Voters(voters) => replica.change_voters(voters, planned_on),
-                Change::AddLearners(learners) => replica.add_learners(learners, planned_on),
-                Change::RemoveLearner(learner) => replica.remove_learner(learner, planned_on),
-            };
-            changed.await.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
-        })
-    }
-
-    fn hand_over(&self, to: ReplicaId) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async move {
-            let replica = &self.hosted.replica;
-            let host = replica.membership().members.get(&to).copied();
-            // Without a host any voter would do, even one that leaves.
-            let Some(host) = host else {
-                let text = format!("replica {} is no longer a member of the range", to.0);
-                return Err(ApiError::FailedPrecondition(text));
-            };
-            let handed_over = replica.transfer_leader(Some(host)).await.map(drop);
-            handed_over.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
-        })
-    }
-
-    fn create(&self, replicas: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async move {
-            let range = with_learners(self.range()?, &replicas);
-            let asked = replicas.into_iter().map(|(replica, node)| {
-                let creating = self.create_on(node, replica, range.clone());
-                async move { (replica, node, creating.await) }
-            });
-            let mut problems = Vec::new();
-            for (replica, node, created) in join_all(asked).await {
-                match created {
-                    Ok(()) => drop(self.memory.created.lock().insert(replica)),
-                    Err(problem) => {
-                        let node = node.0;
-                        let replica = replica.0;
-                        problems.push(format!(
-                            "cannot create replica {replica} on node {node}: {problem}"
-                        ));
-                    }
+        replicas: BTreeMap<ReplicaId, NodeId>,
+    ) -> Result<(), ApiError> {
+        let range = with_learners(self.range()?, &replicas);
+        let requests = replicas.into_iter().map(|(replica, node)| {
+            let creating = self.create_on(node, replica, range.clone());
+            async move { (replica, node, creating.await) }
+        });
+        let mut problems = Vec::new();
+        for (replica, node, created) in join_all(requests).await {
+            match created {
+                Ok(()) => drop(self.memory.created.lock().insert(replica)),
+                Err(problem) => {
+                    let node = node.0;
+                    let replica = replica.0;
+                    problems
+                        .push(format!("cannot create replica {replica} on node {node}: {problem}"));
                 }
             }
-            match problems.is_empty() {
-                true => Ok(()),
-                false => Err(ApiError::FailedPrecondition(problems.join("; "))),
-            }
-        })
+        }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(ApiError::FailedPrecondition(problems.join("; ")))
+        }
     }
 
-    fn condemn(
+    /// Stores the evidence against a replica, if its record has not changed since it was read.
+    pub(super) async fn condemn(
         &self,
         replica: ReplicaId,
         removed_at: LogIndex,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
+    ) -> Result<(), ApiError> {
         let read = self.present.get();
-        Box::pin(self.transact(read.and_then(|read| evidence(read, replica, removed_at))))
+        self.transact(read.and_then(|read| evidence(read, replica, removed_at))).await
     }
 
-    fn end_move(&self) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(async move { self.transact(end(&self.known, self.range()?)).await })
+    /// Publishes the range's copy and deletes its planned move, in one transaction that compares
+    /// both.
+    pub(super) async fn end_move(&self) -> Result<(), ApiError> {
+        self.transact(end(&self.known, self.range()?)).await
     }
 }
 

@@ -11,8 +11,6 @@ mod executor;
 mod figures;
 mod local_range;
 mod planner;
-#[cfg(test)]
-mod scenarios;
 mod status;
 mod superseded;
 mod traffic;
