@@ -38,8 +38,27 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    /// The reason why this node has not read range 0 yet.
-    awaited: Mutex<Option<String>>,
+    awaited: Mutex<Option<Awaited>>,
+}
+
+/// The reason why a node has not read range 0 yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Awaited {
+    pub(crate) reason: String,
+    /// Whether the bootstrap cannot finish, so that the operator has to start over.
+    pub(crate) is_stuck: bool,
+}
+
+impl From<String> for Awaited {
+    fn from(reason: String) -> Self {
+        Self { reason, is_stuck: false }
+    }
+}
+
+impl From<&str> for Awaited {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
 }
 
 impl OwnNode {
@@ -49,12 +68,22 @@ impl OwnNode {
     }
 
     /// Records what this node waits for; returns whether that has changed.
-    pub(crate) fn set_awaited(&self, reason: &str) -> bool {
-        self.awaited.lock().replace(reason.to_owned()).as_deref() != Some(reason)
+    pub(crate) fn set_awaited(&self, awaited: impl Into<Awaited>) -> bool {
+        let awaited = awaited.into();
+        self.awaited.lock().replace(awaited.clone()) != Some(awaited)
     }
 
     /// Returns what this node last waited for. That is outdated once it has read range 0.
     pub fn awaited(&self) -> Option<String> {
+        self.last_awaited().map(|awaited| awaited.reason)
+    }
+
+    /// Whether this node last waited for a bootstrap that cannot finish.
+    pub(crate) fn is_bootstrap_stuck(&self) -> bool {
+        self.last_awaited().is_some_and(|awaited| awaited.is_stuck)
+    }
+
+    fn last_awaited(&self) -> Option<Awaited> {
         let awaited = self.awaited.lock().clone();
         awaited.filter(|_| matches!(self.phase(), Phase::Empty | Phase::Serving))
     }

@@ -10,7 +10,7 @@ use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::MapResponse;
 
 use crate::backups::BackupSchedules;
-use crate::bootstrap::{Bootstrap, Joiner};
+use crate::bootstrap::{Bootstrap, Founder, Joiner};
 use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
 use crate::control::{ControlLoop, Driver};
 use crate::cuts::Cuts;
@@ -162,7 +162,7 @@ impl System {
         self.spawn(tasks, KeySampler::new(context));
         tasks.spawn_until_stop(self.health.clone().settle());
         if !context.founders.is_empty() {
-            tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
+            self.spawn(tasks, Founder::new(&self.bootstrap));
         }
     }
 

@@ -2402,6 +2402,10 @@ pub struct TransferLeadershipResponse {
     /// or the reason why not. Absent from nodes before version 0.4.0.
     #[prost(string, optional, tag = "3")]
     pub unpinned_reason: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set with `error`: whether the only problem is that the receiver does not lead the range. Absent
+    /// from nodes before version 0.4.0.
+    #[prost(bool, optional, tag = "4")]
+    pub is_not_leader: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

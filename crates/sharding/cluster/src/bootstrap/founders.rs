@@ -21,7 +21,9 @@ use holdfast_wire::peer::v1::HandshakeResponse;
 use holdfast_wire::system::v1::FoundingPlan;
 
 use super::losses::START_OVER;
-use super::{BOOTSTRAP_TIMEOUT, Bootstrap, refused, same_set};
+use super::{BOOTSTRAP_TIMEOUT, Bootstrap, PlanError, refused, same_set};
+use crate::control::{ControlLoop, Trigger};
+use crate::own_node::Awaited;
 
 /// Pause between two attempts.
 const ROUND: Duration = Duration::from_millis(500);
@@ -31,29 +33,49 @@ const INCOMPLETE_MAX: Duration = Duration::from_secs(30);
 /// The response of a founder, or why there is none.
 type Probed = Result<HandshakeResponse, String>;
 
-impl Bootstrap {
-    /// Bootstraps the cluster of the founders, or waits until this node is a member by other means.
-    pub(crate) async fn follow_founders(self: Arc<Self>) {
-        if !self.follows_founders() && self.context.own.membership().is_none() {
-            return;
-        }
-        let mut patience = None;
-        while let Err(reason) = self.attempt(&mut patience).await {
-            if self.context.own.set_awaited(&reason) && self.context.map.peek().revision.0 == 0 {
-                match reason.ends_with(START_OVER) {
-                    true => tracing::error!(reason, "cannot finish the bootstrap"),
-                    false => tracing::info!(reason, "this node is waiting for its cluster"),
-                }
-            }
-            holdfast_runtime::sleep(ROUND).await;
-        }
+/// The loop that bootstraps the cluster of the founders, or waits until this node is a member by
+/// other means.
+pub(crate) struct Founder {
+    bootstrap: Arc<Bootstrap>,
+    /// The end of the wait for an incomplete bootstrap.
+    patience: Option<Deadline>,
+}
+
+impl Founder {
+    pub(crate) fn new(bootstrap: &Arc<Bootstrap>) -> Self {
+        Self { bootstrap: bootstrap.clone(), patience: None }
+    }
+}
+
+impl ControlLoop for Founder {
+    fn first_trigger(&self) -> Trigger {
+        let is_member = self.bootstrap.context.own.membership().is_some();
+        if self.bootstrap.follows_founders() || is_member { Trigger::Now } else { Trigger::Exit }
     }
 
+    async fn step(&mut self) -> Trigger {
+        let Err(awaited) = self.bootstrap.attempt(&mut self.patience).await else {
+            return Trigger::Exit;
+        };
+        let context = &self.bootstrap.context;
+        if context.own.set_awaited(awaited.clone()) && context.map.peek().revision.0 == 0 {
+            let Awaited { reason, is_stuck } = awaited;
+            if is_stuck {
+                tracing::error!(reason, "cannot finish the bootstrap");
+            } else {
+                tracing::info!(reason, "this node is waiting for its cluster");
+            }
+        }
+        Trigger::After(ROUND)
+    }
+}
+
+impl Bootstrap {
     /// Takes the next step. `patience` is the end of the wait for an incomplete bootstrap.
     ///
     /// # Errors
     /// What this node waits for.
-    async fn attempt(self: &Arc<Self>, patience: &mut Option<Deadline>) -> Result<(), String> {
+    async fn attempt(self: &Arc<Self>, patience: &mut Option<Deadline>) -> Result<(), Awaited> {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
         // Probed without the lock, which a node needs to join, and `cluster init` too.
         if self.load_plan().await.map_err(failed)?.is_none() {
@@ -64,17 +86,18 @@ impl Bootstrap {
         }
         let _guard = self.in_progress.lock().await;
         let Some(plan) = self.plan_for_founders().await.map_err(failed)? else { return Ok(()) };
-        if self.context.own.awaited().is_none_or(|reason| !reason.ends_with(START_OVER)) {
+        if !self.context.own.is_bootstrap_stuck() {
             self.context.own.set_awaited("bootstrapping the cluster");
         }
-        self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await.map_err(failed)
+        let done = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await;
+        done.map_err(|PlanError { error, is_stuck }| Awaited { reason: failed(error), is_stuck })
     }
 
     /// Probes the founders and the seeds, and checks that this node is to make a plan now.
     ///
     /// # Errors
     /// What it waits for.
-    async fn await_turn(&self, patience: &mut Option<Deadline>) -> Result<(), String> {
+    async fn await_turn(&self, patience: &mut Option<Deadline>) -> Result<(), Awaited> {
         let mut addresses = self.context.founders.clone();
         addresses.extend(
             self.context.seeds.iter().filter(|seed| !self.context.founders.contains(seed)).cloned(),
@@ -84,21 +107,18 @@ impl Bootstrap {
         if !is_incomplete(&probed) {
             *patience = None;
         } else if patience.get_or_insert_with(|| Deadline::after(INCOMPLETE_MAX)).has_passed() {
-            return Err(format!(
+            let reason = format!(
                 "the bootstrap has been incomplete for over {} s, which happens if founders lose \
                  their data during it; {START_OVER}",
                 INCOMPLETE_MAX.as_secs()
-            ));
+            );
+            return Err(Awaited { reason, is_stuck: true });
         }
         if self.context.own.membership().is_some() {
             return Err("waiting for the first founder to finish the bootstrap".into());
         }
-        check_turn(
-            &addresses,
-            self.context.founders.len(),
-            &probed,
-            &self.context.files.store().to_bytes(),
-        )
+        let own_store = self.context.files.store().to_bytes();
+        Ok(check_turn(&addresses, self.context.founders.len(), &probed, &own_store)?)
     }
 
     async fn probe_founders(&self) -> Vec<Probed> {

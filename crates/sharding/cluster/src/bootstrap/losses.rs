@@ -14,7 +14,7 @@ use futures_util::future::try_join_all;
 use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::FoundingPlan;
 
-use super::{Bootstrap, refused};
+use super::{Bootstrap, PlanError, refused};
 
 /// The remedy for a bootstrap that cannot be finished.
 pub(super) const START_OVER: &str = "if the cluster has never been used, stop all nodes, empty \
@@ -28,7 +28,7 @@ impl Bootstrap {
     pub(super) async fn lost_founders(
         &self,
         plan: &FoundingPlan,
-    ) -> Result<BTreeSet<u64>, ApiError> {
+    ) -> Result<BTreeSet<u64>, PlanError> {
         let mut lost = BTreeSet::new();
         if self.context.founders.is_empty() {
             return Ok(lost);
@@ -56,10 +56,11 @@ impl Bootstrap {
         }
         let addresses = addresses.join(", ");
         if let Some(range) = without_majority(plan, &lost) {
-            return Err(refused(format!(
+            let error = refused(format!(
                 "range {range} has no majority, because the data of {addresses} was lost during \
                  the bootstrap; {START_OVER}"
-            )));
+            ));
+            return Err(PlanError { error, is_stuck: true });
         }
         if !lost.is_empty() {
             tracing::warn!(addresses, "founders have lost their data; they will join as new nodes");

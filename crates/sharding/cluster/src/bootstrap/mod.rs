@@ -41,7 +41,8 @@ use crate::system_range::store::put;
 use crate::system_range::{OTHERS_MAX, POLL, map_file};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS};
 
-pub(crate) use seeds::Joiner;
+pub(crate) use self::founders::Founder;
+pub(crate) use self::seeds::Joiner;
 
 /// Maximum number of nodes a cluster can be bootstrapped with.
 pub const BOOTSTRAP_NODES_MAX: usize = 64;
@@ -53,6 +54,21 @@ const RETRY: Duration = Duration::from_millis(100);
 
 fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
+}
+
+/// A failure to carry out a bootstrap plan.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+struct PlanError {
+    error: ApiError,
+    /// Whether no retry can succeed, so that the operator has to start over.
+    is_stuck: bool,
+}
+
+impl From<ApiError> for PlanError {
+    fn from(error: ApiError) -> Self {
+        Self { error, is_stuck: false }
+    }
 }
 
 /// Makes an empty node a member of a new cluster.
@@ -144,7 +160,7 @@ impl Bootstrap {
                 deadline: true,
             };
             let done = deadline.limit(work).await.map_err(|_| unfinished("timed out"))?;
-            done.map_err(|_| unfinished("the node stopped"))??;
+            done.map_err(|_| unfinished("the node stopped"))?.map_err(|failed| failed.error)?;
             self.await_readers(deadline).await;
             Ok(answer)
         })
@@ -295,7 +311,7 @@ impl Bootstrap {
         self: &Arc<Self>,
         plan: &FoundingPlan,
         deadline: Deadline,
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), PlanError> {
         if !self.is_bootstrapped(plan, deadline).await? || defect!(FOUNDING_RESUMED_LATE) {
             self.take_steps(plan, deadline).await?;
         }
@@ -343,7 +359,7 @@ impl Bootstrap {
         self: &Arc<Self>,
         plan: &FoundingPlan,
         deadline: Deadline,
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), PlanError> {
         // The settings may have changed since the plan was stored.
         let has_auth = self.settings().has_auth;
         self.settings().check_expected(ClusterId::from_bytes(&plan.cluster_id))?;
@@ -364,7 +380,7 @@ impl Bootstrap {
         for node in own {
             self.take_part(request(node.id)).await.map_err(refused)?;
         }
-        self.write_beginning(plan, deadline).await
+        Ok(self.write_beginning(plan, deadline).await?)
     }
 
     async fn tell(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {

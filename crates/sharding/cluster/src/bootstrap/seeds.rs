@@ -114,7 +114,7 @@ impl Joiner {
         let expected = self.bootstrap.settings().expected;
         if !self.bootstrap.follows_founders() && self.context.own.membership().is_none() {
             let reason = awaited(expected, &found, &silent);
-            if self.context.own.set_awaited(&reason) && expected.is_some() {
+            if self.context.own.set_awaited(&*reason) && expected.is_some() {
                 tracing::info!(reason, "this node is waiting for its cluster");
             }
         }

@@ -24,6 +24,7 @@ use holdfast_wire::v1;
 
 use self::margins::Goals;
 use self::settling::{Progress, verdict};
+use self::unfinished::Suspension;
 use crate::backups::describe_all;
 use crate::consistency::Verdicts;
 use crate::keyspaces::ReplacementProblems;
@@ -134,7 +135,7 @@ impl Health {
             // A replica knows only the name that its keyspace had at first.
             keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
             availability: self.availability(&view, hosted).into(),
-            suspension: self.suspension(hosted).unwrap_or_default(),
+            suspension: self.suspension(hosted).map(Suspension::describe).unwrap_or_default(),
             ..goals.report(hosted, &connected)
         });
         let stopped = self.context.registry.not_running().into_iter();

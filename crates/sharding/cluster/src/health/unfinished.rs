@@ -9,6 +9,35 @@ use super::Health;
 const FILL_REMEDY: &str = "a recovery is restoring data from a backup; if it was interrupted, \
                            continue it with `holdfast cluster recover --from STORE`";
 
+/// The cause of the suspension of a range whose keyspace is in service.
+pub(super) enum Suspension {
+    /// A recovery is restoring data from a backup.
+    Recovery,
+    /// The keyspace takes part in a replacement.
+    Replacement,
+    /// The keyspace was exported to etcd. This is intended, and can last.
+    Export { keyspace: String },
+    /// No operation is recorded that would resume the range.
+    Unexplained,
+}
+
+impl Suspension {
+    /// Describes the cause for operators, with the remedy.
+    pub(super) fn describe(self) -> String {
+        match self {
+            Self::Recovery => FILL_REMEDY.into(),
+            Self::Replacement => "a replacement of the keyspace is in progress".into(),
+            Self::Export { keyspace } => format!(
+                "{EXPORTED}; only if no etcd is serving its data, run `holdfast --keyspace \
+                 {keyspace} etcd resume`"
+            ),
+            Self::Unexplained => {
+                "repeat `holdfast keyspace replace`, or run `holdfast restore --replace`".into()
+            }
+        }
+    }
+}
+
 impl Health {
     /// Returns for each kind of operation whether this node knows of one that is not finished.
     pub fn unfinished_operations(&self) -> [(&'static str, bool); 2] {
@@ -21,12 +50,12 @@ impl Health {
     /// Returns the number of ranges led here that are suspended in a keyspace that is in service,
     /// other than by an export.
     pub fn suspended(&self) -> usize {
-        let is_unfinished = |reason: String| !reason.starts_with(EXPORTED);
+        let is_unfinished = |cause| !matches!(cause, Suspension::Export { .. });
         self.count(|hosted| hosted.leads() && self.suspension(hosted).is_some_and(is_unfinished))
     }
 
-    /// Returns why a range is suspended although its keyspace is in service, with the remedy.
-    pub(super) fn suspension(&self, hosted: &Hosted) -> Option<String> {
+    /// Returns why a range is suspended although its keyspace is in service.
+    pub(super) fn suspension(&self, hosted: &Hosted) -> Option<Suspension> {
         if !hosted.replica.reader().is_suspended() {
             return None;
         }
@@ -36,17 +65,13 @@ impl Health {
         let record = &records.keyspaces.get(&keyspace.name)?.value;
         // A keyspace that a recovered one replaces is suspended until that has been filled.
         Some(if self.awaits_fill() {
-            FILL_REMEDY.into()
+            Suspension::Recovery
         } else if record.replacement.is_some() || record.successor_id != 0 {
-            "a replacement of the keyspace is in progress".into()
+            Suspension::Replacement
         } else if keyspace.kind == KeyspaceKind::Etcd {
-            let name = &keyspace.name;
-            format!(
-                "{EXPORTED}; only if no etcd is serving its data, run `holdfast --keyspace \
-                 {name} etcd resume`"
-            )
+            Suspension::Export { keyspace: keyspace.name.clone() }
         } else {
-            "repeat `holdfast keyspace replace`, or run `holdfast restore --replace`".into()
+            Suspension::Unexplained
         })
     }
 

@@ -31,6 +31,35 @@ pub struct Transfers {
     pins: Mutex<BTreeMap<RangeId, wishes::Pin>>,
 }
 
+/// The failure of a leadership transfer.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{error}")]
+pub(crate) struct TransferError {
+    error: ApiError,
+    /// Whether the only problem is that the replica does not lead.
+    is_not_leader: bool,
+}
+
+impl From<ApiError> for TransferError {
+    fn from(error: ApiError) -> Self {
+        Self { error, is_not_leader: false }
+    }
+}
+
+impl From<Error> for TransferError {
+    fn from(cause: Error) -> Self {
+        let reason = cause.to_string();
+        let error = match cause {
+            // A replica may stop after it has asked its successor.
+            Error::Unconfirmed(_) | Error::Stopped(_) => {
+                ApiError::OutcomeUnknown { reason, deadline: false }
+            }
+            _ => ApiError::FailedPrecondition(reason),
+        };
+        Self { error, is_not_leader: matches!(cause, Error::NotLeader { .. }) }
+    }
+}
+
 impl Transfers {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone(), pins: Mutex::default() }
@@ -38,9 +67,13 @@ impl Transfers {
 
     /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
     /// unless its members change, or `to` has a fault for which it would hand the range back.
-    pub(crate) async fn hand_over(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+    pub(crate) async fn hand_over(
+        &self,
+        range: RangeId,
+        to: NodeId,
+    ) -> Result<NodeId, TransferError> {
         if let Some(hosted) = self.context.registry.hosted().get(&range) {
-            let refused = |why| Err(ApiError::FailedPrecondition(why));
+            let refused = |why| Err(ApiError::FailedPrecondition(why).into());
             if self.is_changing(hosted) {
                 let why =
                     "is being moved; its leader cannot be changed until the move has finished";
@@ -63,36 +96,40 @@ impl Transfers {
 
     /// Hands a range led here to node `to` (0: any), whether or not its members change, and
     /// whatever faults `to` has.
-    pub(crate) async fn give_away(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+    pub(crate) async fn give_away(
+        &self,
+        range: RangeId,
+        to: NodeId,
+    ) -> Result<NodeId, TransferError> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.ok_or_else(|| {
             ApiError::NotHere(format!("this node has no replica of range {}", range.0))
         })?;
-        let mut ended = ApiError::FailedPrecondition(
+        let mut ended = TransferError::from(ApiError::FailedPrecondition(
             "no other replica is available to take over leadership".to_owned(),
-        );
+        ));
         for to in self.successors(&hosted, (to.0 != 0).then_some(to)) {
             let refusal = if let Some(to) = to.filter(|to| *to != self.context.own.id())
                 && !self.context.transport.can_lead_more(to).await
             {
                 let why = "is unreachable, is about to stop, or is waiting for its disk";
-                ApiError::FailedPrecondition(format!("node {} {why}", to.0))
+                ApiError::FailedPrecondition(format!("node {} {why}", to.0)).into()
             } else if let Some(to) =
                 to.filter(|to| self.context.fitness.would_lose_quorum(&hosted, *to))
             {
                 let why = "cannot reach a quorum of range";
-                ApiError::FailedPrecondition(format!("node {} {why} {}", to.0, range.0))
+                ApiError::FailedPrecondition(format!("node {} {why} {}", to.0, range.0)).into()
             } else {
                 match hosted.replica.transfer_leader(to).await {
                     Ok(leader) => {
                         let host = hosted.replica.membership().members.get(&leader).copied();
                         return Ok(host.unwrap_or_default());
                     }
-                    Err(error) => untaken(&error),
+                    Err(error) => error.into(),
                 }
             };
             // A replica that was asked before may lead by now.
-            if !ended.is_unknown() {
+            if !ended.error.is_unknown() {
                 ended = refusal;
             }
         }
@@ -164,24 +201,6 @@ impl Transfers {
     }
 }
 
-/// Returns the error of an attempt to hand leadership over.
-fn untaken(error: &Error) -> ApiError {
-    let reason = error.to_string();
-    match error {
-        // A replica may stop after it has asked its successor.
-        Error::Unconfirmed(_) | Error::Stopped(_) => {
-            ApiError::OutcomeUnknown { reason, deadline: false }
-        }
-        _ => ApiError::FailedPrecondition(reason),
-    }
-}
-
-/// Whether leadership was not handed over because the replica, here or on another node, did not
-/// have it.
-fn is_not_leader(refusal: &ApiError) -> bool {
-    refusal.info() == untaken(&Error::NotLeader { leader: None }).info()
-}
-
 /// Whether the members of `range` change, or are about to: no move is planned yet for a while after
 /// a member was found to differ.
 fn is_changing(records: &Records, range: RangeId, membership: &MembershipInfo) -> bool {
@@ -220,18 +239,19 @@ mod tests {
 
     #[test]
     fn a_leadership_that_may_have_changed_hands_is_not_called_refused() {
-        assert!(untaken(&Error::Unconfirmed("the disk does not answer")).is_unknown());
-        assert!(untaken(&Error::Stopped("while leadership was handed over".into())).is_unknown());
-        assert!(!untaken(&Error::Timeout("no other voter has caught up")).is_unknown());
+        let is_unknown = |cause: Error| TransferError::from(cause).error.is_unknown();
+        assert!(is_unknown(Error::Unconfirmed("the disk does not answer")));
+        assert!(is_unknown(Error::Stopped("while leadership was handed over".into())));
+        assert!(!is_unknown(Error::Timeout("no other voter has caught up")));
     }
 
     #[test]
     fn only_a_replica_that_does_not_lead_refers_to_another() {
         let leader = Some((ReplicaId(1_001), NodeId(2)));
-        let refusal = untaken(&Error::NotLeader { leader });
-        assert!(is_not_leader(&refusal));
-        assert!(is_not_leader(&ApiError::from_info(refusal.info())));
-        assert!(!is_not_leader(&untaken(&Error::Timeout("the successor did not take over"))));
+        assert!(TransferError::from(Error::NotLeader { leader }).is_not_leader);
+        assert!(
+            !TransferError::from(Error::Timeout("the successor did not take over")).is_not_leader
+        );
     }
 
     #[test]

@@ -14,9 +14,9 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::{Error, Hosted, LeaderInfo, ReadError, ReadLevel, ReadRequest, Role};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
-use holdfast_wire::v1::TransferLeaderResponse;
+use holdfast_wire::v1::{ErrorInfo, TransferLeaderResponse};
 
-use super::{Transfers, is_not_leader, untaken};
+use super::{TransferError, Transfers};
 
 /// Longest time to hand over a leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,8 +103,8 @@ impl Transfers {
             leader = match self.ask_to_hand_over(leader, range, to).await {
                 Ok(Answer::Leads(next)) if next == to || to.0 == 0 => return Ok(next),
                 Ok(Answer::Leads(next) | Answer::Referral(next)) => next,
-                Err(error) if to.0 != 0 && is_not_leader(&error) => return Err(leaderless(range)),
-                Err(error) => return Err(error),
+                Err(error) if to.0 != 0 && error.is_not_leader => return Err(leaderless(range)),
+                Err(failed) => return Err(failed.error),
             };
         }
         Err(ApiError::FailedPrecondition(format!(
@@ -132,7 +132,7 @@ impl Transfers {
         leader: NodeId,
         range: RangeId,
         to: NodeId,
-    ) -> Result<Answer, ApiError> {
+    ) -> Result<Answer, TransferError> {
         if leader == self.context.own.id() {
             return match self.obey(range, to).await {
                 Err(error) if to.0 != 0 => {
@@ -160,41 +160,47 @@ impl Transfers {
     ) -> wire::TransferLeadershipResponse {
         let (range, to) = (RangeId(request.range_id), NodeId(request.to_node_id));
         let unpinned_reason = self.pin_if_named(range, to);
-        let (leader, error) = match self.obey(range, to).await {
-            Ok(leader) => (leader, None),
-            // With the error: the first release takes any answer without one for a success.
-            Err(error) => {
-                (self.referral(range, &error).await.unwrap_or_default(), Some(error.info()))
-            }
+        let result = self.obey(range, to).await;
+        let leader = match &result {
+            Ok(leader) => *leader,
+            Err(failed) => self.referral(range, failed).await.unwrap_or_default(),
         };
-        wire::TransferLeadershipResponse { leader_node_id: leader.0, error, unpinned_reason }
+        let failed = result.err();
+        wire::TransferLeadershipResponse {
+            leader_node_id: leader.0,
+            // A referral has the error too: the first release takes a response without one for a
+            // success.
+            error: failed.as_ref().map(|failed| failed.error.info()),
+            is_not_leader: failed.map(|failed| failed.is_not_leader),
+            unpinned_reason,
+        }
     }
 
     /// Hands a range over to `to` at the request of a user. If that is this node, it has a quorum
     /// confirm that it leads.
-    async fn obey(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+    async fn obey(&self, range: RangeId, to: NodeId) -> Result<NodeId, TransferError> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let Some(hosted) = hosted.filter(|_| to.0 != 0) else {
             return self.hand_over(range, to).await;
         };
         if !hosted.leads() {
-            return Err(untaken(&Error::NotLeader { leader: None }));
+            return Err(Error::NotLeader { leader: None }.into());
         }
         if to == self.context.own.id() {
             return confirm(&hosted).await.map(|()| to);
         }
         match self.hand_over(range, to).await {
             // The reasons of a leader that has been deposed do not count: `to` may even lead.
-            Err(refusal) if !refusal.is_unknown() => confirm(&hosted).await.and(Err(refusal)),
+            Err(refusal) if !refusal.error.is_unknown() => confirm(&hosted).await.and(Err(refusal)),
             ended => ended,
         }
     }
 
     /// Returns the leader of a range if this node has refused to hand it over only because it does
     /// not lead it.
-    async fn referral(&self, range: RangeId, refusal: &ApiError) -> Option<NodeId> {
+    async fn referral(&self, range: RangeId, refusal: &TransferError) -> Option<NodeId> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
-        let hosted = hosted.filter(|_| is_not_leader(refusal))?;
+        let hosted = hosted.filter(|_| refusal.is_not_leader)?;
         let patience = Deadline::after(SUCCESSOR_TIMEOUT);
         while !patience.has_passed() {
             match hosted.replica.leader() {
@@ -213,7 +219,7 @@ fn leaderless(range: RangeId) -> ApiError {
 
 /// Has a quorum confirm that a replica leads. One that is cut off does not know that it no longer
 /// does.
-async fn confirm(hosted: &Hosted) -> Result<(), ApiError> {
+async fn confirm(hosted: &Hosted) -> Result<(), TransferError> {
     let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CONFIRM_TIMEOUT));
     let before = hosted.replica.leader();
     let read = hosted.replica.read(&request).await.map(drop);
@@ -226,9 +232,9 @@ fn confirmation(
     before: LeaderInfo,
     read: Result<(), ReadError>,
     after: LeaderInfo,
-) -> Result<(), ApiError> {
+) -> Result<(), TransferError> {
     if after.role != Role::Leader || after != before {
-        return Err(untaken(&Error::NotLeader { leader: after.leader }));
+        return Err(Error::NotLeader { leader: after.leader }.into());
     }
     match read {
         // `Behind` is only returned once the quorum has answered.
@@ -236,7 +242,8 @@ fn confirmation(
         Err(error) => Err(ApiError::NoQuorum(format!(
             "cannot confirm the leader of range {}: {error}",
             range.0
-        ))),
+        ))
+        .into()),
     }
 }
 
@@ -246,13 +253,38 @@ fn decode(
     answer: wire::TransferLeadershipResponse,
     asked: NodeId,
     to: NodeId,
-) -> Result<Answer, ApiError> {
+) -> Result<Answer, TransferError> {
     let leader = NodeId(answer.leader_node_id);
     match answer.error {
         None => Ok(Answer::Leads(leader)),
         Some(_) if leader.0 != 0 && to.0 != 0 => Ok(Answer::Referral(leader)),
-        Some(error) if asked == to && error.message == LEADS_ALREADY => Ok(Answer::Leads(to)),
-        Some(error) => Err(ApiError::from_info(error)),
+        Some(error) => {
+            let legacy = answer.is_not_leader.is_none().then(|| legacy_refusal(&error)).flatten();
+            if asked == to && legacy == Some(LegacyRefusal::LeadsAlready) {
+                return Ok(Answer::Leads(to));
+            }
+            let is_not_leader =
+                answer.is_not_leader.unwrap_or(legacy == Some(LegacyRefusal::NotLeader));
+            Err(TransferError { error: ApiError::from_info(error), is_not_leader })
+        }
+    }
+}
+
+/// A refusal that a node before version 0.4.0 identifies only by its text.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LegacyRefusal {
+    NotLeader,
+    /// A leader of the first release was asked to transfer the leadership to itself.
+    LeadsAlready,
+}
+
+/// Classifies the error of a node before version 0.4.0, whose response has no `is_not_leader`. The
+/// texts are copies of what those releases send, and must never be reworded.
+fn legacy_refusal(error: &ErrorInfo) -> Option<LegacyRefusal> {
+    match error.message.as_str() {
+        "not the leader" => Some(LegacyRefusal::NotLeader),
+        LEADS_ALREADY => Some(LegacyRefusal::LeadsAlready),
+        _ => None,
     }
 }
 
@@ -271,7 +303,7 @@ mod tests {
         assert_eq!(of(Ok(())), Ok(()));
         let behind = ReadError::Behind { revision: Revision(1), index: LogIndex(1) };
         assert_eq!(of(Err(behind)), Ok(()));
-        assert!(matches!(of(Err(ReadError::Deadline)), Err(ApiError::NoQuorum(_))));
+        assert!(matches!(of(Err(ReadError::Deadline)).unwrap_err().error, ApiError::NoQuorum(_)));
     }
 
     #[test]
@@ -279,12 +311,12 @@ mod tests {
         let later = LeaderInfo { term: Term(4), ..LEADER };
         for (before, after) in [(FOLLOWER, FOLLOWER), (LEADER, FOLLOWER), (LEADER, later)] {
             let refusal = confirmation(RangeId(1), before, Ok(()), after).unwrap_err();
-            assert!(is_not_leader(&refusal), "{refusal}");
+            assert!(refusal.is_not_leader, "{refusal}");
         }
     }
 
-    /// Decodes a refusal of node 1.
-    fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, ApiError> {
+    /// Decodes a refusal of node 1, which runs a version before 0.4.0.
+    fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, TransferError> {
         let error = Some(ApiError::FailedPrecondition(why.into()).info());
         let answer = wire::TransferLeadershipResponse { leader_node_id, error, ..<_>::default() };
         decode(answer, NodeId(1), NodeId(to))
@@ -293,11 +325,25 @@ mod tests {
     #[test]
     fn a_referral_is_followed_only_on_the_way_to_a_named_node() {
         let refusal = ApiError::FailedPrecondition("not the leader".into()).info();
-        let refusal = Err(ApiError::from_info(refusal));
+        let refusal =
+            Err(TransferError { error: ApiError::from_info(refusal), is_not_leader: true });
         assert_eq!(refused("not the leader", 2, 3), Ok(Answer::Referral(NodeId(2))));
         assert_eq!(refused("not the leader", 3, 3), Ok(Answer::Referral(NodeId(3))));
         assert_eq!(refused("not the leader", 2, 0), refusal);
         assert_eq!(refused("not the leader", 0, 3), refusal);
+    }
+
+    #[test]
+    fn code_of_a_refusal_takes_precedence_over_its_text() {
+        for (text, code) in [("reworded", true), ("not the leader", false)] {
+            let error = Some(ApiError::FailedPrecondition(text.into()).info());
+            let response = wire::TransferLeadershipResponse {
+                error,
+                is_not_leader: Some(code),
+                ..<_>::default()
+            };
+            assert_eq!(decode(response, NodeId(1), NodeId(2)).unwrap_err().is_not_leader, code);
+        }
     }
 
     #[test]
