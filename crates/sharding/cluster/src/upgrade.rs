@@ -115,6 +115,7 @@ impl VersionFollower {
     /// Raises this node to `version`, which cannot be undone. Refuses while another node runs a
     /// program that does not support `version`, since that node would be cut off.
     async fn raise(&self, version: u32) -> Result<(), String> {
+        assert!(version <= self.context.versions.newest(), "this binary supports the version");
         let map = self.context.map.load();
         let announced =
             join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
@@ -154,6 +155,7 @@ impl VersionFollower {
     /// Records in range 0 that all nodes have reached `version`. Without the record, a node that
     /// restarts while another one is down would refuse backups until that one is back.
     async fn record_reached(&self, version: u32) -> bool {
+        assert!(version <= self.context.versions.common(), "all nodes have reached the version");
         let records = self.context.system_range.load();
         // A copy that is too old is followed by a newer one, which begins another round.
         let known = records.version.as_ref().filter(|known| known.value.version == version);

@@ -104,6 +104,7 @@ fn without_majority(plan: &FoundingPlan, lost: &BTreeSet<u64>) -> Option<u64> {
 /// Returns the copy of `plan` for `node`, in which it is the first leader of those of its ranges
 /// that a `lost` node was to lead.
 pub(super) fn plan_for(plan: &FoundingPlan, lost: &BTreeSet<u64>, node: u64) -> FoundingPlan {
+    assert!(!lost.contains(&node), "a lost founder never gets its id again");
     let mut plan = plan.clone();
     for range in &mut plan.ranges {
         let is_hosted = range.replicas.iter().any(|replica| replica.node_id == node);

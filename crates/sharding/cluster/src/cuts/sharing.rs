@@ -63,6 +63,7 @@ impl SharedCuts {
     fn join(&self, keyspace: &str) -> Arc<OnceCell<Taken>> {
         let mut next = self.next.lock();
         if let Some(cut) = next.get(keyspace).and_then(Weak::upgrade) {
+            assert!(!cut.initialized(), "a scan joins only a cut that has not been taken");
             return cut;
         }
         next.retain(|_, cut| cut.strong_count() > 0);

@@ -231,6 +231,8 @@ impl Participant {
     }
 
     async fn store(&self, record: RecoveryRecord) -> Result<(), String> {
+        assert!(self.turn.try_lock().is_err(), "the steps of a recovery run one at a time");
+        assert_only_grows(&self.context.files.recovery(), &record);
         let files = self.context.files.clone();
         let stored = self.context.pool.run(move || {
             // An older binary would ignore the file, and admit the lost nodes.
@@ -239,6 +241,17 @@ impl Participant {
         });
         let stored = stored.await.map_err(|error| error.to_string()).and_then(|stored| stored);
         stored.map_err(|problem| format!("cannot store the plan: {problem}"))
+    }
+}
+
+/// Asserts that a lost node stays refused, and that a fence loses no node or range until its
+/// release.
+fn assert_only_grows(old: &RecoveryRecord, new: &RecoveryRecord) {
+    let keeps = |old: &[u64], new: &[u64]| old.iter().all(|id| new.contains(id));
+    assert!(keeps(&old.refused_node_ids, &new.refused_node_ids), "a lost node stays refused");
+    if let (Some(old), Some(new)) = (&old.fence, &new.fence) {
+        assert!(keeps(&old.lost_node_ids, &new.lost_node_ids), "a fence keeps its lost nodes");
+        assert!(keeps(&old.held_range_ids, &new.held_range_ids), "a fence keeps its ranges");
     }
 }
 

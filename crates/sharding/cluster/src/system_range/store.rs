@@ -24,7 +24,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::Cluster;
 use prost::Message;
 
-use super::layout::{CLUSTER, PREFIX, Records};
+use super::layout::{AUTH, CLUSTER, PREFIX, Records};
 
 /// One access to range 0 takes at most this long.
 pub(crate) const ACCESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -172,6 +172,7 @@ impl SystemStore {
         success: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<Option<u64>, ApiError> {
+        assert_users_are_guarded(&compares, &success);
         let txn = Txn { compares, success, failure: Vec::new() };
         let write = Write {
             keyspace: SYSTEM_KEYSPACE.into(),
@@ -254,6 +255,23 @@ impl SystemStore {
             ..Watch::default()
         };
         self.kv.watch(&Self::call(Deadline::after(ACCESS_TIMEOUT)), watch)
+    }
+}
+
+/// Asserts two invariants of `user_records.rs`: every write to the users compares the revision of
+/// `sys/auth`, and that record is never deleted.
+fn assert_users_are_guarded(compares: &[Compare], steps: &[TxnStep]) {
+    let is_guarded = compares.iter().any(|compare| compare.key == AUTH);
+    for step in steps {
+        let key = match &step.operation {
+            Some(TxnOperation::Put(put)) => &put.key,
+            Some(TxnOperation::Delete(delete)) => {
+                assert!(delete.key != AUTH, "sys/auth is never deleted");
+                &delete.key
+            }
+            _ => continue,
+        };
+        assert!(is_guarded || !key.starts_with(AUTH), "a write to the users compares sys/auth");
     }
 }
 
