@@ -1,10 +1,14 @@
-//! The batch: the unit that one write adds to a segment.
+//! The format of a batch: the unit that one write appends to a segment (a file of the journal).
+//!
+//! A batch carries records, or is a *mark* or a *filler*; both are explained below. Its `claim`
+//! states how much of the log was already durable when the batch was written. A *group* is the log
+//! of one replica, and is *retired* (made unusable) if it may have lost a durable record.
 //!
 //! Owns: the layout below, the list of groups in a mark.
 //! Must never know: which records it carries.
 //! Invariants:
 //! * A batch starts on a 512-byte boundary, right after the batch before it.
-//! * Batch numbers have no gaps; each batch names the checksum of the one before it.
+//! * Batch numbers have no gaps; each batch contains the checksum of the one before it.
 //! * Every batch with a number below a valid batch's `claim` was durable once.
 //!
 //! ```text
@@ -31,16 +35,16 @@
 //! follows it within 10 ms. The mark starts in another 4 KiB block than the batch it covers, so
 //! that one bad block cannot destroy both; a *filler*, whose body is zeros, bridges the gap.
 //!
-//! **Lost or freed.** A segment is freed only after a durable batch names a later one as `oldest`
-//! and the witness (`witness.rs`) does too, or after both slots of the witness do. If the segment
-//! that they name is missing, it was therefore lost, and every group that existed before the first
+//! **Lost or freed.** A segment is freed only after a durable batch records a later one as `oldest`
+//! and the witness (a separate file, see `witness.rs`) does too, or after both slots of the witness
+//! do. A missing `oldest` segment was therefore lost, and every group that existed before the first
 //! remaining record is retired.
 //!
 //! `run` and `link` keep batches of an earlier run, left behind a torn tail, from being mistaken
 //! for a continuation of the batches that overwrote the beginning of that tail.
 //!
 //! **Mark.** The body lists every group's last record before `first`, ordered by group. A group
-//! whose chain of records ends exactly there is whole, whatever else was damaged. Every segment
+//! whose chain of records ends exactly there is intact, whatever else was damaged. Every segment
 //! begins with a mark.
 //!
 //! ```text
@@ -168,10 +172,9 @@ pub(crate) fn batch_bytes(body_bytes: u64) -> u64 {
     (BATCH_HEADER_BYTES as u64 + body_bytes).next_multiple_of(BATCH_ALIGN)
 }
 
-/// A group's line in a mark.
+/// The entry of one group in a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tail {
-    /// The group.
     pub group: GroupId,
     /// Sequence number of its last record.
     pub last: u64,
@@ -196,19 +199,19 @@ pub(crate) fn parse_tails(header: &BatchHeader, body: &[u8], seed: u64) -> Optio
     if xxh3_64_with_seed(body, seed) != header.body_checksum {
         return None;
     }
-    let lines = body.chunks_exact(TAIL_BYTES);
-    if !lines.remainder().is_empty() {
+    let entries = body.chunks_exact(TAIL_BYTES);
+    if !entries.remainder().is_empty() {
         return None;
     }
-    lines
-        .map(|line| {
+    entries
+        .map(|entry| {
             Some(Tail {
                 group: GroupId {
-                    range: RangeId(u64_at(line, 0)?),
-                    replica: ReplicaId(u64_at(line, 8)?),
+                    range: RangeId(u64_at(entry, 0)?),
+                    replica: ReplicaId(u64_at(entry, 8)?),
                 },
-                last: u64_at(line, 16)?,
-                retired: u64_at(line, 24)? & FLAG_RETIRED != 0,
+                last: u64_at(entry, 16)?,
+                retired: u64_at(entry, 24)? & FLAG_RETIRED != 0,
             })
         })
         .collect()

@@ -10,9 +10,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 /// The reason why a journal operation failed.
 ///
-/// *Caller* errors changed nothing and say what to do differently. *Environment* errors come from
-/// the disk: [`Error::is_fatal`] reports which of them must end the process. *Corruption* errors
-/// concern bytes that were durable once: the replica they belong to is retired.
+/// *Caller* errors changed nothing and state what to do differently. *Environment* errors come from
+/// the disk: [`Error::is_fatal`] reports which of them must stop the process. *Corruption* errors
+/// concern bytes that were once durable: the replica that they belong to is retired.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     // Caller.
@@ -22,7 +22,8 @@ pub enum Error {
     /// The group exists already.
     #[error("{0} already has a log in this journal")]
     GroupExists(GroupId),
-    /// The journal has as many groups as a mark can list in a segment of this size.
+    /// The journal has as many groups as a mark (the batch that lists them) can hold in a segment
+    /// of this size.
     #[error("the journal has reached its limit of {maximum} groups")]
     TooManyGroups {
         /// Groups a journal with these options may hold.
@@ -41,17 +42,15 @@ pub enum Error {
     /// Appended entries do not continue the group's log.
     #[error("the next index of {group} must be {expected}, but is {found}")]
     NotContiguous {
-        /// The group.
         group: GroupId,
         /// The index that would have continued the log.
         expected: u64,
         /// The index that was given.
         found: u64,
     },
-    /// The start of the range asked for was purged.
+    /// The start of the requested range was purged.
     #[error("the entries of {group} before index {first} have been purged")]
     Purged {
-        /// The group.
         group: GroupId,
         /// The first index it still holds, or would hold next.
         first: u64,
@@ -66,32 +65,24 @@ pub enum Error {
     },
 
     // Environment.
-    /// No room for entries: nothing was queued. Purge or wait for the writer, then retry.
+    /// No space for entries: nothing was queued. Purge or wait for the writer, then retry.
     #[error("the journal is full and cannot accept {bytes} more bytes of entries")]
     Full {
-        /// Size of the refused data, bytes.
+        /// Size of the rejected data, bytes.
         bytes: u64,
     },
     /// A file operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
-    Io {
-        /// The operation.
-        operation: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
     /// An earlier write or sync failed; nothing is accepted any more.
     #[error("the journal is unusable after an earlier failure: {0}")]
     Poisoned(String),
 
     // Newer.
-    /// A newer program wrote the file. Nothing is damaged, and nothing may be written: start the
-    /// newer program again.
+    /// A newer binary wrote the file. Nothing is damaged, and nothing may be written: start the
+    /// newer binary again.
     #[error("{} has format {found}, but this binary reads formats up to {known}", path.display())]
     Newer {
-        /// The file.
         path: PathBuf,
         /// Version of its format.
         found: u32,
@@ -116,7 +107,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the process must end: after a failed write or sync the content of the disk is
+    /// Whether the process must exit: after a failed write or sync the content of the disk is
     /// unknown, and a retry would only hide that.
     pub fn is_fatal(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Poisoned(_))
@@ -127,8 +118,8 @@ impl Error {
         matches!(self, Self::GroupRetired(_) | Self::Corrupt { .. })
     }
 
-    /// Whether the disk or the journal has no room, or the process has no file descriptor left.
-    /// Such errors pass once there is room again.
+    /// Whether the disk or the journal is out of space, or the process has no file descriptor left.
+    /// Such errors are temporary.
     pub fn is_space(&self) -> bool {
         match self {
             Self::Full { .. } => true,
@@ -140,7 +131,6 @@ impl Error {
 
 /// Adds the file and the operation to an I/O error.
 pub(crate) trait At<T> {
-    /// Wraps the error.
     fn at(self, operation: &'static str, path: &std::path::Path) -> Result<T>;
 }
 

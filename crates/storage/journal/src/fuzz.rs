@@ -18,7 +18,7 @@ use crate::options::JournalOptions;
 use crate::record;
 use crate::segment::{FileName, Segment, SegmentHeader};
 use crate::walk::parse_records;
-use crate::witness::Testimony;
+use crate::witness::WitnessState;
 
 /// Seed of every checksum here.
 const SEED: u64 = 7;
@@ -34,7 +34,7 @@ const TARGETS: [Target; 7] = [
     ("witness", use_witness),
 ];
 
-/// Puts `sum` at `at`, if there is room.
+/// Writes `sum` at `at`, if it fits.
 fn put(bytes: &mut [u8], at: usize, sum: u64) {
     if let Some(field) = bytes.get_mut(at..at + 8) {
         field.copy_from_slice(&sum.to_le_bytes());
@@ -72,9 +72,9 @@ fn use_records(bytes: &[u8]) -> bool {
         (at, count) = (next, count + 1);
     }
     let disk = SimDisk::new();
-    let (records, is_whole) = parse_records(&sealed, &a_segment(&disk), 0, count);
+    let (records, is_intact) = parse_records(&sealed, &a_segment(&disk), 0, count);
     assert!(records.len() <= count as usize);
-    is_whole && count > 0
+    is_intact && count > 0
 }
 
 fn use_batch_header(bytes: &[u8]) -> bool {
@@ -118,8 +118,8 @@ fn use_witness(bytes: &[u8]) -> bool {
     let mut sealed = bytes.to_vec();
     let sum = xxh3_64_with_seed(sealed.get(..56).unwrap_or_default(), SEED);
     put(&mut sealed, 56, sum);
-    let Some(said) = Testimony::parse(&sealed, SEED) else { return false };
-    assert_eq!(Testimony::parse(&said.encode(SEED), SEED), Some(said));
+    let Some(witnessed) = WitnessState::parse(&sealed, SEED) else { return false };
+    assert_eq!(WitnessState::parse(&witnessed.encode(SEED), SEED), Some(witnessed));
     true
 }
 

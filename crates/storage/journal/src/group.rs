@@ -1,4 +1,9 @@
-//! One group in memory: the places of its records, its Raft state, its most recent payloads.
+//! The in-memory state of one group (the Raft log of one replica): the addresses of its records,
+//! its Raft state, and its most recent payloads.
+//!
+//! Besides entries, a group has *state records*: its creation, purge position, vote and committed
+//! position. Only the newest of each kind is needed. Records that are needed are *live*, and the
+//! [`Ledger`] counts their bytes for each segment file.
 //!
 //! Owns: the index of a group, its share of the cache.
 //! Must never know: other groups, files.
@@ -18,7 +23,6 @@ use crate::record::{RecordKind, record_bytes};
 /// One log: a replica of a range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
-    /// The range.
     pub range: RangeId,
     /// Its replica on this node.
     pub replica: ReplicaId,
@@ -41,16 +45,14 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// One entry of a log. The journal never looks into `payload`.
+/// One entry of a log. The journal never interprets `payload`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the log.
     pub position: LogPosition,
-    /// Its content.
     pub payload: Bytes,
 }
 
-/// The extent of a group's log, in the form that openraft asks for.
+/// The extent of a group's log, in the form that openraft requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// Entries up to this position were purged.
@@ -59,21 +61,21 @@ pub struct LogState {
     pub last: Option<LogPosition>,
 }
 
-/// A record that is needed until a newer one of its kind takes its place.
+/// The sequence number, size and address of a live record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct RecordRef {
     pub(crate) sequence: u64,
     pub(crate) bytes: u64,
-    pub(crate) place: RecordAddress,
+    pub(crate) address: RecordAddress,
 }
 
-/// An entry's line in the index.
+/// An entry's item in the index.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slot {
     pub(crate) sequence: u64,
     /// Record bytes of this and all entries before it, since the group was opened.
     end_bytes: u64,
-    pub(crate) place: RecordAddress,
+    pub(crate) address: RecordAddress,
 }
 
 /// Consecutive entries of one leader.
@@ -84,19 +86,18 @@ struct Run {
     leader: u64,
 }
 
-/// Newest entries of a group that stay in the cache however long it is quiet, bytes: they are the
-/// first to be read when it wakes up.
+/// Bytes of a group's newest entries that stay in the cache however long the group is idle: they
+/// are the first to be read when it becomes active.
 const TAIL_BYTES_CACHED: u64 = 16 * 1024;
-/// Bytes that take about as long to copy as a payload takes to be taken out of the cache.
+/// Bytes that take about as long to copy as one payload takes to evict.
 const COPIED_BYTES: usize = 512;
-/// Places that an index may keep unused.
-const PLACES_SPARE: usize = 512;
+/// Unused capacity that an index may keep, in items.
+const SPARE_CAPACITY: usize = 512;
 
-/// The records a group keeps besides its entries, in the order they are rewritten.
-pub(crate) const KEPT_KINDS: [RecordKind; 4] =
+/// The kinds of state records, in the order in which they are rewritten.
+pub(crate) const STATE_RECORD_KINDS: [RecordKind; 4] =
     [RecordKind::Created, RecordKind::Purge, RecordKind::Vote, RecordKind::Committed];
 
-/// One group.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     pub(crate) last_sequence: u64,
@@ -107,18 +108,19 @@ pub(crate) struct Group {
     /// Whether `committed` waits to be queued.
     pub(crate) committed_waits: bool,
     pub(crate) purged: Option<LogPosition>,
-    kept: BTreeMap<RecordKind, Kept>,
+    state_records: BTreeMap<RecordKind, RecordRef>,
     first: u64,
     slots: VecDeque<Slot>,
     /// `end_bytes` of the entry before the first.
     start_bytes: u64,
     runs: VecDeque<Run>,
     cache: VecDeque<Bytes>,
-    /// Payloads of lower indexes were already cached when [`Group::take_unused`] last came to the
+    /// Payloads of lower indexes were already cached when [`Group::take_unused`] last reached the
     /// end of the log.
     seen: u64,
     /// Cached payloads of lower indexes share their memory with nothing.
     detached: u64,
+    /// Live bytes by segment.
     live: BTreeMap<u32, u64>,
 }
 
@@ -191,10 +193,10 @@ impl Group {
     /// Record bytes of the entries after `index`; of all entries if it precedes them.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let Some(last) = self.slots.back() else { return 0 };
-        let place = index.checked_sub(self.first).and_then(|place| usize::try_from(place).ok());
-        let before = match place {
+        let at = index.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+        let before = match at {
             None => self.start_bytes,
-            Some(place) => self.slots.get(place).map_or(last.end_bytes, |slot| slot.end_bytes),
+            Some(at) => self.slots.get(at).map_or(last.end_bytes, |slot| slot.end_bytes),
         };
         last.end_bytes - before
     }
@@ -211,14 +213,14 @@ impl Group {
         self.first + dropped as u64 + 1
     }
 
-    /// Adds an entry that continues the log; `slot` has its sequence number and its place.
+    /// Adds an entry that continues the log; `slot` has its sequence number and its address.
     pub(crate) fn push(
         &mut self,
         position: LogPosition,
         slot_bytes: u64,
         slot: (u64, RecordAddress),
     ) {
-        let (sequence, place) = slot;
+        let (sequence, address) = slot;
         assert!(
             self.next_index().is_none_or(|next| next == position.index),
             "entries of a group have no gaps"
@@ -233,7 +235,7 @@ impl Group {
             self.runs.push_back(Run { first: index, term, leader });
         }
         let end = self.slots.back().map_or(self.start_bytes, |slot| slot.end_bytes);
-        self.slots.push_back(Slot { sequence, end_bytes: end + slot_bytes, place });
+        self.slots.push_back(Slot { sequence, end_bytes: end + slot_bytes, address });
     }
 
     /// Caches the payload of the entry pushed last. Returns its cache charge.
@@ -261,24 +263,24 @@ impl Group {
     /// Evicts the oldest cached payload unless it is the only copy. Returns its cache charge.
     pub(crate) fn evict_oldest(&mut self) -> Option<u64> {
         let index = self.first_cached()?;
-        if !self.slot(index)?.place.is_written() {
+        if !self.slot(index)?.address.is_written() {
             return None;
         }
         self.cache.pop_front().map(|payload| cache_charge(&payload))
     }
 
-    /// Takes payloads out of the cache that were there already when this last came to the end of
-    /// the log, the oldest first, until `effort` is used up: 1 for each, and more for a long one
-    /// that has to be copied. Returns the cache charge freed.
-    pub(crate) fn take_unused(&mut self, effort: &mut usize, unused: &mut Vec<Bytes>) -> u64 {
+    /// Evicts the payloads that were already cached at the previous sweep (see `eviction.rs`),
+    /// oldest first, until `budget` is used up. Each costs 1, and a long one that has to be copied
+    /// costs more. Returns the cache charge freed.
+    pub(crate) fn take_unused(&mut self, budget: &mut usize, unused: &mut Vec<Bytes>) -> u64 {
         let mut charge = 0;
-        while *effort > 0 {
+        while *budget > 0 {
             if let Some(payload) = self.pop_below(self.seen) {
                 charge += cache_charge(&payload);
-                *effort -= 1;
+                *budget -= 1;
                 unused.push(payload);
             } else if let Some(shared) = self.detach_next() {
-                *effort = effort.saturating_sub(1 + shared.len() / COPIED_BYTES);
+                *budget = budget.saturating_sub(1 + shared.len() / COPIED_BYTES);
                 unused.push(shared);
             } else {
                 self.seen = self.next_index().unwrap_or(0);
@@ -290,22 +292,22 @@ impl Group {
         charge
     }
 
-    /// Whether the cache still has any payload up to `index`, and had all of them at the last look.
-    /// The log may have been cut off below `index` since.
+    /// Whether the cache still has any payload up to `index`, and had all of them at the last
+    /// sweep. The log may have been truncated below `index` since.
     pub(crate) fn keeps(&self, index: u64) -> bool {
         let is_seen = self.last_index().is_some_and(|last| last.min(index) < self.seen);
         is_seen && self.first_cached().is_some_and(|first| first <= index)
     }
 
-    /// Takes out the oldest payload if it is below `end`, written, and not one of the newest.
+    /// Evicts the oldest payload if it is below `end`, written, and not one of the newest.
     pub(crate) fn pop_below(&mut self, end: u64) -> Option<Bytes> {
         let index = self.first_cached().filter(|index| *index < end)?;
-        let is_written = self.slot(index)?.place.is_written();
+        let is_written = self.slot(index)?.address.is_written();
         if is_written && !self.is_in_tail(index) { self.cache.pop_front() } else { None }
     }
 
-    /// Replaces the next payload that stays with a copy. Returns the original: it may be a small
-    /// part of a message, which would stay in memory as a whole.
+    /// Replaces the next payload that stays cached with a copy, and returns the original. The
+    /// original may be a small slice of a message, which it would keep in memory as a whole.
     fn detach_next(&mut self) -> Option<Bytes> {
         let first = self.first_cached()?;
         let index = self.detached.max(first);
@@ -333,7 +335,7 @@ impl Group {
             let last = self.last_index().unwrap_or(0);
             let bytes = self.record_bytes_of(last).unwrap_or(0);
             if let Some(slot) = self.slots.pop_back() {
-                self.release(slot.place, bytes, ledger, sequence);
+                self.release(slot.address, bytes, ledger, sequence);
             }
         }
         while self.runs.back().is_some_and(|run| run.first >= index) {
@@ -360,7 +362,7 @@ impl Group {
             if let Some(slot) = self.slots.pop_front() {
                 let bytes = slot.end_bytes - self.start_bytes;
                 self.start_bytes = slot.end_bytes;
-                self.release(slot.place, bytes, ledger, sequence);
+                self.release(slot.address, bytes, ledger, sequence);
             }
             self.first += 1;
         }
@@ -372,25 +374,31 @@ impl Group {
     }
 
     /// The newest record of `kind`.
-    pub(crate) fn kept(&self, kind: RecordKind) -> Option<Kept> {
-        self.kept.get(&kind).copied()
+    pub(crate) fn state_record(&self, kind: RecordKind) -> Option<RecordRef> {
+        self.state_records.get(&kind).copied()
     }
 
     /// Replaces the record of `kind` with a newer one; the old one is dead once `at` is durable.
-    pub(crate) fn keep(&mut self, kind: RecordKind, kept: Kept, ledger: &mut Ledger, at: u64) {
-        let before = self.kept.insert(kind, kept);
+    pub(crate) fn set_state_record(
+        &mut self,
+        kind: RecordKind,
+        record: RecordRef,
+        ledger: &mut Ledger,
+        at: u64,
+    ) {
+        let before = self.state_records.insert(kind, record);
         if let Some(before) = before {
-            self.release(before.place, before.bytes, ledger, at);
+            self.release(before.address, before.bytes, ledger, at);
         }
     }
 
-    /// Notes that the entry queued as `sequence` was written at `place`. `replaced` is the sequence
-    /// number under which the index still has it, which differs if the entry was moved.
-    pub(crate) fn place_entry(
+    /// Records that the entry queued as `sequence` was written at `address`. `replaced` is the
+    /// sequence number under which the index still has it, which differs if the entry was moved.
+    pub(crate) fn set_entry_address(
         &mut self,
         index: u64,
         (sequence, replaced): (u64, u64),
-        place: RecordAddress,
+        address: RecordAddress,
         ledger: &mut Ledger,
     ) {
         let Some(bytes) = self.record_bytes_of(index) else { return };
@@ -398,30 +406,32 @@ impl Group {
         if slot.sequence != replaced {
             return;
         }
-        let old = slot.place;
+        let old = slot.address;
         slot.sequence = sequence;
-        slot.place = place;
+        slot.address = address;
         self.release(old, bytes, ledger, sequence + 1);
-        self.settle(place, bytes, ledger);
+        self.add_live(address, bytes, ledger);
     }
 
-    /// Notes that the kept record queued as `sequence` was written; see [`Group::place_entry`].
-    pub(crate) fn place_kept(
+    /// Does the same as [`Group::set_entry_address`] for the state record queued as `sequence`.
+    pub(crate) fn set_state_record_address(
         &mut self,
         kind: RecordKind,
         (sequence, replaced): (u64, u64),
-        place: RecordAddress,
+        address: RecordAddress,
         ledger: &mut Ledger,
     ) {
-        let Some(kept) = self.kept.get_mut(&kind).filter(|kept| kept.sequence == replaced) else {
+        let Some(record) =
+            self.state_records.get_mut(&kind).filter(|record| record.sequence == replaced)
+        else {
             return;
         };
-        let old = kept.place;
-        let bytes = kept.bytes;
-        kept.sequence = sequence;
-        kept.place = place;
+        let old = record.address;
+        let bytes = record.bytes;
+        record.sequence = sequence;
+        record.address = address;
         self.release(old, bytes, ledger, sequence + 1);
-        self.settle(place, bytes, ledger);
+        self.add_live(address, bytes, ledger);
     }
 
     /// Releases all records, dead once `sequence` is durable. Returns the cache charge freed.
@@ -429,7 +439,7 @@ impl Group {
         for (segment, bytes) in std::mem::take(&mut self.live) {
             ledger.remove(segment, bytes, sequence);
         }
-        self.kept.clear();
+        self.state_records.clear();
         self.slots.clear();
         self.runs.clear();
         self.cache.drain(..).map(|payload| cache_charge(&payload)).sum()
@@ -443,65 +453,65 @@ impl Group {
     /// Returns the entries stored in `segment` with their indexes, lowest first.
     pub(crate) fn indexes_in(&self, segment: u32) -> impl Iterator<Item = (u64, Slot)> {
         let slots = self.slots.iter().copied();
-        (self.first..).zip(slots).filter(move |(_, slot)| slot.place.segment == segment)
+        (self.first..).zip(slots).filter(move |(_, slot)| slot.address.segment == segment)
     }
 
-    /// Restores a kept record that recovery found.
-    pub(crate) fn restore(&mut self, kind: RecordKind, kept: Kept, ledger: &mut Ledger) {
-        self.kept.insert(kind, kept);
-        self.settle(kept.place, kept.bytes, ledger);
+    /// Restores a state record that recovery found.
+    pub(crate) fn restore(&mut self, kind: RecordKind, record: RecordRef, ledger: &mut Ledger) {
+        self.state_records.insert(kind, record);
+        self.add_live(record.address, record.bytes, ledger);
     }
 
     /// Restores the entries that recovery found, lowest index first. Neighbours in the same segment
     /// are accounted for together.
     pub(crate) fn restore_entries(
         &mut self,
-        entries: impl Iterator<Item = (LogPosition, Kept)>,
+        entries: impl Iterator<Item = (LogPosition, RecordRef)>,
         ledger: &mut Ledger,
     ) {
-        let (mut place, mut bytes) = (RecordAddress::default(), 0);
+        let (mut address, mut bytes) = (RecordAddress::default(), 0);
         for (position, at) in entries {
-            self.push(position, at.bytes, (at.sequence, at.place));
-            if at.place.segment != place.segment && bytes > 0 {
-                self.settle(place, bytes, ledger);
+            self.push(position, at.bytes, (at.sequence, at.address));
+            if at.address.segment != address.segment && bytes > 0 {
+                self.add_live(address, bytes, ledger);
                 bytes = 0;
             }
-            place = at.place;
+            address = at.address;
             bytes += at.bytes;
         }
         if bytes > 0 {
-            self.settle(place, bytes, ledger);
+            self.add_live(address, bytes, ledger);
         }
     }
 
-    fn settle(&mut self, place: RecordAddress, bytes: u64, ledger: &mut Ledger) {
-        ledger.add(place, bytes);
-        *self.live.entry(place.segment).or_default() += bytes;
+    fn add_live(&mut self, address: RecordAddress, bytes: u64, ledger: &mut Ledger) {
+        ledger.add(address, bytes);
+        *self.live.entry(address.segment).or_default() += bytes;
     }
 
-    fn release(&mut self, place: RecordAddress, bytes: u64, ledger: &mut Ledger, sequence: u64) {
-        if !place.is_written() {
+    fn release(&mut self, address: RecordAddress, bytes: u64, ledger: &mut Ledger, sequence: u64) {
+        if !address.is_written() {
             return;
         }
-        ledger.remove(place.segment, bytes, sequence);
-        let left = self.live.entry(place.segment).or_default();
+        ledger.remove(address.segment, bytes, sequence);
+        let left = self.live.entry(address.segment).or_default();
         *left = left.saturating_sub(bytes);
         if *left == 0 {
-            self.live.remove(&place.segment);
+            self.live.remove(&address.segment);
         }
     }
 }
 
-/// Gives back room if a queue has become much shorter than it was. Cost: a copy of the items that
-/// are left, a small part of the former ones.
+/// Releases capacity if a queue has become much shorter than it was. Cost: a copy of the remaining
+/// items, which are a small fraction of the previous ones.
 fn shrink<T>(queue: &mut VecDeque<T>) {
-    let wanted = 2 * queue.len() + PLACES_SPARE;
+    let wanted = 2 * queue.len() + SPARE_CAPACITY;
     if queue.capacity() > 4 * wanted {
         queue.shrink_to(wanted);
     }
 }
 
-/// Cache charge of a payload: its bytes and an allowance for its place in the index.
+/// Cache charge of a payload: its bytes and an allowance for its slot in the index.
 pub(crate) fn cache_charge(payload: &Bytes) -> u64 {
     record_bytes(payload.len()) as u64
 }
@@ -538,9 +548,9 @@ mod tests {
         }
         group.take_unused(&mut 9, &mut Vec::new());
         let copied = |group: &mut Group| {
-            let (mut effort, mut shared) = (9, Vec::new());
-            group.take_unused(&mut effort, &mut shared);
-            (shared.len(), effort == 0)
+            let (mut budget, mut shared) = (9, Vec::new());
+            group.take_unused(&mut budget, &mut shared);
+            (shared.len(), budget == 0)
         };
         let steps = [(); 3].map(|()| copied(&mut group));
         assert_eq!(steps, [(2, true), (2, true), (0, false)]);

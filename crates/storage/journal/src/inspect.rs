@@ -1,6 +1,10 @@
-//! Read-only inspection of segment files, for tools that show them to people.
+//! Read-only access to the journal's files (segments), for `holdfast inspect`.
 //!
-//! Owns: an iterator over the batches of one file, a survey of a whole directory.
+//! A segment holds batches, and a batch holds records of groups (the logs of the replicas). A mark
+//! is a batch that lists each group's last record instead. The witness is a separate file that
+//! records which segments must exist.
+//!
+//! Owns: an iterator over the batches of one file, a summary of a whole directory.
 //! Invariants:
 //! * Nothing is written.
 
@@ -19,20 +23,17 @@ use crate::recovery::{Files, Recovery, describe, open_segments};
 use crate::scan::Window;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
 use crate::walk::{Scanner, parse_records};
-use crate::witness::Testimony;
+use crate::witness::WitnessState;
 
 /// A record of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InspectedRecord {
-    /// Its sequence number.
     pub sequence: u64,
     /// Its offset in the file.
     pub offset: u64,
-    /// Its kind.
     pub kind: RecordKind,
     /// Whether it was moved here out of an older segment.
     pub rewritten: bool,
-    /// The group it belongs to.
     pub group: GroupId,
     /// Sequence number of the group's previous record.
     pub previous: u64,
@@ -49,9 +50,7 @@ pub struct InspectedBatch {
     pub offset: u64,
     /// Its size, bytes.
     pub bytes: u64,
-    /// The kind of its content.
     pub kind: BatchKind,
-    /// Its number.
     pub number: u64,
     /// Batches below this number were durable when it was written.
     pub claim: u64,
@@ -63,14 +62,14 @@ pub struct InspectedBatch {
     pub linked: bool,
     /// Whether nothing in it is damaged.
     pub whole: bool,
-    /// Its whole records.
+    /// Its intact records.
     pub records: Vec<InspectedRecord>,
     /// The groups a mark lists.
     pub tails: Vec<Tail>,
 }
 
-/// Iterates over the whole batches of a segment file, including the remains of torn ones.
-/// Unreadable parts count as damaged.
+/// Iterates over the batches of a segment file whose header is intact, including the remains of
+/// torn writes. Unreadable parts count as damaged.
 #[derive(Debug)]
 pub struct SegmentInspector {
     header: SegmentHeader,
@@ -84,7 +83,7 @@ impl SegmentInspector {
     /// Opens a segment file for reading.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if it has no whole header; [`Error::Newer`].
+    /// [`Error::Corrupt`] if it has no intact header; [`Error::Newer`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self> {
         let file = disk.open(path, OpenMode::Read).at("open", path)?;
         let header = SegmentHeader::read(file.as_ref(), path)?.ok_or_else(|| Error::Corrupt {
@@ -109,7 +108,6 @@ impl SegmentInspector {
         matches!(FileName::of(path), Some(FileName::InUse(_)))
     }
 
-    /// The header of the segment.
     pub fn header(&self) -> SegmentHeader {
         self.header
     }
@@ -177,9 +175,7 @@ impl Iterator for SegmentInspector {
 /// A segment in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InspectedSegment {
-    /// Its file.
     pub path: PathBuf,
-    /// Its sequence number.
     pub sequence: u32,
     /// Length of the file, bytes.
     pub bytes: u64,
@@ -198,14 +194,14 @@ pub struct InspectedJournal {
     pub segments: Vec<InspectedSegment>,
     /// Number of spare files.
     pub spares: usize,
-    /// The newest whole slot of the witness; `None` if there is none.
-    pub witness: Option<Testimony>,
+    /// The newest intact slot of the witness; `None` if there is none.
+    pub witness: Option<WitnessState>,
     /// Offset in the last segment at which the log ends.
     pub end: u64,
 }
 
 /// Reads all of a journal's directory and reports what opening it would find. Writes nothing, so
-/// verdicts on retired groups are not made durable either.
+/// the retirement of damaged groups is not made durable either.
 ///
 /// # Errors
 /// Those of [`Journal::open`](crate::Journal::open) for a directory that exists.
@@ -213,7 +209,7 @@ pub fn inspect_directory(disk: &dyn Disk, directory: &Path) -> Result<InspectedJ
     let files = Files::list(disk, directory)?;
     let (segments, _) = open_segments(disk, &files, OpenMode::Read, || 0)?;
     let spares = files.spare.len();
-    let witness = files.said;
+    let witness = files.witnessed;
     let mut found = InspectedJournal { spares, witness, ..InspectedJournal::default() };
     if segments.is_empty() {
         return Ok(found);

@@ -1,4 +1,8 @@
-//! The public interface of the journal.
+//! The public interface of the journal, the write-ahead log that all replicas of a node share.
+//!
+//! A *group* is the Raft log of one replica. A group is *retired* if its data is damaged. The log
+//! is stored in files called *segments*. A *mark* is a small batch that is written soon after each
+//! burst of writes, and proves to recovery that they were synced.
 
 use std::fmt;
 use std::ops::Range;
@@ -20,11 +24,11 @@ type Hook = Box<dyn Fn() + Send + Sync>;
 
 /// One append-only log for all groups of a node.
 ///
-/// Every call takes one short lock and does no I/O, except [`Journal::read`] of entries that are no
-/// longer cached. The [`Writer`](crate::Writer) writes what is queued.
+/// Every method takes one short lock and does no I/O, except [`Journal::read`] of entries that are
+/// no longer cached. The [`Writer`](crate::Writer) writes what is queued.
 ///
 /// After a failed write or sync every call fails with [`Error::Poisoned`](crate::Error::Poisoned),
-/// and the process must end.
+/// and the process must exit.
 pub struct Journal {
     state: Mutex<JournalState>,
     /// Never changes, so that it can be read without the lock.
@@ -62,12 +66,12 @@ impl Journal {
     /// It is meant for writers that do not sleep in [`Writer::wait`](crate::Writer::wait). Only the
     /// first call has an effect.
     pub fn set_wake(&self, wake: impl Fn() + Send + Sync + 'static) {
-        // A second hook is refused by contract; the first one stays.
+        // A second hook is ignored by contract; the first one stays.
         let _ = self.wake.set(Box::new(wake));
     }
 
-    /// Registers `hook`, which is called without locks held after the callbacks of every sync. So
-    /// the callbacks can leave to it what is better done once for all of them.
+    /// Registers `hook`, which is called without locks held after the callbacks of every sync. It
+    /// can do work once that each callback would otherwise repeat.
     ///
     /// # Panics
     /// On a second call.
@@ -100,14 +104,14 @@ impl Journal {
         let was_wanted = state.queue.wants_writer();
         let work = state.has_work();
         let result = change(&mut state)?;
-        let turned_up = !state.looks_soon && state.has_work() != work;
-        let wake = state.queue.wants_writer() != was_wanted || turned_up;
+        let has_new_work = !state.wakes_soon && state.has_work() != work;
+        let wake = state.queue.wants_writer() != was_wanted || has_new_work;
         let parked = wake && std::mem::take(&mut state.parked);
         drop(state);
         if parked {
             self.work.notify_one();
         }
-        if let Some(hook) = self.wake.get().filter(|_| wake) {
+        if wake && let Some(hook) = self.wake.get() {
             hook();
         }
         Ok(result)
@@ -128,14 +132,14 @@ impl Journal {
         self.append_waking(group, &entries, &mut Some(done), Wake::Now)
     }
 
-    /// Appends like [`Journal::append`], for a caller with more appends to come in a moment: the
-    /// writer may sleep on until [`Journal::release`], so that one sync covers them all.
+    /// Appends like [`Journal::append`], for a caller that is about to append more: the writer may
+    /// keep sleeping until [`Journal::release`], so that one sync covers all appends.
     ///
-    /// Nothing else waits for the release: any other write takes these entries with it. Without a
+    /// Nothing else waits for the release: any other write includes these entries. Without a
     /// release they are written when the next mark is due, some milliseconds later.
     ///
     /// # Errors
-    /// Those of [`Journal::append`], but `done` is taken only on success, and serves for a retry.
+    /// Those of [`Journal::append`], but `done` is taken only on success, so a retry can reuse it.
     /// If it is `None`, an earlier callback of the group stays as it is.
     pub fn append_held(
         &self,
@@ -163,8 +167,8 @@ impl Journal {
         wake: Wake,
     ) -> Result<()> {
         // The superseded callback is dropped here, after the lock was released.
-        let outdated = self.change(|state| state.append(group, entries, done, wake))?;
-        drop(outdated);
+        let superseded = self.change(|state| state.append(group, entries, done, wake))?;
+        drop(superseded);
         Ok(())
     }
 
@@ -209,9 +213,9 @@ impl Journal {
     /// Retires a group because some of its data, here or elsewhere, turned out to be damaged: from
     /// now on it may only be destroyed, even after a restart.
     ///
-    /// The verdict becomes durable with the next write, a few milliseconds later; until then no
-    /// record of the group is overwritten. Retiring a group again, or one that does not exist,
-    /// has no effect.
+    /// The retirement becomes durable with the next write, a few milliseconds later; until then no
+    /// record of the group is overwritten. Retiring a group again, or one that does not exist, has
+    /// no effect.
     pub fn retire_group(&self, group: GroupId) {
         let retired = self.change(|state| {
             state.retire(group);
@@ -392,14 +396,14 @@ impl Journal {
         self.lock().accepts_writes()
     }
 
-    /// Whether client writes are refused for lack of space, or after a failure. If this is false
-    /// and [`Journal::accepts_writes`] too, the disk is only behind, because it is slow or hangs.
+    /// Whether client writes are rejected for lack of space, or after a failure. If both this and
+    /// [`Journal::accepts_writes`] are false, the disk is only behind, because it is slow or hangs.
     pub fn is_out_of_space(&self) -> bool {
         self.lock().is_out_of_space()
     }
 
     /// Whether a burst has used up the prepared segments, so that an entry of `bytes` should wait
-    /// for the writer. Short segments have little room, so this is no reason to refuse clients.
+    /// for the writer. Short segments fill quickly, so this is no reason to reject client writes.
     /// Always false if all segments have one size, and if [`Journal::is_out_of_space`].
     pub fn is_catching_up(&self, bytes: u64) -> bool {
         self.lock().is_catching_up(bytes)
@@ -408,15 +412,15 @@ impl Journal {
     /// Whether an append of `bytes`, headers included, would be accepted now. Also true after a
     /// failure: the append then reports it.
     pub fn has_room(&self, bytes: u64) -> bool {
-        self.lock().takes(bytes)
+        self.lock().accepts_append(bytes)
     }
 
-    /// Whether the disk had no room for another segment when it was last asked.
+    /// Whether the last attempt to allocate a segment failed for lack of disk space.
     pub fn is_disk_full(&self) -> bool {
         self.lock().disk_full
     }
 
-    /// Sets whether the journal is to return all the disk space that it can, whatever its load.
+    /// Sets whether the journal should release all the disk space that it can, whatever its load.
     pub fn want_space(&self, is_wanted: bool) {
         self.lock().is_space_wanted = is_wanted;
     }
@@ -424,11 +428,12 @@ impl Journal {
     /// Whether the groups that [pin](Journal::pins) segments should flush and purge their logs.
     pub fn wants_purges(&self) -> bool {
         let state = self.lock();
-        let usage_max = match state.is_space_wanted {
-            true => 2 * state.options.short_bytes(),
-            false => state.options.limit_bytes / 2,
+        let usage_max = if state.is_space_wanted {
+            2 * state.options.short_bytes()
+        } else {
+            state.options.limit_bytes / 2
         };
-        // On a full disk the journal may lack room while it holds little.
+        // On a full disk the journal may lack space although it holds little.
         state.usage() > usage_max || state.disk_full
     }
 

@@ -1,4 +1,5 @@
-//! Accounting of the live bytes in each segment.
+//! Counts the live bytes in each segment (file) of the journal. A record is *live* while a
+//! replica's log needs it, and *dead* after it was purged, truncated, replaced or moved.
 //!
 //! Owns: live bytes per segment, and when a segment may be reused.
 //! Invariants:
@@ -10,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use crate::segment::Segment;
 
-/// The place of a record. Segment 0 does not exist; it marks a record that is still queued.
+/// The location of a record. Segment 0 does not exist; it denotes a record that is still queued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecordAddress {
     pub(crate) segment: u32,
@@ -49,17 +50,17 @@ impl Ledger {
         assert!(before.is_none(), "a segment's sequence number is never used again");
     }
 
-    /// Counts a live record of `bytes` that was written at `place`.
-    pub(crate) fn add(&mut self, place: RecordAddress, bytes: u64) {
-        if let Some(entry) = self.segments.get_mut(&place.segment) {
+    /// Counts a live record of `bytes` that was written at `address`.
+    pub(crate) fn add(&mut self, address: RecordAddress, bytes: u64) {
+        if let Some(entry) = self.segments.get_mut(&address.segment) {
             entry.live_bytes += bytes;
             entry.total_bytes += bytes;
         }
     }
 
-    /// Counts a record of `bytes` at `place` that is never live, since only replay needs it.
-    pub(crate) fn add_dead(&mut self, place: RecordAddress, bytes: u64) {
-        if let Some(entry) = self.segments.get_mut(&place.segment) {
+    /// Counts a record of `bytes` at `address` that is never live, since only replay needs it.
+    pub(crate) fn add_dead(&mut self, address: RecordAddress, bytes: u64) {
+        if let Some(entry) = self.segments.get_mut(&address.segment) {
             entry.total_bytes += bytes;
         }
     }
@@ -130,7 +131,7 @@ impl Ledger {
         self.segments.values().map(|entry| entry.segment.bytes).sum()
     }
 
-    /// The same, if none counts as more than `bytes_max`.
+    /// Size of all segments if each counts as at most `bytes_max`.
     pub(crate) fn bytes_capped(&self, bytes_max: u64) -> u64 {
         self.segments.values().map(|entry| entry.segment.bytes.min(bytes_max)).sum()
     }
@@ -140,8 +141,9 @@ impl Ledger {
         self.segments.values().any(|used| used.segment.bytes > bytes)
     }
 
-    /// Whether at most one in `share` bytes is live in the oldest segment, or in it and some that
-    /// follow, up to the one that reaches `bytes_max`. The `newest` segments are left out.
+    /// Whether some prefix of the segments, oldest first, has at most 1 / `share` of its bytes
+    /// live. The search stops at the segment that reaches `bytes_max`, and excludes the `newest`
+    /// segments.
     pub(crate) fn begins_sparse(&self, share: u64, bytes_max: u64, newest: usize) -> bool {
         let (mut live, mut bytes) = (0, 0);
         for entry in self.segments.values().take(self.segments.len().saturating_sub(newest)) {

@@ -1,4 +1,9 @@
 //! The journal's options and fixed limits.
+//!
+//! The journal consists of files called *segments*: *short* ones under light load, *long* ones
+//! otherwise. *Spares* are preallocated files that wait to become segments, and the last spare is
+//! the *reserve* for records that must never fail. A *mark* is a batch that lists the last record
+//! of every *group* (the log of one replica).
 
 use std::time::Duration;
 
@@ -12,7 +17,7 @@ use crate::segment::SEGMENT_HEADER_BYTES;
 pub const VOTE_BYTES_MAX: usize = 64;
 /// Longest group descriptor, bytes.
 pub const DESCRIPTOR_BYTES_MAX: usize = 4 * 1024;
-/// Client writes are refused when this share of the limit is used, percent.
+/// Client writes are rejected when this share of the limit is used, percent.
 pub const CLIENT_USAGE_PERCENT_MAX: u64 = 90;
 /// Smallest segment, bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 32 * 1024;
@@ -22,19 +27,19 @@ pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 pub const SEGMENTS_MIN: u64 = 4;
 /// Prepared segments waiting for use: one is the reserve, one lets the writer rotate at once.
 pub(crate) const SPARES: usize = 2;
-/// One in this many segments may wait as a spare, instead of being deleted and created again when
-/// the log shrinks and grows.
+/// Up to 1 / this of the segments may be kept as spares, instead of being deleted and created again
+/// when the log shrinks and grows.
 const SPARE_SHARE: usize = 8;
-/// Maximum bytes moved for each byte that died, if the journal is nearly full.
+/// Maximum live bytes moved for each dead byte reclaimed, if the journal is nearly full.
 pub(crate) const REWRITE_FACTOR_MAX: u64 = 4;
-/// Bytes of one entry of a group's list in a mark.
+/// Bytes of one group's entry in a mark.
 pub(crate) const TAIL_BYTES: usize = 32;
 /// Maximum live bytes moved out of the oldest segment in one step.
 pub(crate) const REWRITE_BYTES_PER_STEP: u64 = 1024 * 1024;
 /// Bytes of a fresh segment that one step fills. While there is data to write, there is one such
 /// step for as many bytes written.
 pub(crate) const FILL_BYTES_PER_STEP: u64 = 512 * 1024;
-/// Delay before a full disk is asked for a segment again.
+/// Delay before the allocation of a segment is retried on a full disk.
 pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// Options of a journal. Sizes are in bytes.
@@ -79,27 +84,27 @@ impl JournalOptions {
     /// # Errors
     /// [`Error::Options`] names the first one that is out of bounds.
     pub fn validate(&self) -> Result<()> {
-        let wrong = |option, reason| Err(Error::Options { option, reason });
+        let invalid = |option, reason| Err(Error::Options { option, reason });
         if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes) {
-            return wrong("segment_bytes", "must be between 32 KiB and 1 GiB");
+            return invalid("segment_bytes", "must be between 32 KiB and 1 GiB");
         }
         if !self.segment_bytes.is_multiple_of(4096) {
-            return wrong("segment_bytes", "must be a multiple of 4096");
+            return invalid("segment_bytes", "must be a multiple of 4096");
         }
-        let least = SEGMENT_HEADER_BYTES + self.entry_bytes_max() as u64 / 3 * 4;
-        let least = least.max(SEGMENT_BYTES_MIN);
-        if self.segment_bytes_min < least || !self.segment_bytes_min.is_multiple_of(4096) {
+        let bytes_min = SEGMENT_HEADER_BYTES + self.entry_bytes_max() as u64 / 3 * 4;
+        let bytes_min = bytes_min.max(SEGMENT_BYTES_MIN);
+        if self.segment_bytes_min < bytes_min || !self.segment_bytes_min.is_multiple_of(4096) {
             let reason = "must be a multiple of 4096, at least 32 KiB, and hold the largest entry";
-            return wrong("segment_bytes_min", reason);
+            return invalid("segment_bytes_min", reason);
         }
         if self.limit_bytes / self.segment_bytes < SEGMENTS_MIN {
-            return wrong("limit_bytes", "must hold at least four segments");
+            return invalid("limit_bytes", "must hold at least four segments");
         }
         if self.queue_bytes_max == 0 || self.queue_bytes_max > self.segment_bytes {
-            return wrong("queue_bytes_max", "must be between 1 and segment_bytes");
+            return invalid("queue_bytes_max", "must be between 1 and segment_bytes");
         }
         if self.mark_delay.is_zero() || self.mark_delay > Duration::from_millis(10) {
-            return wrong("mark_delay", "must be above 0 and at most 10 ms");
+            return invalid("mark_delay", "must be above 0 and at most 10 ms");
         }
         Ok(())
     }
@@ -143,8 +148,8 @@ impl JournalOptions {
     }
 }
 
-/// Minimum bytes that a segment of `bytes` has room for, after its headers and opening mark.
-pub(crate) fn segment_room(bytes: u64, groups: usize) -> u64 {
+/// Minimum usable bytes in a segment of `bytes`, after its headers and opening mark.
+pub(crate) fn segment_capacity(bytes: u64, groups: usize) -> u64 {
     let list = (BATCH_HEADER_BYTES + groups * TAIL_BYTES) as u64;
     bytes.saturating_sub(SEGMENT_HEADER_BYTES + list.next_multiple_of(512))
 }

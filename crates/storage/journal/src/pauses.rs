@@ -1,14 +1,17 @@
-//! The pauses between writes, and the time at which a mark is written in one.
+//! Chooses when to write a mark, from the length of recent pauses between writes.
 //!
-//! A write that comes while a mark is synced has to wait for that sync as well as for its own. Once
-//! that has happened, the following marks wait a little longer if the next write usually comes
-//! soon. It is then written first, and states as well what was durable before. If it usually comes
-//! later, marks are written early, to be done before it comes.
+//! A *mark* is a batch that follows a burst of writes. It proves to recovery that they were synced,
+//! and lists the last record of every group (the log of one replica).
 //!
-//! Only a mark lists all groups. If a batch is found damaged after a crash, only a later mark shows
-//! that the groups which have written nothing since are whole. So once marks have waited for a
-//! second, the next one comes early, although a write may have to wait for it. If writes never
-//! pause for as long as that takes, one of them comes with a mark every two seconds.
+//! A write that arrives during the sync of a mark waits for that sync as well as for its own. Once
+//! that has happened, later marks are delayed a little if the next write usually arrives soon. That
+//! write then goes first, and itself records what was durable before it. If the next write usually
+//! arrives later, marks are written early, so that they finish before it.
+//!
+//! Marks cannot be delayed forever. If a batch is found damaged after a crash, only a later mark
+//! proves that the groups which have written nothing since are intact. So once marks have been
+//! delayed for a second, the next one is written early, although a write may have to wait for it.
+//! If writes never pause for that long, one of them includes a mark every two seconds.
 //!
 //! Owns: the usual length of a pause.
 //! Must never know: files, what is written.
@@ -23,7 +26,7 @@ const MEAN_SHORT: Duration = Duration::from_millis(8);
 const LATE_FOR_MAX: Duration = Duration::from_secs(1);
 /// Longest time for which no mark is written because writes never pause.
 const BUSY_FOR_MAX: Duration = Duration::from_secs(2);
-/// Longest pause that counts: an idle hour says no more than an idle moment.
+/// Longest pause that enters the mean: an idle hour predicts no more than an idle moment.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// Weight of the earlier pauses in the mean; that of the last one is 1.
 const EARLIER_WEIGHT: u32 = 7;
@@ -31,7 +34,7 @@ const EARLIER_WEIGHT: u32 = 7;
 /// The pauses between writes that callers wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
-    /// Mean length, in which the last ones count most.
+    /// Exponential moving average of their length.
     mean: Duration,
     /// The beginning of the current pause; `None` during a write.
     since: Option<Duration>,
@@ -56,19 +59,19 @@ impl Pauses {
         self.mean = (self.mean * EARLIER_WEIGHT + pause) / (EARLIER_WEIGHT + 1);
     }
 
-    /// Ends the pause with a write that has to wait for a mark, which was begun at `now`.
+    /// Ends the pause because a write has to wait for a mark that was started at `now`.
     pub(crate) fn end_in_mark(&mut self, now: Duration) {
         self.end(now);
         self.are_marks_late = self.mean < MEAN_SHORT;
     }
 
-    /// Whether the write after `last_sync` has to come with a mark. Another one still follows it,
-    /// because this one cannot state yet that the write is durable.
+    /// Whether the write after `last_sync` must include a mark. Another mark still follows, because
+    /// this one cannot yet state that the write is durable.
     pub(crate) fn is_mark_overdue(&self, last_sync: Duration) -> bool {
         self.unmarked_since.is_some_and(|first| last_sync.saturating_sub(first) >= BUSY_FOR_MAX)
     }
 
-    /// Notes that a write comes with a mark.
+    /// Records that a write includes a mark.
     pub(crate) fn note_mark(&mut self) {
         self.unmarked_since = None;
     }

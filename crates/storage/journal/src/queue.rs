@@ -1,4 +1,7 @@
-//! Records that wait for the writer.
+//! The queue of encoded records that wait for the journal's writer thread.
+//!
+//! Appends fill one [`Work`] buffer while the writer writes and syncs the other. A *group* is the
+//! Raft log of one replica.
 //!
 //! Owns: encoded records, their callbacks, the numbering of records.
 //! Must never know: where records will be stored.
@@ -22,8 +25,8 @@ pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 const EXTERNAL_BYTES_MIN: usize = 16 * 1024;
 /// A buffer that grew beyond this size is shrunk after use.
 const BUFFER_BYTES_KEPT_MAX: usize = 8 * 1024 * 1024;
-/// Buffers are shrunk if they have more than this many times the room that was needed lately.
-const ROOM_SHARE: usize = 4;
+/// Buffers are shrunk if their capacity exceeds this multiple of what was recently needed.
+const SHRINK_FACTOR: usize = 4;
 
 /// The moment at which an append wakes the writer.
 #[derive(Clone, Copy, Debug)]
@@ -48,12 +51,12 @@ pub(crate) struct Queued {
     pub(crate) external: Option<Bytes>,
     /// Size in the segment, bytes.
     pub(crate) bytes: u64,
-    pub(crate) place: RecordAddress,
+    pub(crate) address: RecordAddress,
 }
 
-/// The room that the largest of some batches needed.
+/// The buffer capacity that the largest recent batch needed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct Capacity {
     bytes: usize,
     records: usize,
 }
@@ -66,15 +69,15 @@ pub(crate) struct Work {
     pub(crate) bytes: u64,
     /// Size of the longest record, bytes.
     pub(crate) largest: u64,
-    dones: Vec<Done>,
-    /// Ordered by group, with one callback for each. Unlike a map, it keeps its room.
+    callbacks: Vec<Done>,
+    /// Ordered by group, with one callback for each. Unlike a map, it keeps its capacity.
     appended: Vec<(GroupId, Done)>,
 }
 
 impl Work {
     /// Takes the callbacks out, in the order they are to be called.
-    pub(crate) fn take_dones(&mut self) -> impl Iterator<Item = Done> {
-        std::mem::take(&mut self.dones)
+    pub(crate) fn take_callbacks(&mut self) -> impl Iterator<Item = Done> {
+        std::mem::take(&mut self.callbacks)
             .into_iter()
             .chain(self.appended.drain(..).map(|(_, done)| done))
     }
@@ -88,20 +91,20 @@ impl Work {
         self.largest = 0;
     }
 
-    /// Gives back the room of buffers that have much more than `needed`. They must be empty.
-    pub(crate) fn shrink(&mut self, needed: Room) {
+    /// Shrinks the buffers that have much more capacity than `needed`. They must be empty.
+    pub(crate) fn shrink(&mut self, needed: Capacity) {
         assert!(self.records.is_empty(), "nothing that is queued gets lost");
-        if self.buffer.capacity() / ROOM_SHARE > needed.bytes {
+        if self.buffer.capacity() / SHRINK_FACTOR > needed.bytes {
             self.buffer = Vec::with_capacity(needed.bytes);
         }
-        if self.records.capacity() / ROOM_SHARE > needed.records {
+        if self.records.capacity() / SHRINK_FACTOR > needed.records {
             self.records = Vec::with_capacity(needed.records);
         }
     }
 }
 
 /// The parts of a record to be queued.
-pub(crate) struct Draft {
+pub(crate) struct NewRecord {
     pub(crate) kind: RecordKind,
     pub(crate) group: GroupId,
     pub(crate) position: LogPosition,
@@ -110,7 +113,7 @@ pub(crate) struct Draft {
     pub(crate) moves: Option<u64>,
 }
 
-/// The queue. It has no bound of its own: the journal admits entries only if it has room for them,
+/// The queue. It has no bound of its own: the journal admits entries only if it has space for them,
 /// and the number of other records is bounded by the number of groups.
 #[derive(Default)]
 pub(crate) struct Queue {
@@ -119,10 +122,10 @@ pub(crate) struct Queue {
     pub(crate) next_sequence: u64,
     /// Whether a caller waits for the queued records.
     pub(crate) urgent: bool,
-    /// Whether all such callers are content if the writer is woken later.
+    /// Whether all such callers allow the writer to be woken later.
     is_held: bool,
-    /// The room that was needed since [`Queue::shrink`] was last called.
-    needed: Room,
+    /// The capacity that was needed since [`Queue::shrink`] was last called.
+    needed: Capacity,
 }
 
 impl Queue {
@@ -132,17 +135,17 @@ impl Queue {
     }
 
     /// Notes that a caller waits for the queued records.
-    pub(crate) fn urge(&mut self) {
+    pub(crate) fn set_urgent(&mut self) {
         (self.urgent, self.is_held) = (true, false);
     }
 
-    /// Does the same for a caller that will call [`Queue::release`].
-    pub(crate) fn urge_later(&mut self) {
+    /// Like [`Queue::set_urgent`], but the writer is not woken before [`Queue::release`].
+    pub(crate) fn set_urgent_held(&mut self) {
         self.is_held |= !self.urgent;
         self.urgent = true;
     }
 
-    /// Ends what [`Queue::urge_later`] has begun.
+    /// Lets the records that [`Queue::set_urgent_held`] has held back wake the writer.
     pub(crate) fn release(&mut self) {
         self.is_held = false;
     }
@@ -154,7 +157,7 @@ impl Queue {
 
     /// Queues a record and returns its sequence number. `previous` is the number of the group's
     /// last record, and is set to that of this one.
-    pub(crate) fn push(&mut self, draft: Draft, previous: &mut u64) -> u64 {
+    pub(crate) fn push(&mut self, draft: NewRecord, previous: &mut u64) -> u64 {
         let payload_bytes = draft.payload.len();
         let header = RecordHeader {
             kind: draft.kind,
@@ -189,7 +192,7 @@ impl Queue {
             checked_bytes: RECORD_HEADER_BYTES + payload_bytes,
             external: external.then_some(draft.payload),
             bytes: bytes as u64,
-            place: RecordAddress::default(),
+            address: RecordAddress::default(),
         });
         sequence
     }
@@ -209,7 +212,7 @@ impl Queue {
 
     /// Adds a callback that no later one supersedes.
     pub(crate) fn done(&mut self, done: Done) {
-        self.work.dones.push(done);
+        self.work.callbacks.push(done);
     }
 
     /// Bytes queued.
@@ -235,8 +238,8 @@ impl Queue {
         std::mem::replace(&mut self.work, empty)
     }
 
-    /// Gives back room that no batch has needed since the last call; returns what was needed.
-    pub(crate) fn shrink(&mut self) -> Room {
+    /// Releases capacity that no batch has needed since the last call; returns what was needed.
+    pub(crate) fn shrink(&mut self) -> Capacity {
         let needed = std::mem::take(&mut self.needed);
         if self.is_empty() {
             self.work.shrink(needed);
@@ -255,7 +258,8 @@ mod tests {
         for _ in 0..1_000 {
             let (group, position) = (GroupId::default(), LogPosition::default());
             let payload = Bytes::from(vec![7; 1_000]);
-            let draft = Draft { kind: RecordKind::Entry, group, position, payload, moves: None };
+            let draft =
+                NewRecord { kind: RecordKind::Entry, group, position, payload, moves: None };
             queue.push(draft, &mut 0);
         }
         let mut work = queue.take(Work::default());

@@ -1,4 +1,4 @@
-//! Reading entries: cached ones from memory, the others from segments.
+//! Reads log entries: cached ones from memory, the others from the journal's files (segments).
 //!
 //! Owns: the plan of file reads for a range, the verification of what was read.
 //! Invariants:
@@ -15,7 +15,7 @@ use crate::error::{At, Error, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition};
 use crate::ledger::RecordAddress;
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, parse};
-use crate::segment::Reading;
+use crate::segment::ReadGuard;
 use crate::state::JournalState;
 
 /// Records with at most this gap between them are read together.
@@ -28,17 +28,17 @@ const READ_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) struct Stored {
     pub(crate) kind: RecordKind,
     pub(crate) position: LogPosition,
-    pub(crate) place: RecordAddress,
+    pub(crate) address: RecordAddress,
     pub(crate) bytes: u64,
 }
 
-/// The reads that answer one call.
+/// The file reads and cached entries that serve one read request.
 #[derive(Debug)]
 pub(crate) struct Plan {
     group: GroupId,
     stored: Vec<Stored>,
     cached: SmallVec<[Entry; 1]>,
-    readings: BTreeMap<u32, Reading>,
+    guards: BTreeMap<u32, ReadGuard>,
 }
 
 /// Plans the read of `range`. The cache holds a suffix of the log, so stored entries come first.
@@ -50,7 +50,7 @@ pub(crate) fn plan(
 ) -> Result<Plan> {
     let log = state.readable(group)?;
     let mut plan =
-        Plan { group, stored: Vec::new(), cached: SmallVec::new(), readings: BTreeMap::new() };
+        Plan { group, stored: Vec::new(), cached: SmallVec::new(), guards: BTreeMap::new() };
     let end = log.last_index().map_or(0, |last| last + 1).min(range.end);
     if range.start < log.first() && range.start < range.end {
         return Err(Error::Purged { group, first: log.first() });
@@ -74,14 +74,14 @@ impl Plan {
             self.cached.push(Entry { position, payload: payload.clone() });
             return;
         }
-        assert!(slot.place.is_written(), "what is not cached was written");
+        assert!(slot.address.is_written(), "what is not cached was written");
         let bytes = log.record_bytes_of(index).unwrap_or(0);
         let kind = RecordKind::Entry;
-        self.stored.push(Stored { kind, position, place: slot.place, bytes });
-        if let Some(entry) = state.ledger.segments.get(&slot.place.segment) {
-            self.readings
-                .entry(slot.place.segment)
-                .or_insert_with(|| Reading::begin(&entry.segment));
+        self.stored.push(Stored { kind, position, address: slot.address, bytes });
+        if let Some(entry) = state.ledger.segments.get(&slot.address.segment) {
+            self.guards
+                .entry(slot.address.segment)
+                .or_insert_with(|| ReadGuard::begin(&entry.segment));
         }
     }
 
@@ -95,10 +95,10 @@ impl Plan {
         while let Some(first) = rest.first() {
             let (run, later) = rest.split_at(run_length(rest));
             rest = later;
-            let Some(reading) = self.readings.get(&first.place.segment) else {
+            let Some(guard) = self.guards.get(&first.address.segment) else {
                 unreachable!("a record lies in a segment that is in use")
             };
-            for (stored, payload) in run.iter().zip(read_run(reading, self.group, run)?) {
+            for (stored, payload) in run.iter().zip(read_run(guard, self.group, run)?) {
                 entries.push(Entry { position: stored.position, payload });
             }
         }
@@ -110,12 +110,12 @@ impl Plan {
 /// Number of records at the start of `stored` that one read can cover.
 pub(crate) fn run_length(stored: &[Stored]) -> usize {
     let Some(first) = stored.first() else { return 0 };
-    let start = u64::from(first.place.offset);
+    let start = u64::from(first.address.offset);
     let mut end = start + first.bytes;
     let joins = |next: &&Stored| {
-        let offset = u64::from(next.place.offset);
+        let offset = u64::from(next.address.offset);
         let near = offset >= end && offset - end <= GAP_BYTES_MAX;
-        let joins = next.place.segment == first.place.segment
+        let joins = next.address.segment == first.address.segment
             && near
             && offset + next.bytes - start <= READ_BYTES_MAX;
         end = offset + next.bytes;
@@ -124,52 +124,52 @@ pub(crate) fn run_length(stored: &[Stored]) -> usize {
     1 + stored.iter().skip(1).take_while(joins).count()
 }
 
-/// Reads neighbouring records with one call and returns their payloads. Corruption retires the
-/// group permanently, so a second read has to confirm it.
-pub(crate) fn read_run(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
-    match read_once(reading, group, run) {
-        Err(error) if error.is_corruption() => read_once(reading, group, run),
+/// Reads neighbouring records with one system call and returns their payloads. Corruption makes the
+/// group (the replica's log) permanently unusable, so a second read has to confirm it.
+pub(crate) fn read_run(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+    match read_once(guard, group, run) {
+        Err(error) if error.is_corruption() => read_once(guard, group, run),
         read => read,
     }
 }
 
-fn read_once(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
-    let segment = reading.segment();
+fn read_once(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+    let segment = guard.segment();
     let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(Vec::new()) };
-    let start = u64::from(first.place.offset);
-    let length = u64::from(last.place.offset) + last.bytes - start;
+    let start = u64::from(first.address.offset);
+    let length = u64::from(last.address.offset) + last.bytes - start;
     let mut buffer = vec![0; usize::try_from(length).expect("a read is bounded")];
     match segment.file.read_exact_at(&mut buffer, start) {
         Ok(()) => {}
         // The bad block may be in a gap between the records.
-        Err(_) if run.len() > 1 => return read_one_by_one(reading, group, run),
+        Err(_) if run.len() > 1 => return read_one_by_one(guard, group, run),
         failed => failed.at("read", &segment.path)?,
     }
     let buffer = Bytes::from(buffer);
     run.iter()
         .map(|stored| {
-            let offset = u64::from(stored.place.offset);
+            let offset = u64::from(stored.address.offset);
             let at = usize::try_from(offset - start).expect("inside the buffer");
             let bytes = usize::try_from(stored.bytes).expect("inside the buffer");
             let record = buffer.slice(at..at + bytes);
-            let wrong = |what| Error::Corrupt { path: segment.path.clone(), offset, what };
+            let corrupt = |what| Error::Corrupt { path: segment.path.clone(), offset, what };
             let view = parse(&record, segment.seed_at(offset))
-                .ok_or_else(|| wrong("a record with a valid checksum"))?;
+                .ok_or_else(|| corrupt("a record with a valid checksum"))?;
             let same = view.header.group == group
                 && view.header.kind == stored.kind
                 && (stored.kind != RecordKind::Entry || view.header.position == stored.position);
             if !same {
-                return Err(wrong("the record that the index refers to"));
+                return Err(corrupt("the record that the index refers to"));
             }
             Ok(record.slice_ref(view.payload))
         })
         .collect()
 }
 
-fn read_one_by_one(reading: &Reading, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+fn read_one_by_one(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
     let mut payloads = Vec::with_capacity(run.len());
     for stored in run {
-        payloads.extend(read_once(reading, group, std::slice::from_ref(stored))?);
+        payloads.extend(read_once(guard, group, std::slice::from_ref(stored))?);
     }
     Ok(payloads)
 }

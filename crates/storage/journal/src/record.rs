@@ -1,4 +1,4 @@
-//! The record: one entry, vote or event of one group.
+//! The format of a record: one entry, vote or event of one group (the Raft log of one replica).
 //!
 //! Owns: the layout below, its checksum.
 //! Must never know: where records are stored, what a payload means.
@@ -91,7 +91,8 @@ pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
 }
 
 impl RecordHeader {
-    /// Encodes the header with an empty checksum, to be filled in once the record's place is known.
+    /// Encodes the header with an empty checksum, to be filled in once the record's offset is
+    /// known.
     pub(crate) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         let words = [
@@ -149,7 +150,7 @@ pub(crate) fn checksum_in_two(seed: u64, header: &[u8], payload: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// A record that verified.
+/// A record whose checksum is valid.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordView<'a> {
     pub(crate) header: RecordHeader,

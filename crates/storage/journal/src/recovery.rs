@@ -1,10 +1,14 @@
-//! Opening a journal: one scan over all segments.
+//! Opens a journal: scans all segments (its files), rebuilds the index, and resumes the writer.
 //!
-//! Owns: files found in the directory, the report, the state to go on from.
+//! A *group* (the Raft log of one replica) that may have lost a durable record is *retired*. The
+//! *witness* is a small file that records which segments must exist. A *mark* is a batch that lists
+//! all groups. *Spare* files wait for reuse, and *fresh* ones were still being preallocated.
+//!
+//! Owns: files found in the directory, the report, the state from which the writer continues.
 //! Invariants:
 //! * Every acknowledged record is found, or its group is reported in `Recovery::retired`, even if a
 //!   whole file is missing or was rolled back.
-//! * The recovered state and the verdict on every group are durable before any new record is.
+//! * The recovered state and the retirement of groups are durable before any new record is.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +21,7 @@ use holdfast_env::{Clock, Disk, Entropy, OpenMode, create_durably};
 
 use crate::batch::Tail;
 use crate::error::{At, Error, Result};
-use crate::give_back::Look;
+use crate::eviction::Sweep;
 use crate::group::{Group, GroupId, LogPosition};
 use crate::journal::Journal;
 use crate::ledger::Ledger;
@@ -30,7 +34,7 @@ use crate::sizing::Sizing;
 use crate::space::{Spares, create_first};
 use crate::state::JournalState;
 use crate::walk::{End, OpenSegment, Scanner};
-use crate::witness::{Testimony, Witness};
+use crate::witness::{Witness, WitnessState};
 use crate::writer::Writer;
 
 /// Chunk size for writing the current segment again.
@@ -39,11 +43,9 @@ const WRITE_AGAIN_BYTES: usize = 64 * 1024;
 /// A group as recovery found it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Its id.
     pub group: GroupId,
     /// The descriptor it was created with.
     pub descriptor: Bytes,
-    /// Its vote.
     pub vote: Option<Bytes>,
     /// Its committed position; may be older than the one saved last.
     pub committed: Option<LogPosition>,
@@ -58,7 +60,7 @@ pub struct RecoveredGroup {
 /// The report of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Whole groups, in order.
+    /// Intact groups, in order.
     pub groups: Vec<RecoveredGroup>,
     /// Groups that lost durable records. Retire their replicas and destroy them here.
     pub retired: Vec<GroupId>,
@@ -66,7 +68,7 @@ pub struct Recovery {
     pub scanned_bytes: u64,
     /// Segments found in use.
     pub segments: usize,
-    /// Damaged places below the end of the log: file and offset.
+    /// Damaged locations before the end of the log: file and offset.
     pub damage: Vec<(PathBuf, u64)>,
     /// Whether a batch that was torn by a crash was cut off.
     pub torn_tail: bool,
@@ -104,10 +106,11 @@ impl Journal {
             segments.push(first_segment(&*disk, directory, &options, (journal_id, next_number))?);
             next_number += 1;
         }
-        let mut scanner = Scanner::new(&segments, files.said);
+        let mut scanner = Scanner::new(&segments, files.witnessed);
         scanner.run();
-        let said = files.said.unwrap_or(Testimony { journal: journal_id, ..<_>::default() });
-        let witness = Witness::open(disk.as_ref(), directory, said)?;
+        let witnessed =
+            files.witnessed.unwrap_or(WitnessState { journal: journal_id, ..<_>::default() });
+        let witness = Witness::open(disk.as_ref(), directory, witnessed)?;
         let used = segments.get(..=scanner.end.segment).unwrap_or_default();
         let later = segments.get(used.len()..).unwrap_or_default();
         let mut writer = Writer {
@@ -123,17 +126,17 @@ impl Journal {
         recovery.end = scanner.end.sequence;
         recovery.scanned_bytes = scanner.window.scanned_bytes;
         writer.take_groups(scanner.replay, &mut recovery);
-        // This comes before the verdict, which may need the room.
-        writer.take_over(files.spare.iter().map(|(_, path)| path))?;
-        writer.keep_verdict()?;
+        // This comes first, because recording retirements may need the space.
+        writer.adopt_as_spares(files.spare.iter().map(|(_, path)| path))?;
+        writer.persist_retirements()?;
         writer.remove_fresh(&files)?;
-        writer.take_over(later.iter().map(|open| &open.segment.path))?;
-        writer.settle_end()?;
+        writer.adopt_as_spares(later.iter().map(|open| &open.segment.path))?;
+        writer.sync_recovered_state()?;
         Ok((Arc::clone(&writer.journal), writer, recovery))
     }
 }
 
-/// Checks that no newer program wrote the journal in `directory`; writes nothing. A missing or
+/// Checks that no newer binary wrote the journal in `directory`; writes nothing. A missing or
 /// damaged journal passes: opening it reports the damage.
 ///
 /// # Errors
@@ -188,8 +191,8 @@ pub(crate) struct Files {
     in_use: Vec<(u32, PathBuf)>,
     pub(crate) spare: Vec<(u32, PathBuf)>,
     fresh: Vec<(u32, PathBuf)>,
-    /// The newest whole slot of the witness.
-    pub(crate) said: Option<Testimony>,
+    /// The newest intact slot of the witness.
+    pub(crate) witnessed: Option<WitnessState>,
 }
 
 impl Files {
@@ -206,19 +209,21 @@ impl Files {
         in_use.sort();
         spare.sort();
         fresh.sort();
-        let said = Testimony::read(disk, directory)?;
-        if let (Some(said), true) = (said, in_use.is_empty()) {
-            let path = FileName::InUse(said.newest).path(directory);
+        let witnessed = WitnessState::read(disk, directory)?;
+        if let (Some(witnessed), true) = (witnessed, in_use.is_empty()) {
+            let path = FileName::InUse(witnessed.newest).path(directory);
             return Err(Error::Corrupt { path, offset: 0, what: "at least one segment in use" });
         }
         let directory = directory.to_path_buf();
-        Ok(Self { directory, in_use, spare, fresh, said })
+        Ok(Self { directory, in_use, spare, fresh, witnessed })
     }
 
     /// Returns a number above that of every file and of every segment the witness knows.
     fn next_number(&self) -> u32 {
         let files = self.in_use.iter().chain(&self.spare).chain(&self.fresh);
-        let numbers = files.map(|(number, _)| *number).chain(self.said.map(|said| said.newest));
+        let numbers = files
+            .map(|(number, _)| *number)
+            .chain(self.witnessed.map(|witnessed| witnessed.newest));
         numbers.max().unwrap_or(0) + 1
     }
 }
@@ -251,8 +256,8 @@ pub(crate) fn open_segments(
             return Err(Error::Corrupt { path: path.clone(), offset: 0, what });
         }
     };
-    if let Some(said) = &files.said {
-        said.check_journal(&files.directory, journal)?;
+    if let Some(witnessed) = &files.witnessed {
+        witnessed.check_journal(&files.directory, journal)?;
     }
     let segments = opened.into_iter().map(|(sequence, path, file, length, header)| {
         let bytes = header.map_or(length.max(SEGMENT_BYTES_MIN), |header| header.segment_bytes);
@@ -306,7 +311,7 @@ impl Writer {
             pauses: Pauses::default(),
             written: None,
             idle: Work::default(),
-            look: Look::default(),
+            sweep: Sweep::default(),
         }
     }
 
@@ -321,9 +326,9 @@ impl Writer {
         self.tails = tails.collect();
     }
 
-    /// Writes the recovered part of the current segment once more. If a sync failed before the last
-    /// process ended, pages may read well and count as clean although they never reached the disk:
-    /// the next sync writes back only what is written again. Segments before this one were synced.
+    /// Writes the recovered part of the current segment again. If a sync failed before the previous
+    /// process exited, pages may be readable and count as clean although they never reached the
+    /// disk. The next sync writes back only what is written again. Earlier segments were synced.
     fn write_again(&self) -> Result<()> {
         let file = &self.current.file;
         let path = &self.current.path;
@@ -341,9 +346,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the verdicts on retired groups durable: they must outlive the evidence. They are
-    /// written twice, so that no single fault revokes them.
-    fn keep_verdict(&mut self) -> Result<()> {
+    /// Makes the retirement of groups durable, because it must outlive the damaged segment that
+    /// caused it. It is written twice, so that no single fault undoes it.
+    fn persist_retirements(&mut self) -> Result<()> {
         if self.tails.values().any(|tail| tail.retired) {
             self.write_mark()?;
             self.write_mark()?;
@@ -357,11 +362,11 @@ impl Writer {
         for (_, path) in &files.fresh {
             self.disk.remove_file(path).at("remove", path)?;
         }
-        if files.fresh.is_empty() { Ok(()) } else { self.sync_names() }
+        if files.fresh.is_empty() { Ok(()) } else { self.sync_directory() }
     }
 
     /// Turns files that are not in use into spares; removes surplus ones and those of another size.
-    fn take_over<'a>(&mut self, unused: impl Iterator<Item = &'a PathBuf>) -> Result<()> {
+    fn adopt_as_spares<'a>(&mut self, unused: impl Iterator<Item = &'a PathBuf>) -> Result<()> {
         let mut changed = false;
         for path in unused {
             let file = self.disk.open(path, OpenMode::Write).at("open", path)?;
@@ -377,15 +382,15 @@ impl Writer {
             }
             changed = true;
         }
-        if changed { self.sync_names() } else { Ok(()) }
+        if changed { self.sync_directory() } else { Ok(()) }
     }
 
-    fn sync_names(&self) -> Result<()> {
+    fn sync_directory(&self) -> Result<()> {
         self.disk.sync_dir(&self.directory).at("sync directory", &self.directory)
     }
 
     /// Makes the recovered state durable, since it may be unsynced, and prepares the reserve.
-    fn settle_end(&mut self) -> Result<()> {
+    fn sync_recovered_state(&mut self) -> Result<()> {
         // The reserve must hold the live records of any segment in use.
         let short_bytes = self.options.short_bytes();
         self.sizing.is_long |= self.journal.lock().ledger.has_longer_than(short_bytes);
@@ -396,10 +401,10 @@ impl Writer {
         }
         self.write_again()?;
         self.sync()?;
-        // In both slots: after damage, what the witness said before may no longer be true.
-        self.bear_witness()?;
-        self.bear_witness()?;
-        self.publish_room(&mut self.journal.lock());
+        // Write both slots: after damage, the previous content may no longer be true.
+        self.write_witness()?;
+        self.write_witness()?;
+        self.publish_free_space(&mut self.journal.lock());
         Ok(())
     }
 }

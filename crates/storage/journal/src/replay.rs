@@ -1,10 +1,16 @@
-//! Replaying records in order: the state of every group, and whether it is complete.
+//! Replays records in order during recovery, to rebuild every group (the Raft log of one replica)
+//! and to decide whether it is complete.
 //!
-//! Owns: the chain of every group's records, the verdict that a group is retired.
+//! Each record contains the sequence number of its group's previous record, so a group's records
+//! form a chain. Suppose that record 8 is damaged: every group becomes *suspect*. Record 9 of group
+//! A points to A's record 7, which clears A. Record 10 of group B points to 8, so B is *retired*. A
+//! mark, the batch that lists the last record of every group, decides for the idle groups.
+//!
+//! Owns: the chain of every group's records, the decision to retire a group.
 //! Must never know: files, batches.
 //! Invariants:
 //! * A group that may have lost a durable record ends as retired.
-//! * Moved records are inserted by index and truncate nothing.
+//! * Records that were moved out of an old segment are inserted by index and truncate nothing.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +18,7 @@ use bytes::Bytes;
 
 use crate::batch::Tail;
 use crate::entries::Entries;
-use crate::group::{Group, GroupId, Kept, LogPosition};
+use crate::group::{Group, GroupId, LogPosition, RecordRef};
 use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, RecordView};
 
@@ -30,7 +36,7 @@ struct ReplayedGroup {
     vote: Option<Bytes>,
     committed: Option<LogPosition>,
     purged: Option<LogPosition>,
-    kept: BTreeMap<RecordKind, Kept>,
+    state_records: BTreeMap<RecordKind, RecordRef>,
     entries: Entries,
 }
 
@@ -51,8 +57,8 @@ impl Replay {
     }
 
     /// Applies the next record.
-    pub(crate) fn apply(&mut self, sequence: u64, record: &RecordView<'_>, place: RecordAddress) {
-        *self.totals.entry(place.segment).or_default() += record.bytes as u64;
+    pub(crate) fn apply(&mut self, sequence: u64, record: &RecordView<'_>, address: RecordAddress) {
+        *self.totals.entry(address.segment).or_default() += record.bytes as u64;
         let header = &record.header;
         let before_origin = header.previous < self.origin;
         let group = self.groups.entry(header.group).or_insert_with(|| ReplayedGroup {
@@ -66,11 +72,11 @@ impl Replay {
             group.retired = true;
         }
         group.last = sequence;
-        let kept = Kept { sequence, bytes: record.bytes as u64, place };
+        let location = RecordRef { sequence, bytes: record.bytes as u64, address };
         if header.kind == RecordKind::Destroyed {
             self.groups.remove(&header.group);
         } else {
-            group.apply(record, kept);
+            group.apply(record, location);
         }
     }
 
@@ -110,7 +116,7 @@ impl Replay {
         }
     }
 
-    /// Returns all groups, each with its verdict, and counts their records in `ledger`.
+    /// Returns all groups, each intact or retired, and counts their records in `ledger`.
     pub(crate) fn finish(self, ledger: &mut Ledger) -> BTreeMap<GroupId, Group> {
         let groups = self.groups.into_iter();
         let groups = groups.map(|(id, group)| (id, group.into_group(ledger))).collect();
@@ -122,15 +128,16 @@ impl Replay {
 }
 
 impl ReplayedGroup {
-    fn apply(&mut self, record: &RecordView<'_>, kept: Kept) {
+    fn apply(&mut self, record: &RecordView<'_>, location: RecordRef) {
         let header = &record.header;
         let position = header.position;
         match header.kind {
             RecordKind::Entry => {
                 let beyond = self.purged.is_none_or(|purged| purged.index < position.index);
-                let agrees = match header.rewritten {
-                    true => self.entries.insert(position, kept),
-                    false => self.entries.append(position, kept),
+                let agrees = if header.rewritten {
+                    self.entries.insert(position, location)
+                } else {
+                    self.entries.append(position, location)
                 };
                 self.retired |= !(beyond && agrees);
                 return;
@@ -151,7 +158,7 @@ impl ReplayedGroup {
             }
             RecordKind::Destroyed => return,
         }
-        self.kept.insert(header.kind, kept);
+        self.state_records.insert(header.kind, location);
     }
 
     fn into_group(self, ledger: &mut Ledger) -> Group {
@@ -168,8 +175,8 @@ impl ReplayedGroup {
         group.vote = self.vote;
         group.committed = self.committed;
         group.purged = self.purged;
-        for (kind, kept) in self.kept {
-            group.restore(kind, kept, ledger);
+        for (kind, location) in self.state_records {
+            group.restore(kind, location, ledger);
         }
         group.restore_entries(self.entries.into_iter(), ledger);
         group

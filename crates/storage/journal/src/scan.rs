@@ -1,9 +1,9 @@
-//! Walking over batches of a segment.
+//! Reads a segment (a file of the journal) through a large buffer, for recovery and inspection.
 //!
-//! Owns: buffered reading, finding whole batch headers.
+//! Owns: buffered reading, the search for intact batch headers.
 //! Invariants:
-//! * Unreadable parts, and those beyond the end of a file, read as zeros: that is damage to some
-//!   groups, and no reason not to start.
+//! * Unreadable parts, and those beyond the end of a file, read as zeros. They damage the logs of
+//!   some replicas, but do not prevent the node from starting.
 //! * A header is ignored if its batch would not fit in the segment.
 
 use crate::batch::{BATCH_ALIGN, BATCH_HEADER_BYTES, BLOCK_BYTES, BatchHeader};
@@ -11,7 +11,7 @@ use crate::segment::Segment;
 
 /// Bytes read at once. The disk reads ahead while they are processed.
 const WINDOW_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes after the window that the disk is asked to read ahead.
+/// Bytes after the window for which read-ahead is requested.
 const AHEAD_BYTES: u64 = 2 * WINDOW_BYTES;
 
 /// A part of a segment in memory.
@@ -27,10 +27,10 @@ pub(crate) struct Window {
 impl Window {
     /// Returns `length` bytes at `offset`.
     pub(crate) fn bytes(&mut self, segment: &Segment, offset: u64, length: u64) -> &[u8] {
-        let held = self.segment == segment.sequence
+        let is_buffered = self.segment == segment.sequence
             && offset >= self.start
             && offset + length <= self.start + self.buffer.len() as u64;
-        if !held {
+        if !is_buffered {
             self.load(segment, offset, length);
         }
         let at = usize::try_from(offset - self.start).unwrap_or(usize::MAX);

@@ -1,7 +1,7 @@
 //! The segment: one preallocated file of the journal.
 //!
 //! Owns: file names, the header below, the seed of every checksum in the file.
-//! Must never know: groups.
+//! Must never know: the logs of individual replicas.
 //! Invariants:
 //! * A segment's sequence number is never reused, not even for the same file.
 //! * A file named `.journal` has, or once had, a durable header of that sequence number.
@@ -89,7 +89,7 @@ impl SegmentHeader {
     /// Reads either copy of the header; `None` if both are damaged or unreadable.
     ///
     /// # Errors
-    /// [`Error::Newer`] if a newer program wrote one of them.
+    /// [`Error::Newer`] if a newer binary wrote one of them.
     pub(crate) fn read(file: &dyn File, path: &Path) -> Result<Option<Self>> {
         let copy = |offset| {
             let mut bytes = [0; HEADER_BYTES];
@@ -117,12 +117,12 @@ impl SegmentHeader {
     }
 }
 
-/// The format version in an undamaged copy of a header. Every format keeps the fields read here
-/// in their places.
+/// The format version in an undamaged copy of a header. Every format keeps the fields read here at
+/// the same offsets.
 fn version(bytes: &[u8]) -> Option<u32> {
     let checked = bytes.get(..CHECKED_BYTES)?;
-    let is_whole = u64_at(bytes, 0)? == MAGIC && u64_at(bytes, CHECKED_BYTES)? == xxh3_64(checked);
-    u32_at(bytes, 8).filter(|_| is_whole)
+    let is_intact = u64_at(bytes, 0)? == MAGIC && u64_at(bytes, CHECKED_BYTES)? == xxh3_64(checked);
+    if is_intact { u32_at(bytes, 8) } else { None }
 }
 
 /// The seed of all checksums of a segment; the offset is added.
@@ -155,9 +155,9 @@ impl Segment {
 
 /// A read in progress, which keeps the segment from being reused.
 #[derive(Debug)]
-pub(crate) struct Reading(Arc<Segment>);
+pub(crate) struct ReadGuard(Arc<Segment>);
 
-impl Reading {
+impl ReadGuard {
     /// Begins a read. Must be called under the lock that also guards the reuse of files.
     pub(crate) fn begin(segment: &Arc<Segment>) -> Self {
         segment.readers.fetch_add(1, Ordering::AcqRel);
@@ -170,7 +170,7 @@ impl Reading {
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         self.0.readers.fetch_sub(1, Ordering::AcqRel);
     }

@@ -1,15 +1,18 @@
-//! The size of the next segment, which follows the load.
+//! Adapts the size of the journal's files (segments) to the load.
 //!
 //! A journal holds at least three files, so *short* ones keep a lightly loaded node small. But each
 //! rotation delays writers by some syncs, each segment is an open file, and entries are admitted
 //! only into prepared files. So a log that is written fast or has many segments gets *long* ones. A
 //! segment's header states its size, so the two kinds need no format of their own.
 //!
-//! Owns: when segments become long, and how a quiet journal gives the space back.
+//! A *spare* is a preallocated file that waits to become a segment. The *reserve* is the spare that
+//! is used last: it takes votes, and the records that are moved to free the oldest segment.
+//!
+//! Owns: when segments become long, and how a quiet journal releases the disk space.
 //! Invariants:
 //! * The reserve is the longest spare, and no spare is shortened that a long segment may need: the
 //!   live records of the oldest segment must fit into it on a full disk.
-//! * Spares shrink in place, so that a disk without free space costs the journal none of them.
+//! * Spares shrink in place, so that the journal loses none of them on a full disk.
 
 use std::time::Duration;
 
@@ -21,8 +24,8 @@ use crate::writer::Writer;
 const FAST: Duration = Duration::from_secs(1);
 /// Segments are long while this many are in use, which bounds the number of open files.
 const SEGMENTS_MANY: usize = 8;
-/// A journal is quiet if it does not fill a short segment in this time. Preparing long files again
-/// costs little beside it.
+/// A journal is quiet if it does not fill a short segment in this time. Compared with this period,
+/// preparing long files again costs little.
 const QUIET: Duration = Duration::from_secs(300);
 
 /// The observations that decide the size of the next segment.
@@ -103,7 +106,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// Whether the journal is giving up its long files.
+    /// Whether the journal is replacing its long files with short ones.
     pub(crate) fn is_shrinking(&self) -> bool {
         self.sizing.is_quiet && !self.sizing.is_long
     }

@@ -1,11 +1,21 @@
-//! The life cycle of segments: rotation, spares, freeing the oldest, moving its live records.
+//! The life cycle of the journal's files (segments): preallocation, rotation and reuse.
+//!
+//! A file is created *fresh*, is filled with zeros, and waits as a *spare*. Rotation makes a spare
+//! the current segment. The last spare is the *reserve*, into which no entries are admitted.
+//! Segments are freed oldest first, once they have no *live* records (records that a replica's log,
+//! or *group*, still needs).
+//!
+//! Example: segments 7 to 9 are in use, and only the vote of an idle group is live in 7. The writer
+//! *moves* the vote by appending a copy to 9. It then records that the log begins at 8, both in a
+//! batch and in the *witness* (a separate file with two slots), and renames 7 to a spare. If no
+//! other batch is due, it writes a *mark*, a batch without records.
 //!
 //! Owns: spare files, when to move records.
 //! Invariants:
 //! * A file's name changes durably before its content does.
-//! * A segment is freed only when the records that made it free, or the verdict on the group they
-//!   belonged to, are durable, and when a batch and the witness, or both slots of the witness,
-//!   durably say that it is not needed.
+//! * A segment is freed only when the records that made it free, or the retirement of the damaged
+//!   group that used it, are durable. In addition, a batch and the witness, or both slots of the
+//!   witness, must durably record that it is not needed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,20 +26,20 @@ use bytes::Bytes;
 use holdfast_env::{Disk, File, OpenMode, lacks_room};
 
 use crate::error::{At, Error, Result};
-use crate::group::{GroupId, KEPT_KINDS, LogPosition};
+use crate::group::{GroupId, LogPosition, STATE_RECORD_KINDS};
 use crate::options::{
     FILL_BYTES_PER_STEP, REWRITE_BYTES_PER_STEP, REWRITE_FACTOR_MAX, SPACE_RETRY, SPARES,
-    segment_room,
+    segment_capacity,
 };
-use crate::queue::Draft;
+use crate::queue::NewRecord;
 use crate::read::{Stored, read_run, run_length};
 use crate::record::RecordKind;
-use crate::segment::{FileName, Reading, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
+use crate::segment::{FileName, ReadGuard, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
 use crate::state::JournalState;
 use crate::writer::Writer;
 
-/// Live records that take at most one in this many bytes of their segments are moved at any time.
-const SPARSE_SHARE: u64 = 16;
+/// Live records that take at most 1 / this of their segments are moved at any time.
+const SPARSE_DIVISOR: u64 = 16;
 
 /// A prepared file.
 #[derive(Debug)]
@@ -85,14 +95,14 @@ pub(crate) struct Spares {
     files: Vec<Spare>,
     /// The next number for a file name.
     next_number: u32,
-    /// Time at which a full disk is asked for space again.
+    /// Time at which allocation is retried on a full disk.
     retry_at: Duration,
     /// Bytes written since a fresh file was filled last.
     written_bytes: u64,
 }
 
 /// Live entries of one group that are to be moved out of the oldest segment.
-struct Moving {
+struct EntriesToMove {
     group: GroupId,
     /// Each with the sequence number under which the index has it.
     entries: Vec<(Stored, u64)>,
@@ -200,40 +210,40 @@ impl Writer {
         self.covered = SEGMENT_HEADER_BYTES;
         let mut state = self.journal.lock();
         state.ledger.open(Arc::clone(&self.current));
-        self.publish_room(&mut state);
+        self.publish_free_space(&mut state);
         drop(state);
         self.write_opening_mark()
     }
 
-    /// Tells admission how much room the current segment and the spares have.
-    pub(crate) fn publish_room(&self, state: &mut JournalState) {
+    /// Publishes the free space of the current segment and the spares, for admission control.
+    pub(crate) fn publish_free_space(&self, state: &mut JournalState) {
         state.spares = self.spares.len();
         state.long_spares = self.spares.longer_than(self.options.short_bytes());
-        state.current_room = self.current.bytes - self.offset;
+        state.current_free_bytes = self.current.bytes - self.offset;
     }
 
     /// Does one round of housekeeping. Returns whether another one may find something to do.
-    pub(crate) fn tend(&mut self) -> Result<bool> {
+    pub(crate) fn maintain(&mut self) -> Result<bool> {
         let mut busy = self.free_oldest()?;
         busy |= self.follow_load()?;
         busy |= self.keep_spares()?;
         busy |= self.fill_spare()?;
         busy |= self.move_oldest()?;
-        busy |= self.give_back();
-        self.publish_room(&mut self.journal.lock());
+        busy |= self.sweep_step();
+        self.publish_free_space(&mut self.journal.lock());
         Ok(busy)
     }
 
     /// Frees the oldest segment if nothing needs it.
     fn free_oldest(&mut self) -> Result<bool> {
-        if !self.gives_up_oldest()? {
+        if !self.release_oldest()? {
             return Ok(false);
         }
         let mut state = self.journal.lock();
         let Some(segment) = state.ledger.take_below(self.oldest) else { return Ok(false) };
         assert!(segment.sequence < self.current.sequence, "the current segment is never freed");
         state.counters.segments_freed += 1;
-        // A short file makes way for a long one, unless there may be no space for that.
+        // A short file is replaced by a long one, unless there may be no space for that.
         let is_needed = self.spares.len() < SPARES || state.disk_full;
         drop(state);
         let is_wanted = is_needed || segment.bytes >= self.sizing.bytes(&self.options);
@@ -249,13 +259,14 @@ impl Writer {
         Ok(true)
     }
 
-    /// Records durably that the oldest segment is not needed, if so; returns whether it may be
-    /// freed. While callers wait, their batch records it, otherwise a mark does. If no mark fits,
-    /// both slots of the witness record it until the next batch: in a full journal the next segment
-    /// has to wait for this one.
-    fn gives_up_oldest(&mut self) -> Result<bool> {
+    /// If the oldest segment is not needed, records that durably. Returns whether it may be freed.
+    ///
+    /// While callers wait, their batch records it; otherwise a mark does. If no mark fits, both
+    /// slots of the witness record it until the next batch, because in a full journal the next
+    /// segment has to wait for this one.
+    fn release_oldest(&mut self) -> Result<bool> {
         let state = self.journal.lock();
-        if self.may_tell_verdicts(&state) {
+        if self.can_record_retirements(&state) {
             return Ok(false);
         }
         let needed = state.ledger.first_needed(state.durable).unwrap_or(self.oldest);
@@ -266,34 +277,34 @@ impl Writer {
         let any = state.ledger.begins_below(self.oldest);
         let urgent = state.queue.urgent;
         drop(state);
-        let said = self.claim > self.oldest_since;
-        if !any || (urgent && !said) {
+        let is_recorded = self.claim > self.oldest_since;
+        if !any || (urgent && !is_recorded) {
             return Ok(false);
         }
         let fits = self.mark_fits();
-        if !said && fits {
+        if !is_recorded && fits {
             self.write_mark()?;
             self.sync()?;
             self.unmarked = false;
         }
         if self.witness.last().oldest < self.oldest {
-            self.bear_witness()?;
-            if !said && !fits {
-                self.bear_witness()?;
+            self.write_witness()?;
+            if !is_recorded && !fits {
+                self.write_witness()?;
             }
         }
         Ok(true)
     }
 
-    /// Prepares another file if there are too few and the limit and the disk allow it. A disk that
-    /// was full is asked regardless of the number of spares: segments purged meanwhile do not prove
-    /// that it has room again, and clients are refused until it has.
+    /// Prepares another file if there are too few and the limit and the disk allow it. After the
+    /// disk was full, this tries regardless of the number of spares: segments purged meanwhile do
+    /// not prove that the disk has space again, and client writes are rejected until it has.
     pub(crate) fn keep_spares(&mut self) -> Result<bool> {
         let mut state = self.journal.lock();
         if self.spares.len() >= SPARES && !state.disk_full {
             return Ok(false);
         }
-        self.publish_room(&mut state);
+        self.publish_free_space(&mut state);
         let left = state.bytes_left();
         drop(state);
         let (wanted, short_bytes) = (self.sizing.bytes(&self.options), self.options.short_bytes());
@@ -306,7 +317,7 @@ impl Writer {
                 self.journal.lock().disk_full = false;
                 Ok(true)
             }
-            // The disk may still have room for a short one.
+            // The disk may still have space for a short one.
             Err(error) if error.is_space() && bytes > short_bytes => {
                 self.sizing.is_long = false;
                 Ok(true)
@@ -319,19 +330,19 @@ impl Writer {
         }
     }
 
-    /// Notes that the disk is full; it is asked again later.
+    /// Records that the disk is full, and schedules a retry.
     fn out_of_space(&mut self) {
         self.sizing.is_long = false;
         self.spares.retry_at = self.clock.monotonic() + SPACE_RETRY;
         self.journal.lock().disk_full = true;
     }
 
-    /// Prepares a file of `bytes`; removes it again if the disk has no room.
+    /// Prepares a file of `bytes`; removes it again if the disk is full.
     fn add_spare(&mut self, bytes: u64) -> Result<()> {
         let path = FileName::Fresh(self.spares.number()).path(&self.directory);
         let file = self.disk.open(&path, OpenMode::CreateNew).at("create", &path)?;
-        let made = file.allocate(bytes).and_then(|()| file.sync_all());
-        match made {
+        let allocated = file.allocate(bytes).and_then(|()| file.sync_all());
+        match allocated {
             Ok(()) => {}
             Err(error) if lacks_room(&error) => {
                 drop(file);
@@ -361,7 +372,7 @@ impl Writer {
         let Some(spare) = self.spares.files.get_mut(at) else { return Ok(false) };
         match spare.fill() {
             Ok(()) => {}
-            // Some file systems cannot allocate; they report only now that there is no room.
+            // Some file systems cannot preallocate; they report a full disk only now.
             Err(error) if error.is_space() => {
                 let spare = self.spares.files.remove(at);
                 self.disk.remove_file(&spare.path).at("remove", &spare.path)?;
@@ -384,22 +395,22 @@ impl Writer {
     /// Queues copies of live records of the oldest segment, if it is worth it.
     fn move_oldest(&mut self) -> Result<bool> {
         let mut state = self.journal.lock();
-        let Some(reading) = worth_moving(&state, self.is_shrinking()) else { return Ok(false) };
-        let segment = reading.segment().sequence;
+        let Some(guard) = worth_moving(&state, self.is_shrinking()) else { return Ok(false) };
+        let segment = guard.segment().sequence;
         let before = state.queue.next_sequence;
-        move_kept(&mut state, segment);
+        move_state_records(&mut state, segment);
         let moving = entries_in(&state, segment);
         drop(state);
         let mut moved = false;
         for group in moving {
-            moved |= self.move_entries(&reading, group)?;
+            moved |= self.move_entries(&guard, group)?;
         }
-        drop(reading);
+        drop(guard);
         Ok(moved || self.journal.lock().queue.next_sequence != before)
     }
 
     /// Reads entries of one group and queues them again.
-    fn move_entries(&mut self, reading: &Reading, moving: Moving) -> Result<bool> {
+    fn move_entries(&mut self, guard: &ReadGuard, moving: EntriesToMove) -> Result<bool> {
         let group = moving.group;
         let (stored, sequences): (Vec<Stored>, Vec<u64>) = moving.entries.into_iter().unzip();
         let mut payloads = Vec::with_capacity(stored.len());
@@ -407,7 +418,7 @@ impl Writer {
         while !rest.is_empty() {
             let (run, later) = rest.split_at(run_length(rest));
             rest = later;
-            match read_run(reading, group, run) {
+            match read_run(guard, group, run) {
                 Ok(read) => payloads.extend(read),
                 Err(error) if error.is_corruption() => {
                     self.journal.lock().retire(group);
@@ -420,7 +431,13 @@ impl Writer {
         for ((stored, sequence), payload) in stored.iter().zip(sequences).zip(payloads) {
             let position = stored.position;
             let moves = Some(sequence);
-            state.push_moved(Draft { kind: RecordKind::Entry, group, position, payload, moves });
+            state.push_moved(NewRecord {
+                kind: RecordKind::Entry,
+                group,
+                position,
+                payload,
+                moves,
+            });
         }
         Ok(true)
     }
@@ -429,63 +446,65 @@ impl Writer {
 /// Decides whether to move the live records out of the oldest segment: the fuller the journal, the
 /// more may be moved to free a segment. Moved records may use the reserve.
 ///
-/// Moving must come to an end: each time it needs records that died since, or it reduces the number
-/// of segments. Its cost is therefore bounded, in bytes moved for bytes written to disk:
-/// * at any time, at most a sixteenth of the segments that are freed. Short ones are judged
-///   together, so that records that would be moved out of a long one do not pin them;
-/// * above five eighths of the limit, one byte for each byte that died, if half of the segment did.
-///   From half of the limit on, the journal's owner flushes and purges the groups that pin it;
-/// * above three quarters, even segments full of live records are moved, if later segments hold
-///   enough dead ones to make up for it: four bytes for each byte that died. An idle log that is
-///   never purged is passed over until a quarter of its size has died elsewhere.
-/// * Votes and truncations must go on: once the reserve is in use, moving frees a segment at any
-///   cost. Entries are not admitted then. The same holds on a full disk, which has no further
-///   segment to move records into: half a segment of dead records is enough there.
-fn worth_moving(state: &JournalState, is_shrinking: bool) -> Option<Reading> {
+/// Moving must terminate: each round needs records that have died since the last, or reduces the
+/// number of segments. Its cost is therefore bounded. Records are moved:
+/// * at any time, if they take at most a sixteenth of the segments that are freed. Short segments
+///   are judged together, so that records that would be moved out of a long one do not pin them;
+/// * above five eighths of the limit, if half of the segment is dead: one byte moved for each dead
+///   byte. From half of the limit on, the node flushes and purges the groups that pin the segment;
+/// * above three quarters, even from segments that are all live, if later segments have enough dead
+///   records: four bytes moved for each dead byte. An idle log that is never purged is left alone
+///   until a quarter of its size has died elsewhere;
+/// * at any cost once the reserve is in use, because votes and truncations must continue. Entries
+///   are not admitted then. The same holds on a full disk, which has no further segment to move
+///   records into: half a segment of dead records is enough there.
+fn worth_moving(state: &JournalState, is_shrinking: bool) -> Option<ReadGuard> {
     let oldest = state.ledger.oldest()?;
     let (long_bytes, short_bytes) = (state.options.segment_bytes, state.options.short_bytes());
     let used = state.ledger.bytes_capped(long_bytes);
-    let most = state.options.segments_max() as u64 * long_bytes;
-    let short_room = segment_room(short_bytes, state.groups.len());
+    let limit = state.options.segments_max() as u64 * long_bytes;
+    let short_capacity = segment_capacity(short_bytes, state.groups.len());
     let live = oldest.live_bytes;
     let total = oldest.total_bytes;
     // Records of the last two segments are likely to die soon, except in a quiet journal.
     let newest = if is_shrinking && oldest.segment.bytes > short_bytes { 1 } else { 2 };
-    let few_left = state.ledger.begins_sparse(SPARSE_SHARE, long_bytes, newest);
-    let is_full = used + short_bytes > most || state.disk_full && state.spares <= 1;
-    let half_dead = (is_full || used * 8 > most * 5) && live <= total / 2;
+    let is_sparse = state.ledger.begins_sparse(SPARSE_DIVISOR, long_bytes, newest);
+    let is_full = used + short_bytes > limit || state.disk_full && state.spares <= 1;
+    let half_dead = (is_full || used * 8 > limit * 5) && live <= total / 2;
     let dead = state.ledger.dead_bytes();
     let pays = dead * REWRITE_FACTOR_MAX >= state.ledger.live_bytes() || is_full;
-    let dead_min = if state.disk_full { short_room / 2 } else { short_room };
-    let dead_behind = (is_full || used * 4 > most * 3) && dead >= dead_min && pays;
+    let dead_min = if state.disk_full { short_capacity / 2 } else { short_capacity };
+    let dead_behind = (is_full || used * 4 > limit * 3) && dead >= dead_min && pays;
     // This may exceed the limit: a full segment may not fit into the space left in others.
-    let further = if state.disk_full { 0 } else { segment_room(long_bytes, state.groups.len()) };
-    let room = state.current_room + state.spare_room(state.spares, state.spares, 0) + further;
-    let fits = live + live / 8 + state.queue.bytes() <= room;
-    let worth = live > 0 && fits && (few_left || half_dead || dead_behind);
-    worth.then(|| Reading::begin(&oldest.segment))
+    let further =
+        if state.disk_full { 0 } else { segment_capacity(long_bytes, state.groups.len()) };
+    let free_bytes =
+        state.current_free_bytes + state.spare_capacity(state.spares, state.spares, 0) + further;
+    let fits = live + live / 8 + state.queue.bytes() <= free_bytes;
+    let worth = live > 0 && fits && (is_sparse || half_dead || dead_behind);
+    worth.then(|| ReadGuard::begin(&oldest.segment))
 }
 
-/// Queues copies of the records, other than entries, that groups keep in `segment`; their content
-/// is in memory.
-fn move_kept(state: &mut JournalState, segment: u32) {
+/// Queues copies of the live records in `segment` that are not entries; their content is in memory.
+fn move_state_records(state: &mut JournalState, segment: u32) {
     let mut drafts = Vec::new();
     for (id, group) in state.groups.iter().filter(|(_, group)| group.live_in(segment) > 0) {
-        for kind in KEPT_KINDS {
-            let kept = group.kept(kind).filter(|kept| kept.place.segment == segment);
-            let Some(kept) = kept else { continue };
+        for kind in STATE_RECORD_KINDS {
+            let record =
+                group.state_record(kind).filter(|record| record.address.segment == segment);
+            let Some(record) = record else { continue };
             let (position, payload) = match kind {
                 RecordKind::Created => (None, Some(group.descriptor.clone())),
                 RecordKind::Vote => (None, group.vote.clone()),
                 RecordKind::Purge => (group.purged, None),
                 _ => (group.committed, None),
             };
-            drafts.push(Draft {
+            drafts.push(NewRecord {
                 kind,
                 group: *id,
                 position: position.unwrap_or_default(),
                 payload: payload.unwrap_or_else(Bytes::new),
-                moves: Some(kept.sequence),
+                moves: Some(record.sequence),
             });
         }
     }
@@ -495,7 +514,7 @@ fn move_kept(state: &mut JournalState, segment: u32) {
 }
 
 /// Returns live entries stored in `segment`, as many as one step may move.
-fn entries_in(state: &JournalState, segment: u32) -> Vec<Moving> {
+fn entries_in(state: &JournalState, segment: u32) -> Vec<EntriesToMove> {
     let mut all = Vec::new();
     let mut bytes = 0;
     for (id, group) in state.groups.iter().filter(|(_, group)| group.live_in(segment) > 0) {
@@ -508,11 +527,13 @@ fn entries_in(state: &JournalState, segment: u32) -> Vec<Moving> {
             let position = group.position(index).unwrap_or(LogPosition { index, ..<_>::default() });
             let kind = RecordKind::Entry;
             bytes += record;
-            entries
-                .push((Stored { kind, position, place: slot.place, bytes: record }, slot.sequence));
+            entries.push((
+                Stored { kind, position, address: slot.address, bytes: record },
+                slot.sequence,
+            ));
         }
         if !entries.is_empty() {
-            all.push(Moving { group: *id, entries });
+            all.push(EntriesToMove { group: *id, entries });
         }
     }
     all

@@ -1,11 +1,16 @@
-//! The journal's state in memory, behind its one lock.
+//! The journal's in-memory state, behind its one lock: what callers change and the writer reads.
 //!
-//! Owns: groups, queue, ledger, cache bounds, room; the effect of every call on them.
+//! A *group* is the Raft log of one replica, and is *retired* if it is damaged. The log is stored
+//! in files called *segments*, which are *short* or *long*. *Spares* are preallocated segments. A
+//! *mark* is a batch that follows each burst of writes and lists all groups.
+//!
+//! Owns: groups, queue, live bytes, cache bounds, free space; the effect of every operation on
+//! them.
 //! Must never know: files.
 //! Invariants:
 //! * Index and queue change together: every readable entry is queued or written.
-//! * Entries are admitted only into space that is allocated on disk, beyond one whole segment that
-//!   is reserved for votes, truncations, marks and moved records.
+//! * Entries are admitted only into space that is allocated on disk, beyond one whole segment (the
+//!   *reserve*) that is kept for votes, truncations, marks and moved records.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,19 +18,19 @@ use bytes::Bytes;
 
 use crate::batch::BATCH_OVERHEAD_MAX;
 use crate::error::{Error, Result};
-use crate::group::{Entry, Group, GroupId, Kept, LogPosition};
+use crate::group::{Entry, Group, GroupId, LogPosition, RecordRef};
 use crate::ledger::{Ledger, RecordAddress};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
-use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX, segment_room};
-use crate::queue::{Done, Draft, Queue, Queued, Wake};
+use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX, segment_capacity};
+use crate::queue::{Done, NewRecord, Queue, Queued, Wake};
 use crate::record::{RecordKind, record_bytes};
 use crate::stats::Stats;
 
 /// Number of records after which the allowance of lagging followers is computed again.
 const ALLOWANCE_RECORDS: u64 = 1024;
 
-/// Maximum length of the eviction order, which has one line per append whose payloads are cached.
-const CACHE_LINES_MAX: usize = 64 * 1024;
+/// Maximum length of the eviction order, which has one item per append whose payloads are cached.
+const CACHE_ORDER_MAX: usize = 64 * 1024;
 
 /// The state behind the lock.
 pub(crate) struct JournalState {
@@ -42,27 +47,27 @@ pub(crate) struct JournalState {
     /// Size of the longest record it took, bytes.
     pub(crate) writing_largest: u64,
     /// Bytes left in the current segment.
-    pub(crate) current_room: u64,
+    pub(crate) current_free_bytes: u64,
     /// Prepared segments.
     pub(crate) spares: usize,
     /// Those of them that are longer than a short segment; they are used last.
     pub(crate) long_spares: usize,
-    /// Whether the disk had no room for another segment.
+    /// Whether the last allocation of a segment failed for lack of disk space.
     pub(crate) disk_full: bool,
     /// See [`Journal::want_space`](crate::Journal::want_space).
     pub(crate) is_space_wanted: bool,
     pub(crate) poisoned: Option<String>,
     /// Whether the writer sleeps on the condition variable.
     pub(crate) parked: bool,
-    /// Whether the writer is not to sleep next time, although there may be nothing to do.
+    /// Whether the writer must skip its next sleep, although there may be nothing to do.
     pub(crate) is_woken: bool,
     /// Whether a probe of the disk was requested, and nothing has been synced since.
     pub(crate) is_probing: bool,
-    /// Groups found damaged since the writer last looked; their verdicts are to be written.
-    pub(crate) verdicts: Vec<GroupId>,
-    /// Whether the writer will look by itself within the delay of a mark. Records that no caller
+    /// Groups retired since the writer's last round, which the next mark must record.
+    pub(crate) newly_retired: Vec<GroupId>,
+    /// Whether the writer will wake up by itself within the delay of a mark. Records that no caller
     /// waits for are written then, and need not wake it.
-    pub(crate) looks_soon: bool,
+    pub(crate) wakes_soon: bool,
     pub(crate) counters: Stats,
     pub(crate) cached_bytes: u64,
     /// Appends whose payloads are cached, oldest first, by their last index.
@@ -85,7 +90,7 @@ impl JournalState {
             durable: next_sequence,
             writing_bytes: 0,
             writing_largest: 0,
-            current_room: 0,
+            current_free_bytes: 0,
             spares: 0,
             long_spares: 0,
             disk_full: false,
@@ -94,8 +99,8 @@ impl JournalState {
             parked: false,
             is_woken: false,
             is_probing: false,
-            verdicts: Vec::new(),
-            looks_soon: false,
+            newly_retired: Vec::new(),
+            wakes_soon: false,
             counters: Stats::default(),
             cached_bytes: 0,
             cache_order: VecDeque::new(),
@@ -112,7 +117,7 @@ impl JournalState {
 
     /// Whether the writer has anything to write, urgent or not.
     pub(crate) fn has_work(&self) -> bool {
-        !self.queue.is_empty() || !self.committed_waits.is_empty() || !self.verdicts.is_empty()
+        !self.queue.is_empty() || !self.committed_waits.is_empty() || !self.newly_retired.is_empty()
     }
 
     /// Returns a group that may be written to.
@@ -138,23 +143,23 @@ impl JournalState {
     /// Whether `bytes` of entries, the longest of them `largest`, fit beyond the reserve. A
     /// record that does not fit at the end of a segment leaves a gap there, in the worst case
     /// the largest one.
-    fn has_room(&self, bytes: u64, largest: u64) -> bool {
+    fn has_space(&self, bytes: u64, largest: u64) -> bool {
         self.fits(bytes, largest, self.spares)
     }
 
-    /// The same if there were `spares` prepared segments.
+    /// Like [`Self::has_space`], if there were `spares` prepared segments.
     fn fits(&self, bytes: u64, largest: u64, spares: usize) -> bool {
         // While dead records are reclaimed, a full disk has no further segment: one is kept.
         let reserve = 1 + usize::from(self.disk_full);
         let Some(beyond_reserve) = spares.checked_sub(reserve) else { return false };
         let wanted = self.queue.bytes() + self.writing_bytes + bytes;
-        if wanted + BATCH_OVERHEAD_MAX <= self.current_room {
+        if wanted + BATCH_OVERHEAD_MAX <= self.current_free_bytes {
             return true;
         }
         let largest = largest.max(self.queue.largest()).max(self.writing_largest);
         let lost = largest + BATCH_OVERHEAD_MAX;
-        let room = self.spare_room(spares, beyond_reserve, lost);
-        self.current_room.saturating_sub(lost) + room >= wanted
+        let capacity = self.spare_capacity(spares, beyond_reserve, lost);
+        self.current_free_bytes.saturating_sub(lost) + capacity >= wanted
             || beyond_reserve > 0 && self.fits_short_segment(wanted)
     }
 
@@ -162,15 +167,15 @@ impl JournalState {
     /// largest entry and a gap of its size would not fit. An eighth is left for batches and marks.
     fn fits_short_segment(&self, bytes: u64) -> bool {
         self.options.has_two_sizes()
-            && bytes <= segment_room(self.options.short_bytes(), self.groups.len()) / 8 * 7
+            && bytes <= segment_capacity(self.options.short_bytes(), self.groups.len()) / 8 * 7
     }
 
-    /// Returns the room in the `first` of `spares` prepared segments, if each loses `lost` bytes.
-    pub(crate) fn spare_room(&self, spares: usize, first: usize, lost: u64) -> u64 {
-        let room = |bytes| segment_room(bytes, self.groups.len()).saturating_sub(lost);
+    /// Returns the usable bytes in the `first` of `spares` prepared segments, if each loses `lost`.
+    pub(crate) fn spare_capacity(&self, spares: usize, first: usize, lost: u64) -> u64 {
+        let capacity = |bytes| segment_capacity(bytes, self.groups.len()).saturating_sub(lost);
         let short = first.min(spares - self.long_spares);
-        short as u64 * room(self.options.short_bytes())
-            + (first - short) as u64 * room(self.options.segment_bytes)
+        short as u64 * capacity(self.options.short_bytes())
+            + (first - short) as u64 * capacity(self.options.segment_bytes)
     }
 
     /// Returns the bytes that further files may take within the limit. A longer segment of
@@ -188,13 +193,13 @@ impl JournalState {
 
     /// Bytes of all segments in use, without the free part of the current one.
     pub(crate) fn usage(&self) -> u64 {
-        self.ledger.bytes().saturating_sub(self.current_room)
+        self.ledger.bytes().saturating_sub(self.current_free_bytes)
     }
 
-    /// Whether clients may write: below nine tenths of the limit, with room for an eighth
-    /// of a short segment, or while the writer is about to make that room.
+    /// Whether clients may write: below nine tenths of the limit with space for an eighth of a
+    /// short segment, or while the writer is about to prepare that space.
     pub(crate) fn accepts_writes(&self) -> bool {
-        self.may_grow() && self.has_room(self.options.short_bytes() / 8, 0)
+        self.may_grow() && self.has_space(self.options.short_bytes() / 8, 0)
             || self.is_catching_up(0)
     }
 
@@ -202,7 +207,7 @@ impl JournalState {
     pub(crate) fn is_catching_up(&self, bytes: u64) -> bool {
         let bytes = bytes.min(self.options.entry_bytes_max() as u64);
         self.options.has_two_sizes()
-            && !self.has_room(bytes.max(self.options.short_bytes() / 8), bytes)
+            && !self.has_space(bytes.max(self.options.short_bytes() / 8), bytes)
             && !self.is_out_of_space()
     }
 
@@ -225,10 +230,10 @@ impl JournalState {
         self.queue.bytes() > 0 && self.queue.bytes() + bytes > self.options.queue_bytes_max
     }
 
-    /// Whether an append of `bytes` would be accepted, or fail for another reason than
-    /// lack of room.
-    pub(crate) fn takes(&self, bytes: u64) -> bool {
-        self.poisoned.is_some() || !self.is_queue_full(bytes) && self.has_room(bytes, bytes)
+    /// Whether an append of `bytes` would be accepted, or fail for another reason than lack of
+    /// space.
+    pub(crate) fn accepts_append(&self, bytes: u64) -> bool {
+        self.poisoned.is_some() || !self.is_queue_full(bytes) && self.has_space(bytes, bytes)
     }
 
     /// Appends entries. Returns the callback that `done` supersedes.
@@ -241,13 +246,13 @@ impl JournalState {
     ) -> Result<Option<Done>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
         let (bytes, largest) = self.check_entries(group, next, entries)?;
-        if self.is_queue_full(bytes) || !self.has_room(bytes, largest) {
+        if self.is_queue_full(bytes) || !self.has_space(bytes, largest) {
             self.counters.refused += 1;
             return Err(Error::Full { bytes });
         }
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
         for entry in entries {
-            let draft = Draft {
+            let draft = NewRecord {
                 kind: RecordKind::Entry,
                 group,
                 position: entry.position,
@@ -262,12 +267,12 @@ impl JournalState {
         if let Some(last) = state.last_index() {
             self.cache_order.push_back((group, last));
         }
-        if self.cache_order.len() > CACHE_LINES_MAX {
-            self.sweep_cache_order();
+        if self.cache_order.len() > CACHE_ORDER_MAX {
+            self.compact_cache_order();
         }
         match wake {
-            Wake::Now => self.queue.urge(),
-            Wake::AtRelease => self.queue.urge_later(),
+            Wake::Now => self.queue.set_urgent(),
+            Wake::AtRelease => self.queue.set_urgent_held(),
         }
         Ok(done.take().and_then(|done| self.queue.appended(group, done)))
     }
@@ -299,8 +304,8 @@ impl JournalState {
     pub(crate) fn save_vote(&mut self, group: GroupId, vote: Bytes, done: Done) -> Result<()> {
         check_size("vote", vote.len(), VOTE_BYTES_MAX)?;
         Self::writable(&mut self.groups, &self.poisoned, group)?.vote = Some(vote.clone());
-        self.push_kept(group, RecordKind::Vote, LogPosition::default(), vote);
-        self.queue.urge();
+        self.push_state_record(group, RecordKind::Vote, LogPosition::default(), vote);
+        self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
     }
@@ -314,7 +319,7 @@ impl JournalState {
     ) -> Result<()> {
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
         let index = last.map_or(0, |last| last.saturating_add(1));
-        let draft = Draft {
+        let draft = NewRecord {
             kind: RecordKind::Truncate,
             group,
             position: LogPosition { term: 0, leader: 0, index },
@@ -324,7 +329,7 @@ impl JournalState {
         self.queue.push(draft, &mut state.last_sequence);
         let sequence = self.queue.next_sequence;
         self.cached_bytes -= state.truncate_from(index, &mut self.ledger, sequence);
-        self.queue.urge();
+        self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
     }
@@ -348,7 +353,7 @@ impl JournalState {
                     s.committed
                 });
             if let Some(position) = position {
-                self.push_kept(group, RecordKind::Committed, position, Bytes::new());
+                self.push_state_record(group, RecordKind::Committed, position, Bytes::new());
             }
         }
     }
@@ -359,7 +364,7 @@ impl JournalState {
         if state.purged.is_some_and(|purged| purged.index >= upto.index) {
             return Ok(());
         }
-        self.push_kept(group, RecordKind::Purge, upto, Bytes::new());
+        self.push_state_record(group, RecordKind::Purge, upto, Bytes::new());
         let sequence = self.queue.next_sequence;
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
         self.cached_bytes -= state.purge_to(upto, &mut self.ledger, sequence);
@@ -383,13 +388,13 @@ impl JournalState {
             return Err(Error::GroupExists(group));
         }
         let bytes = (record_bytes(descriptor.len()) + TAIL_BYTES) as u64;
-        if !self.has_room(bytes, bytes) {
+        if !self.has_space(bytes, bytes) {
             self.counters.refused += 1;
             return Err(Error::Full { bytes: descriptor.len() as u64 });
         }
         self.groups.insert(group, Group::new(descriptor.clone()));
-        self.push_kept(group, RecordKind::Created, LogPosition::default(), descriptor);
-        self.queue.urge();
+        self.push_state_record(group, RecordKind::Created, LogPosition::default(), descriptor);
+        self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
     }
@@ -398,7 +403,7 @@ impl JournalState {
     pub(crate) fn destroy_group(&mut self, group: GroupId, done: Done) -> Result<()> {
         self.check()?;
         let mut state = self.groups.remove(&group).ok_or(Error::UnknownGroup(group))?;
-        let draft = Draft {
+        let draft = NewRecord {
             kind: RecordKind::Destroyed,
             group,
             position: LogPosition::default(),
@@ -409,13 +414,13 @@ impl JournalState {
         let sequence = self.queue.next_sequence;
         self.cached_bytes -= state.release_all(&mut self.ledger, sequence);
         self.committed_waits.remove(&group);
-        self.queue.urge();
+        self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
     }
 
     /// Queues a record that replaces the previous one of its kind.
-    fn push_kept(
+    fn push_state_record(
         &mut self,
         group: GroupId,
         kind: RecordKind,
@@ -424,26 +429,26 @@ impl JournalState {
     ) {
         let Some(state) = self.groups.get_mut(&group) else { return };
         let bytes = record_bytes(payload.len()) as u64;
-        let draft = Draft { kind, group, position, payload, moves: None };
+        let draft = NewRecord { kind, group, position, payload, moves: None };
         let sequence = self.queue.push(draft, &mut state.last_sequence);
-        let kept = Kept { sequence, bytes, place: RecordAddress::default() };
-        state.keep(kind, kept, &mut self.ledger, sequence + 1);
+        let record = RecordRef { sequence, bytes, address: RecordAddress::default() };
+        state.set_state_record(kind, record, &mut self.ledger, sequence + 1);
     }
 
     /// Queues a copy of a record of the oldest segment, if that record is still live.
-    pub(crate) fn push_moved(&mut self, draft: Draft) {
+    pub(crate) fn push_moved(&mut self, draft: NewRecord) {
         let Some(state) = self.groups.get_mut(&draft.group).filter(|state| !state.retired) else {
             return;
         };
         let current = match draft.kind {
             RecordKind::Entry => state.slot(draft.position.index).map(|slot| slot.sequence),
-            kind => state.kept(kind).map(|kept| kept.sequence),
+            kind => state.state_record(kind).map(|record| record.sequence),
         };
         if current.is_some() && current == draft.moves {
             self.counters.rewritten_records += 1;
             self.counters.rewritten_bytes += record_bytes(draft.payload.len()) as u64;
             self.queue.push(draft, &mut state.last_sequence);
-            self.queue.urge();
+            self.queue.set_urgent();
         }
     }
 
@@ -454,12 +459,12 @@ impl JournalState {
             state.retired = true;
             self.cached_bytes -= state.release_all(&mut self.ledger, sequence);
             self.committed_waits.remove(&group);
-            self.verdicts.push(group);
+            self.newly_retired.push(group);
         }
     }
 
-    /// Indexes the places of written records, and evicts payloads beyond the bound of the cache.
-    pub(crate) fn place(&mut self, records: &[Queued]) {
+    /// Indexes the addresses of written records, and evicts payloads beyond the bound of the cache.
+    pub(crate) fn index_written(&mut self, records: &[Queued]) {
         for record in records {
             let Some(state) = self.groups.get_mut(&record.group).filter(|state| !state.retired)
             else {
@@ -469,18 +474,18 @@ impl JournalState {
             let ledger = &mut self.ledger;
             match record.kind {
                 RecordKind::Entry => {
-                    state.place_entry(record.index, sequences, record.place, ledger);
+                    state.set_entry_address(record.index, sequences, record.address, ledger);
                 }
                 RecordKind::Truncate | RecordKind::Destroyed => {
-                    ledger.add_dead(record.place, record.bytes);
+                    ledger.add_dead(record.address, record.bytes);
                 }
-                kind => state.place_kept(kind, sequences, record.place, ledger),
+                kind => state.set_state_record_address(kind, sequences, record.address, ledger),
             }
         }
         self.evict();
     }
 
-    /// Keeps the cache within its bound, and its eviction order free of stale lines.
+    /// Keeps the cache within its bound, and its eviction order free of stale items.
     fn evict(&mut self) {
         while let Some(&(group, upto)) = self.cache_order.front() {
             let over = self.cached_bytes > self.options.cache_bytes;
@@ -503,13 +508,13 @@ impl JournalState {
         }
     }
 
-    /// Drops stale lines from the eviction order; if that is not enough, joins the lines of each
+    /// Drops stale items from the eviction order; if that is not enough, merges the items of each
     /// group, which only makes eviction coarser.
-    fn sweep_cache_order(&mut self) {
+    fn compact_cache_order(&mut self) {
         let groups = &self.groups;
         let first_cached = |group: &GroupId| groups.get(group).and_then(Group::first_cached);
         self.cache_order.retain(|(group, upto)| first_cached(group).is_some_and(|f| f <= *upto));
-        if self.cache_order.len() <= CACHE_LINES_MAX / 2 {
+        if self.cache_order.len() <= CACHE_ORDER_MAX / 2 {
             return;
         }
         let mut seen = BTreeSet::new();
@@ -521,16 +526,16 @@ impl JournalState {
 
     /// The part of one group's log that lagging followers may keep from being purged, bytes: the
     /// configured amount, or less if all groups together would exceed a quarter of the journal's
-    /// limit. The groups that hold the most give way first.
+    /// limit. The largest logs are capped first.
     pub(crate) fn allowance(&mut self) -> u64 {
         let (value, computed_at) = self.allowance;
         let now = self.queue.next_sequence;
         if computed_at != 0 && now - computed_at < ALLOWANCE_RECORDS {
             return value;
         }
-        let mut held: Vec<u64> = self.groups.values().map(Group::entry_bytes).collect();
-        held.sort_unstable();
-        let value = share_evenly(&held, self.options.limit_bytes / 4)
+        let mut sizes: Vec<u64> = self.groups.values().map(Group::entry_bytes).collect();
+        sizes.sort_unstable();
+        let value = share_evenly(&sizes, self.options.limit_bytes / 4)
             .min(self.options.retention_group_bytes);
         self.allowance = (value, now);
         value
@@ -552,11 +557,11 @@ impl JournalState {
     }
 }
 
-/// Returns the largest share such that all of `held` (ascending), each capped at it, fit `budget`.
-fn share_evenly(held: &[u64], budget: u64) -> u64 {
+/// Returns the largest share such that all of `sizes` (ascending), each capped at it, fit `budget`.
+fn share_evenly(sizes: &[u64], budget: u64) -> u64 {
     let mut left = budget;
-    for (at, bytes) in held.iter().enumerate() {
-        let share = left / (held.len() - at) as u64;
+    for (at, bytes) in sizes.iter().enumerate() {
+        let share = left / (sizes.len() - at) as u64;
         if *bytes > share {
             return share;
         }

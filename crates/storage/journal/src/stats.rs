@@ -1,4 +1,4 @@
-//! Statistics of a journal.
+//! Statistics of a journal. Segments are its files, and a group is the Raft log of one replica.
 
 use std::time::Duration;
 
@@ -42,13 +42,13 @@ pub struct Stats {
     pub batches_written: u64,
     /// Bytes written, headers and padding included.
     pub bytes_written: u64,
-    /// Marks written.
+    /// Marks written: the batches that follow a burst of writes and prove that it was synced.
     pub marks_written: u64,
     /// Syncs of segment content.
     pub syncs: u64,
     /// Durations of these syncs.
     pub sync_times: SyncTimes,
-    /// The time at which the sync under way began, if there is one, on the monotonic clock.
+    /// The time at which the sync in progress began, if there is one, on the monotonic clock.
     pub sync_began: Option<Duration>,
     /// Probes of an idle disk, each a write and a sync of one block. They are not among `syncs`.
     pub probes: u64,
@@ -60,7 +60,7 @@ pub struct Stats {
     pub rewritten_records: u64,
     /// Size of these records, bytes.
     pub rewritten_bytes: u64,
-    /// Appends and groups refused for lack of room.
+    /// Appends and new groups rejected for lack of space.
     pub refused: u64,
     /// Segment files created; reused ones are not counted.
     pub segments_made: u64,
@@ -76,20 +76,19 @@ pub struct Stats {
     pub cached_bytes: u64,
     /// Bytes of records that wait to be written.
     pub queued_bytes: u64,
-    /// Groups.
     pub groups: u64,
     /// Groups that were retired because of corruption and not yet destroyed.
     pub retired_groups: u64,
-    /// Whether the disk had no room for another segment when it was asked last.
+    /// Whether the last allocation of a segment failed for lack of disk space.
     pub disk_full: bool,
 }
 
 impl Stats {
-    /// Returns the time spent in syncs until `now`, on the monotonic clock. The one under way is
-    /// included: if it hangs, it would otherwise count only once it has ended.
+    /// Returns the time spent in syncs until `now`, on the monotonic clock. The sync in progress is
+    /// included: if it hangs, it would otherwise count only once it has finished.
     pub fn time_in_syncs(&self, now: Duration) -> Duration {
-        let under_way = self.sync_began.map(|began| now.saturating_sub(began));
-        self.sync_times.total + under_way.unwrap_or_default()
+        let in_progress = self.sync_began.map(|began| now.saturating_sub(began));
+        self.sync_times.total + in_progress.unwrap_or_default()
     }
 
     /// Counts the probe in progress, if there is one, as finished at `now`.
@@ -100,7 +99,7 @@ impl Stats {
         }
     }
 
-    /// Counts the sync under way, which has ended.
+    /// Counts the sync in progress as finished.
     pub(crate) fn note_sync(&mut self, took: Duration) {
         self.sync_began = None;
         self.syncs += 1;

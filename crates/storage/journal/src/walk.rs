@@ -1,4 +1,11 @@
-//! Walking over the batches of all segments, from the first to the end of the log.
+//! The scan of recovery: reads the batches of all segments (files) and finds the end of the log.
+//!
+//! Each batch has a *claim*: all batches with a lower number were durable when it was written.
+//! Suppose that batch 41 is invalid. If a later batch has a claim above 41, batch 41 was corrupted
+//! after its sync, and the scan reports damage and continues. Otherwise it is a *torn tail*, a
+//! write that a crash interrupted, and the log ends before it. A *mark* is a batch without records
+//! that supplies the claim after a burst. The *witness* is a file that records which segments must
+//! exist.
 //!
 //! Owns: which batches belong to the log, the difference between a torn tail and corruption, the
 //! search for missing segments.
@@ -19,7 +26,7 @@ use crate::recovery::Recovery;
 use crate::replay::Replay;
 use crate::scan::Window;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
-use crate::witness::Testimony;
+use crate::witness::WitnessState;
 
 /// A file in use.
 pub(crate) struct OpenSegment {
@@ -29,7 +36,7 @@ pub(crate) struct OpenSegment {
     pub(crate) is_short: bool,
 }
 
-/// The end of the log: the place of the next batch, and the one it continues.
+/// The end of the log: the location of the next batch, and the values that it must continue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     pub(crate) segment: usize,
@@ -42,7 +49,7 @@ pub(crate) struct End {
 /// Walks from batch to batch.
 pub(crate) struct Scanner<'a> {
     segments: &'a [OpenSegment],
-    witness: Option<Testimony>,
+    witness: Option<WitnessState>,
     /// The oldest segment that is needed, according to the latest batch.
     oldest: Option<u32>,
     pub(crate) window: Window,
@@ -57,7 +64,7 @@ pub(crate) struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     /// Creates a scanner that begins at the oldest segment.
-    pub(crate) fn new(segments: &'a [OpenSegment], witness: Option<Testimony>) -> Self {
+    pub(crate) fn new(segments: &'a [OpenSegment], witness: Option<WitnessState>) -> Self {
         let header = segments.first().and_then(|open| open.header);
         let end = End {
             segment: 0,
@@ -69,7 +76,7 @@ impl<'a> Scanner<'a> {
         Self {
             segments,
             witness,
-            oldest: witness.map(|said| said.oldest),
+            oldest: witness.map(|witnessed| witnessed.oldest),
             window: Window::default(),
             replay: Replay::starting_at(end.sequence),
             report: Recovery::default(),
@@ -82,7 +89,7 @@ impl<'a> Scanner<'a> {
     /// Walks to the end of the log.
     pub(crate) fn run(&mut self) {
         while let Some((at, header, checksum)) = self.locate() {
-            if !self.take(at, &header, checksum) {
+            if !self.replay_batch(at, &header, checksum) {
                 break;
             }
         }
@@ -95,23 +102,23 @@ impl<'a> Scanner<'a> {
             self.note_damage(self.end);
             self.lose_end();
         }
-        self.miss();
+        self.detect_missing();
     }
 
-    /// Notices segments and records that must exist and are missing.
-    fn miss(&mut self) {
+    /// Detects segments and records that must exist and are missing.
+    fn detect_missing(&mut self) {
         let (Some(first), Some(last)) = (self.segments.first(), self.segments.last()) else {
             return;
         };
         if let Some(oldest) = self.oldest.filter(|oldest| *oldest < first.segment.sequence) {
-            self.report.damage.push((beside(&first.segment.path, oldest), 0));
+            self.report.damage.push((sibling_path(&first.segment.path, oldest), 0));
             self.replay.lose_beginning();
         }
-        let Some(said) = self.witness else { return };
-        if said.newest > last.segment.sequence {
-            self.report.damage.push((beside(&last.segment.path, said.newest), 0));
+        let Some(witnessed) = self.witness else { return };
+        if witnessed.newest > last.segment.sequence {
+            self.report.damage.push((sibling_path(&last.segment.path, witnessed.newest), 0));
             self.lose_end();
-        } else if said.records > self.end.sequence {
+        } else if witnessed.records > self.end.sequence {
             self.note_damage(self.end);
             self.lose_end();
         }
@@ -123,14 +130,15 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the next batch of the log: the one that follows here or in the next segment, or,
-    /// after damage, the first whole one.
+    /// after damage, the first intact one.
     fn locate(&mut self) -> Option<(End, BatchHeader, u64)> {
         let mut first = None;
         let mut segment = self.end.segment;
         let mut offset = self.end.offset;
         while let Some(open) = self.segments.get(segment) {
             let found = self.window.next_header(&open.segment, offset);
-            let Some((at, header, checksum)) = found.filter(|(_, h, _)| self.counts(segment, h))
+            let Some((at, header, checksum)) =
+                found.filter(|(_, h, _)| self.may_belong(segment, h))
             else {
                 segment += 1;
                 offset = SEGMENT_HEADER_BYTES;
@@ -160,7 +168,7 @@ impl<'a> Scanner<'a> {
 
     /// Whether a batch in `segment` can be a part of the log. The last batch that fitted may be
     /// followed by remains of torn ones, with numbers that the next segment used again.
-    fn counts(&self, segment: usize, header: &BatchHeader) -> bool {
+    fn may_belong(&self, segment: usize, header: &BatchHeader) -> bool {
         let next = self.segments.get(segment + 1).and_then(|open| open.header);
         next.is_none_or(|next| header.number < next.first_number)
     }
@@ -184,7 +192,7 @@ impl<'a> Scanner<'a> {
         let mut offset = from.offset;
         while let Some(open) = self.segments.get(segment) {
             let found = self.window.next_header(&open.segment, offset);
-            match found.filter(|(_, header, _)| self.counts(segment, header)) {
+            match found.filter(|(_, header, _)| self.may_belong(segment, header)) {
                 Some((_, header, _)) if header.claim > number => return true,
                 Some((at, header, _)) => offset = at + header.batch_bytes(),
                 None => {
@@ -197,7 +205,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Replays a batch. Returns false if it is torn: the log ends before it.
-    fn take(&mut self, at: End, header: &BatchHeader, checksum: u64) -> bool {
+    fn replay_batch(&mut self, at: End, header: &BatchHeader, checksum: u64) -> bool {
         if !self.begun {
             self.begin(at, header);
         } else if header.first_sequence != self.end.sequence {
@@ -210,12 +218,12 @@ impl<'a> Scanner<'a> {
             sequence: header.end_sequence(),
             link: Some(checksum),
         };
-        let whole = match header.kind {
+        let is_intact = match header.kind {
             BatchKind::Filler => true,
-            BatchKind::Mark => self.take_mark(at, header),
-            BatchKind::Records => self.take_records(at, header, false),
+            BatchKind::Mark => self.replay_mark(at, header),
+            BatchKind::Records => self.replay_records(at, header, false),
         };
-        if !whole {
+        if !is_intact {
             if !self.is_claimed(header.number, next) {
                 holdfast_env::sometimes!(TORN_TAIL_RECOVERED);
                 self.report.torn_tail = true;
@@ -223,12 +231,12 @@ impl<'a> Scanner<'a> {
             }
             self.note_damage(at);
             if header.kind == BatchKind::Records {
-                self.take_records(at, header, true);
+                self.replay_records(at, header, true);
             }
         }
         self.oldest = self.oldest.max(Some(header.oldest));
         self.end = next;
-        self.marked = whole && header.kind == BatchKind::Mark;
+        self.marked = is_intact && header.kind == BatchKind::Mark;
         true
     }
 
@@ -241,7 +249,7 @@ impl<'a> Scanner<'a> {
         self.replay.origin = if opening { header.first_sequence } else { 0 };
     }
 
-    fn take_mark(&mut self, at: End, header: &BatchHeader) -> bool {
+    fn replay_mark(&mut self, at: End, header: &BatchHeader) -> bool {
         let Some(OpenSegment { segment, .. }) = self.segments.get(at.segment) else {
             return false;
         };
@@ -254,8 +262,8 @@ impl<'a> Scanner<'a> {
         tails.is_some()
     }
 
-    /// Replays the records of a batch if all are whole or, with `damaged`, those that are.
-    fn take_records(&mut self, at: End, header: &BatchHeader, damaged: bool) -> bool {
+    /// Replays the records of a batch if all are intact or, with `damaged`, those that are.
+    fn replay_records(&mut self, at: End, header: &BatchHeader, damaged: bool) -> bool {
         let Some(OpenSegment { segment, .. }) = self.segments.get(at.segment) else {
             return false;
         };
@@ -263,10 +271,10 @@ impl<'a> Scanner<'a> {
         let body = self.window.bytes(segment, start, u64::from(header.body_bytes));
         let apply = |replay: &mut Replay, ordinal: u32, offset: u64, record: &RecordView<'_>| {
             let offset = u32::try_from(offset).unwrap_or(u32::MAX);
-            let place = RecordAddress { segment: segment.sequence, offset };
-            replay.apply(header.first_sequence + u64::from(ordinal), record, place);
+            let address = RecordAddress { segment: segment.sequence, offset };
+            replay.apply(header.first_sequence + u64::from(ordinal), record, address);
         };
-        if !damaged && are_whole(body, segment, start, header.records) {
+        if !damaged && are_intact(body, segment, start, header.records) {
             let mut at = 0;
             for ordinal in 0..header.records {
                 let record = parse_checked(body.get(at..).unwrap_or_default());
@@ -280,7 +288,7 @@ impl<'a> Scanner<'a> {
         if !damaged && !accepts_torn {
             return false;
         }
-        let (records, whole) = parse_records(body, segment, start, header.records);
+        let (records, is_intact) = parse_records(body, segment, start, header.records);
         let mut expected = 0;
         for (ordinal, offset, record) in &records {
             if *ordinal != expected && !accepts_torn {
@@ -292,17 +300,17 @@ impl<'a> Scanner<'a> {
         if expected != header.records && !accepts_torn {
             self.replay.lose();
         }
-        whole || accepts_torn
+        is_intact || accepts_torn
     }
 }
 
 /// Returns the path of segment `sequence` in the directory of the segment at `path`.
-fn beside(path: &Path, sequence: u32) -> PathBuf {
+fn sibling_path(path: &Path, sequence: u32) -> PathBuf {
     FileName::InUse(sequence).path(path.parent().unwrap_or(path))
 }
 
-/// Whether a body consists of exactly `count` whole records.
-fn are_whole(body: &[u8], segment: &Segment, start: u64, count: u32) -> bool {
+/// Whether a body consists of exactly `count` intact records.
+fn are_intact(body: &[u8], segment: &Segment, start: u64, count: u32) -> bool {
     let mut at = 0;
     for _ in 0..count {
         let rest = body.get(at..).unwrap_or_default();
@@ -315,8 +323,8 @@ fn are_whole(body: &[u8], segment: &Segment, start: u64, count: u32) -> bool {
 /// A record with its number in the batch and its offset in the segment.
 pub(crate) type Located<'a> = (u32, u64, RecordView<'a>);
 
-/// Returns the whole records of a body, and whether they are all of it. A damaged record is skipped
-/// if its length still leads to a whole one.
+/// Returns the intact records of a body, and whether they are all of it. A damaged record is
+/// skipped if its length still leads to an intact one.
 pub(crate) fn parse_records<'a>(
     body: &'a [u8],
     segment: &Segment,
@@ -344,6 +352,6 @@ pub(crate) fn parse_records<'a>(
             }
         }
     }
-    let whole = records.len() == count as usize && at == body.len();
-    (records, whole)
+    let is_intact = records.len() == count as usize && at == body.len();
+    (records, is_intact)
 }

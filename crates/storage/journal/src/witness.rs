@@ -1,22 +1,23 @@
-//! The witness: a small file that records which segments and records the journal must have.
+//! The witness: a small file that records which segments (log files) and records the journal must
+//! have, so that recovery detects their loss.
 //!
 //! Owns: the layout below, the file.
 //! Must never know: groups, batches.
 //! Invariants:
 //! * Everything it states was durable before it was written.
-//! * While one of its slots is written, the other one is whole.
+//! * While one of its two slots is written, the other one is intact.
 //!
-//! Segments vouch for each other as long as a later one exists. Only another file can reveal
-//! that the newest segment is missing or was rolled back, or that the last batch and the mark
-//! that covers it are both damaged. The batches reveal the loss of the oldest segment as well.
-//! So that no single fault makes a freed segment look like a lost one, it is freed after a batch
-//! *and* the witness durably said that it is not needed (or both slots of the witness, until
-//! there is a batch).
+//! A later segment reveals damage to an earlier one. Only a separate file can reveal that the
+//! newest segment is missing or was rolled back, or that both the last batch and its mark (the
+//! batch that proves it was synced) are damaged. The batches reveal the loss of the oldest segment
+//! as well. No single fault may make a freed segment look like a lost one. So a segment is freed
+//! only after a batch *and* the witness have durably recorded that it is not needed (or both slots
+//! of the witness, until there is a batch).
 //!
 //! It is written after the first sync in a segment, before the records of that sync are
 //! acknowledged; after every mark that ends a burst; before a segment is freed; for a probe of the
-//! disk; and once per [`WITNESS_PERIOD`] while writing never pauses. Without a whole slot no loss
-//! is noticed, and the witness is created again.
+//! disk; and once per [`WITNESS_PERIOD`] while writing never pauses. Without an intact slot no loss
+//! is detected, and the witness is created again.
 //!
 //! ```text
 //! offset bytes field
@@ -56,7 +57,7 @@ const VERSION: u32 = 1;
 
 /// The content of the witness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Testimony {
+pub struct WitnessState {
     /// Random id of the journal.
     pub journal: u64,
     /// Number of times it was written.
@@ -69,12 +70,12 @@ pub struct Testimony {
     pub records: u64,
 }
 
-impl Testimony {
-    /// Reads the newest whole slot. `None` if there is no file or no whole slot in it.
+impl WitnessState {
+    /// Reads the newest intact slot. `None` if there is no file or no intact slot in it.
     ///
     /// # Errors
     /// [`Error::Io`] if the file exists but cannot be opened; [`Error::Newer`] if a newer
-    /// program wrote it.
+    /// binary wrote it.
     pub(crate) fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>> {
         let path = path(directory);
         let file = match disk.open(&path, OpenMode::Read) {
@@ -90,7 +91,9 @@ impl Testimony {
         let slots: Vec<_> = (0..SLOTS).filter_map(slot).collect();
         match slots.iter().map(|(version, _)| *version).max().filter(|newest| *newest > VERSION) {
             Some(found) => Err(Error::Newer { path, found, known: VERSION }),
-            None => Ok(slots.into_iter().filter_map(|(_, said)| said).max_by_key(|s| s.count)),
+            None => {
+                Ok(slots.into_iter().filter_map(|(_, witnessed)| witnessed).max_by_key(|s| s.count))
+            }
         }
     }
 
@@ -135,12 +138,12 @@ impl Testimony {
 }
 
 /// The format version in an undamaged slot. Every format keeps magic, version and checksum
-/// in their places.
+/// at the same offsets.
 fn version(bytes: &[u8], offset: u64) -> Option<u32> {
     let checked = bytes.get(..CHECKED_BYTES)?;
-    let is_whole = u64_at(bytes, 0)? == MAGIC
+    let is_intact = u64_at(bytes, 0)? == MAGIC
         && u64_at(bytes, CHECKED_BYTES)? == xxh3_64_with_seed(checked, offset);
-    u32_at(bytes, 8).filter(|_| is_whole)
+    if is_intact { u32_at(bytes, 8) } else { None }
 }
 
 /// The witness of an open journal.
@@ -148,13 +151,13 @@ fn version(bytes: &[u8], offset: u64) -> Option<u32> {
 pub(crate) struct Witness {
     path: PathBuf,
     file: Arc<dyn File>,
-    last: Testimony,
+    last: WitnessState,
 }
 
 impl Witness {
     /// Opens the file, durably creating or extending it if it is missing or too short. `last` is
     /// its current content.
-    pub(crate) fn open(disk: &dyn Disk, directory: &Path, last: Testimony) -> Result<Self> {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path, last: WitnessState) -> Result<Self> {
         let path = path(directory);
         let file = disk.open(&path, OpenMode::CreateOrOpen).at("open", &path)?;
         let bytes = file.len().at("measure", &path)?;
@@ -168,21 +171,21 @@ impl Witness {
     }
 
     /// Returns its current content.
-    pub(crate) fn last(&self) -> &Testimony {
+    pub(crate) fn last(&self) -> &WitnessState {
         &self.last
     }
 
     /// Writes its current content again.
     pub(crate) fn repeat(&mut self) -> Result<()> {
-        self.say(self.last.oldest, self.last.newest, self.last.records)
+        self.write(self.last.oldest, self.last.newest, self.last.records)
     }
 
     /// Durably replaces its content. A whole block is written, because the kernel can write a part
     /// of one only after it has read the rest.
-    pub(crate) fn say(&mut self, oldest: u32, newest: u32, records: u64) -> Result<()> {
+    pub(crate) fn write(&mut self, oldest: u32, newest: u32, records: u64) -> Result<()> {
         assert!(oldest <= newest, "the newest segment is always needed");
         let count = self.last.count.wrapping_add(1);
-        let next = Testimony { count, oldest, newest, records, ..self.last };
+        let next = WitnessState { count, oldest, newest, records, ..self.last };
         let offset = count % SLOTS * BLOCK_BYTES;
         let mut block = next.encode(offset);
         block.resize(BLOCK_BYTES as usize, 0);

@@ -1,11 +1,17 @@
-//! The writer: turns queued records into batches, syncs once, calls the callbacks.
+//! The journal's writer: turns queued records into batches, syncs once, and calls the callbacks.
+//!
+//! One such *round* is a group commit for all replicas. The writer appends to the current *segment*
+//! (file), and rotates to a preallocated spare when it is full. Each batch has a *claim*, the
+//! number below which batches were already durable. When writes pause, the writer adds a *mark*: a
+//! batch without records, whose claim covers the last write. It also updates the *witness*, a
+//! separate file that records which segments must exist.
 //!
 //! Owns: the current segment, batch numbers, marks.
 //! Must never know: what records mean.
 //! Invariants:
 //! * Batches of one segment are durable before the first byte of the next one is written.
 //! * A callback runs after the sync that covers it, without locks held; if that is the first sync
-//!   in a segment, it runs after the witness names the segment, too.
+//!   in a segment, it runs after the witness records the segment, too.
 //! * After the first failure nothing is written any more.
 
 use std::collections::BTreeMap;
@@ -23,7 +29,7 @@ use crate::batch::{
     body_checksum, encode_tails,
 };
 use crate::error::{At, Error, Result};
-use crate::give_back::Look;
+use crate::eviction::Sweep;
 use crate::group::GroupId;
 use crate::journal::Journal;
 use crate::ledger::RecordAddress;
@@ -55,7 +61,7 @@ pub enum Step {
     },
     /// Wrote, and left the sync to the next step; only from [`Writer::half_step`].
     Unsynced,
-    /// Tended segments: freed, prepared or moved something. Step again.
+    /// Maintained segments: freed, prepared or moved something. Step again.
     Tended,
     /// Nothing to do, until work is queued or, if given, this much time has passed.
     Idle {
@@ -95,7 +101,7 @@ pub struct Writer {
     pub(crate) claim: u64,
     /// Sequence number of the next record to be written.
     pub(crate) sequence: u64,
-    /// The oldest segment that is needed; batches name it from number `oldest_since` on.
+    /// The oldest segment that is needed; batches record it from number `oldest_since` on.
     pub(crate) oldest: u32,
     pub(crate) oldest_since: u64,
     pub(crate) witness: Witness,
@@ -112,8 +118,8 @@ pub struct Writer {
     pub(crate) written: Option<Written>,
     /// Buffers kept for reuse.
     pub(crate) idle: Work,
-    /// The search for memory that is no longer needed.
-    pub(crate) look: Look,
+    /// The periodic eviction of unused memory.
+    pub(crate) sweep: Sweep,
 }
 
 impl fmt::Debug for Writer {
@@ -131,8 +137,8 @@ impl Writer {
     /// nothing is queued, writes a mark that is due or maintains the segments.
     ///
     /// # Errors
-    /// Every error is fatal: all callbacks were called with an error, the journal refuses
-    /// everything from now on, and the process must end.
+    /// Every error is fatal: all callbacks were called with an error, the journal rejects
+    /// everything from now on, and the process must exit.
     pub fn step(&mut self) -> Result<Step> {
         match self.half_step()? {
             Step::Unsynced => self.half_step(),
@@ -159,8 +165,8 @@ impl Writer {
                 self.journal.lock().is_probing = false;
                 return Ok(Step::Tended);
             }
-            let tended = self.tend().map_err(|error| self.fail(None, error))?;
-            if tended {
+            let did_work = self.maintain().map_err(|error| self.fail(None, error))?;
+            if did_work {
                 return Ok(Step::Tended);
             }
             return Ok(Step::Idle { next: self.mark_due(&mut self.journal.lock()) });
@@ -181,16 +187,16 @@ impl Writer {
         }
         let step = Step::Wrote { records: work.records.len(), bytes: work.bytes };
         self.finish(work, mark);
-        // A write that came during the sync of the mark need not wait for another one: the burst
-        // goes on, and a later mark ends it.
+        // A write that arrived during the sync of the mark need not wait for another sync: the
+        // burst continues, and a later mark ends it.
         let ends_burst = mark && !self.is_awaited();
         let due = ends_burst || self.last_sync >= self.witnessed_at + WITNESS_PERIOD;
         if due && self.witness.last().records != self.sequence {
-            self.bear_witness().map_err(|error| self.fail(None, error))?;
+            self.write_witness().map_err(|error| self.fail(None, error))?;
         }
-        self.tend().map_err(|error| self.fail(None, error))?;
+        self.maintain().map_err(|error| self.fail(None, error))?;
         if mark && self.is_awaited() {
-            // Taking the write comes too late to tell when it came.
+            // By the time the next round takes that write, its time of arrival is unknown.
             self.pauses.end_in_mark(began);
         }
         Ok(step)
@@ -216,7 +222,7 @@ impl Writer {
     /// Returns the time until a mark is due, if one is needed.
     fn mark_due(&self, state: &mut JournalState) -> Option<Duration> {
         let needed = self.unmarked || state.has_work();
-        state.looks_soon = needed;
+        state.wakes_soon = needed;
         let due = self.last_sync + self.pauses.mark_delay(self.options.mark_delay);
         needed.then(|| due.saturating_sub(self.clock.monotonic()))
     }
@@ -237,30 +243,30 @@ impl Writer {
             self.pauses.end(now);
         }
         state.queue_committed();
-        let tells = self.may_tell_verdicts(&state);
-        for group in std::mem::take(&mut state.verdicts) {
-            // A group whose first record is among those taken now gets its line here.
+        let has_retirements = self.can_record_retirements(&state);
+        for group in std::mem::take(&mut state.newly_retired) {
+            // A group whose first record is among those taken now gets its entry here.
             let fresh = Tail { group, last: 0, retired: true };
             self.tails.entry(group).or_insert(fresh).retired = true;
         }
         let work = state.queue.take(std::mem::take(&mut self.idle));
         state.writing_bytes = work.bytes;
         state.writing_largest = work.largest;
-        Ok(Some((work, !urgent || tells)))
+        Ok(Some((work, !urgent || has_retirements)))
     }
 
-    /// Whether there are retired groups that no mark lists yet, and room for a mark. Without room,
-    /// the opening mark of the next segment lists them, and that segment may have to wait for the
-    /// space those groups held.
-    pub(crate) fn may_tell_verdicts(&self, state: &JournalState) -> bool {
-        !state.verdicts.is_empty() && (self.mark_fits() || self.spares.len() > 0)
+    /// Whether there are retired (damaged) groups that no mark lists yet, and space for a mark.
+    /// Without space, the opening mark of the next segment lists them, and that segment may have to
+    /// wait for the space those groups held.
+    pub(crate) fn can_record_retirements(&self, state: &JournalState) -> bool {
+        !state.newly_retired.is_empty() && (self.mark_fits() || self.spares.len() > 0)
     }
 
     fn write(&mut self, work: &mut Work, mark: bool) -> Result<()> {
         let mut from = 0;
         while from < work.records.len() {
-            let room = self.current.bytes - self.offset;
-            let count = fitting(work.records.get(from..).unwrap_or_default(), room);
+            let free_bytes = self.current.bytes - self.offset;
+            let count = count_fitting(work.records.get(from..).unwrap_or_default(), free_bytes);
             if count == 0 {
                 self.rotate()?;
                 continue;
@@ -281,19 +287,19 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes everything written durable, and has the witness name the current segment.
+    /// Makes everything written durable, and records the current segment in the witness.
     pub(crate) fn sync_round(&mut self) -> Result<()> {
         self.sync()?;
         if self.witness.last().newest != self.current.sequence {
-            self.bear_witness()?;
+            self.write_witness()?;
         }
         Ok(())
     }
 
     /// Writes the current state of the log to the witness.
-    pub(crate) fn bear_witness(&mut self) -> Result<()> {
+    pub(crate) fn write_witness(&mut self) -> Result<()> {
         assert_eq!(self.claim, self.number, "the witness speaks of what is durable");
-        self.witness.say(self.oldest, self.current.sequence, self.sequence)?;
+        self.witness.write(self.oldest, self.current.sequence, self.sequence)?;
         self.witnessed_at = self.clock.monotonic();
         Ok(())
     }
@@ -302,17 +308,17 @@ impl Writer {
     fn finish(&mut self, mut work: Work, mark: bool) {
         let mut state = self.journal.lock();
         assert!(self.sequence >= state.durable, "what is durable stays durable");
-        state.place(&work.records);
+        state.index_written(&work.records);
         state.durable = self.sequence;
         state.is_probing = false;
         state.writing_bytes = 0;
         state.writing_largest = 0;
-        state.current_room = self.current.bytes - self.offset;
+        state.current_free_bytes = self.current.bytes - self.offset;
         state.counters.records_written += work.records.len() as u64;
         drop(state);
         self.unmarked = !mark;
         self.pauses.begin(self.last_sync, mark);
-        for done in work.take_dones() {
+        for done in work.take_callbacks() {
             done(Ok(()));
         }
         self.journal.has_synced();
@@ -328,7 +334,7 @@ impl Writer {
         let queued = state.queue.take(Work::default());
         drop(state);
         for mut work in work.into_iter().chain([queued]) {
-            for done in work.take_dones() {
+            for done in work.take_callbacks() {
                 done(Err(io::Error::other(reason.clone())));
             }
         }
@@ -364,7 +370,7 @@ impl Writer {
         for record in records.iter_mut() {
             seal(&mut work.buffer, record, self.current.seed_at(at));
             let offset = u32::try_from(at).expect("segments are at most 1 GiB");
-            record.place = RecordAddress { segment: self.current.sequence, offset };
+            record.address = RecordAddress { segment: self.current.sequence, offset };
             at += record.bytes;
             self.note_tail(record);
         }
@@ -473,12 +479,12 @@ impl Writer {
     }
 }
 
-/// Number of `records` that fit in a batch of `room` bytes.
-fn fitting(records: &[Queued], room: u64) -> usize {
+/// Number of `records` that fit in a batch of `free_bytes` bytes.
+fn count_fitting(records: &[Queued], free_bytes: u64) -> usize {
     let mut body = 0;
     let fits = |record: &&Queued| {
         body += record.bytes;
-        batch_bytes(body) <= room
+        batch_bytes(body) <= free_bytes
     };
     records.iter().take_while(fits).count()
 }

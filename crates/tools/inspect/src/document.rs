@@ -1,4 +1,5 @@
-//! The results of an inspection, printed for people or for programs.
+//! The report of `holdfast inspect`, printed as text or as JSON. It has one section for each file
+//! or directory, with facts and tables, followed by the damage that was found.
 
 use std::path::Path;
 
@@ -9,12 +10,12 @@ use holdfast_terminal::output::Table;
 /// Facts, tables and problems, in the order in which they were found.
 #[derive(Debug, Default)]
 pub struct Document {
-    parts: Vec<Part>,
+    sections: Vec<Section>,
     problems: Vec<[String; 3]>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct Section {
     title: String,
     facts: Vec<(&'static str, Value)>,
     lists: Vec<List>,
@@ -24,19 +25,19 @@ struct Part {
 #[derive(Debug)]
 pub struct List {
     name: &'static str,
-    heads: Vec<&'static str>,
+    columns: Vec<&'static str>,
     rows: Vec<Vec<Value>>,
 }
 
 impl List {
     /// Creates an empty table.
-    pub fn new(name: &'static str, heads: &[&'static str]) -> Self {
-        Self { name, heads: heads.to_vec(), rows: Vec::new() }
+    pub fn new(name: &'static str, columns: &[&'static str]) -> Self {
+        Self { name, columns: columns.to_vec(), rows: Vec::new() }
     }
 
-    /// Adds a row with one cell per head.
+    /// Adds a row with one cell per column.
     pub fn row(&mut self, cells: Vec<Value>) {
-        debug_assert_eq!(cells.len(), self.heads.len());
+        debug_assert_eq!(cells.len(), self.columns.len());
         self.rows.push(cells);
     }
 
@@ -46,7 +47,7 @@ impl List {
     }
 
     fn text(&self, limit: usize) -> String {
-        let mut table = Table::of(&self.heads);
+        let mut table = Table::of(&self.columns);
         for row in self.rows.iter().take(limit) {
             table.row(row.iter().map(plain).collect());
         }
@@ -57,7 +58,7 @@ impl List {
 
     fn json(&self) -> Value {
         let row = |cells: &Vec<Value>| {
-            let fields = self.heads.iter().map(|head| (*head).to_owned()).zip(cells.clone());
+            let fields = self.columns.iter().map(|column| (*column).to_owned()).zip(cells.clone());
             Value::Object(fields.collect())
         };
         self.rows.iter().map(row).collect()
@@ -76,34 +77,38 @@ impl Document {
     /// Creates an empty document about `path`.
     pub fn of(path: &Path) -> Self {
         let mut document = Self::default();
-        document.part(path, "inspected");
+        document.section(path, "inspected");
         document
     }
 
-    /// Begins a part about the file or directory `path`, which is of this `kind`.
-    pub fn part(&mut self, path: &Path, kind: &str) {
-        if self.parts.last().is_some_and(|part| part.facts.is_empty() && part.lists.is_empty()) {
-            self.parts.pop();
+    /// Begins a section about the file or directory `path`, which is of this `kind`.
+    pub fn section(&mut self, path: &Path, kind: &str) {
+        if self
+            .sections
+            .last()
+            .is_some_and(|section| section.facts.is_empty() && section.lists.is_empty())
+        {
+            self.sections.pop();
         }
         let title = format!("{kind} {}", path.display());
-        self.parts.push(Part { title, facts: Vec::new(), lists: Vec::new() });
+        self.sections.push(Section { title, facts: Vec::new(), lists: Vec::new() });
     }
 
-    /// Adds a fact.
+    /// Adds a named value to the current section.
     pub fn fact(&mut self, name: &'static str, value: impl Into<Value>) {
-        if let Some(part) = self.parts.last_mut() {
-            part.facts.push((name, value.into()));
+        if let Some(section) = self.sections.last_mut() {
+            section.facts.push((name, value.into()));
         }
     }
 
-    /// Adds a table.
+    /// Adds a table to the current section.
     pub fn list(&mut self, list: List) {
-        if let Some(part) = self.parts.last_mut() {
-            part.lists.push(list);
+        if let Some(section) = self.sections.last_mut() {
+            section.lists.push(list);
         }
     }
 
-    /// Adds a problem.
+    /// Reports damage at `offset` of the file `path`.
     pub fn problem(&mut self, path: &Path, offset: u64, what: &str) {
         self.problems.push([path.display().to_string(), offset.to_string(), what.to_owned()]);
     }
@@ -113,15 +118,15 @@ impl Document {
         !self.problems.is_empty()
     }
 
-    /// Returns the document for people, with at most `limit` rows of each table.
+    /// Returns the document as text, with at most `limit` rows of each table.
     pub fn text(&self, limit: usize) -> String {
         let mut out = String::new();
-        for part in &self.parts {
-            out.push_str(&format!("{}\n", part.title));
-            for (name, value) in &part.facts {
+        for section in &self.sections {
+            out.push_str(&format!("{}\n", section.title));
+            for (name, value) in &section.facts {
                 out.push_str(&format!("  {name}: {}\n", plain(value)));
             }
-            for list in part.lists.iter().filter(|list| list.len() > 0) {
+            for list in section.lists.iter().filter(|list| list.len() > 0) {
                 out.push_str(&list.text(limit));
             }
             out.push('\n');
@@ -135,25 +140,25 @@ impl Document {
         out
     }
 
-    /// Returns the document for programs.
+    /// Returns the document as JSON.
     pub fn json(&self) -> String {
-        let part = |part: &Part| {
+        let section = |section: &Section| {
             let mut fields = Map::new();
-            fields.insert("title".into(), json!(part.title));
-            for (name, value) in &part.facts {
+            fields.insert("title".into(), json!(section.title));
+            for (name, value) in &section.facts {
                 fields.insert(name.replace(' ', "_"), value.clone());
             }
-            for list in &part.lists {
+            for list in &section.lists {
                 fields.insert(list.name.replace(' ', "_"), list.json());
             }
             Value::Object(fields)
         };
-        let parts: Vec<_> = self.parts.iter().map(part).collect();
+        let sections: Vec<_> = self.sections.iter().map(section).collect();
         let problem = |[path, offset, what]: &[String; 3]| {
             let offset: u64 = offset.parse().unwrap_or(0);
             json!({ "file": path, "offset": offset, "what": what })
         };
         let problems: Vec<_> = self.problems.iter().map(problem).collect();
-        json!({ "parts": parts, "problems": problems }).to_string()
+        json!({ "parts": sections, "problems": problems }).to_string()
     }
 }

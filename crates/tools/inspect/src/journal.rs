@@ -1,4 +1,5 @@
-//! Inspection of the journal: segments, groups, records.
+//! Inspects the journal, a node's write-ahead log: its files (segments), the log of each replica
+//! (group), and the records. The witness is the file that records which segments must exist.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use super::OutputOptions;
 use super::document::{Document, List};
 use super::secrets::{SECRET, is_secret_payload};
-use super::tree::shown;
+use super::tree::preview;
 
 /// Inspects a directory of segments, or one segment.
 pub fn journal(
@@ -33,26 +34,26 @@ pub fn journal(
         }
         Err(error) => return Err(error.into()),
     };
-    document.part(path, "journal");
+    document.section(path, "journal");
     document.fact("bytes read", found.recovery.scanned_bytes);
     document.fact("spare files", found.spares);
     document.fact("end of the log", found.end);
     document.fact("torn tail", found.recovery.torn_tail);
-    if let Some(said) = found.witness {
-        document.fact("oldest segment needed", said.oldest);
-        document.fact("newest segment witnessed", said.newest);
-        document.fact("records witnessed", said.records);
+    if let Some(witness) = found.witness {
+        document.fact("oldest segment needed", witness.oldest);
+        document.fact("newest segment witnessed", witness.newest);
+        document.fact("records witnessed", witness.records);
     }
-    let heads = ["segment", "bytes", "record bytes", "live", "dead"];
-    let mut segments = List::new("segments", &heads);
+    let columns = ["segment", "bytes", "record bytes", "live", "dead"];
+    let mut segments = List::new("segments", &columns);
     for s in &found.segments {
         let dead = s.record_bytes - s.live_bytes;
         let cells = [u64::from(s.sequence), s.bytes, s.record_bytes, s.live_bytes, dead];
         segments.row(cells.map(Value::from).to_vec());
     }
     document.list(segments);
-    let heads = ["group", "first", "last", "purged", "committed", "vote bytes"];
-    let mut groups = List::new("groups", &heads);
+    let columns = ["group", "first", "last", "purged", "committed", "vote bytes"];
+    let mut groups = List::new("groups", &columns);
     for group in &found.recovery.groups {
         groups.row(vec![
             json!(group.group.to_string()),
@@ -82,8 +83,8 @@ fn position(position: Option<LogPosition>) -> Value {
     position.map_or(Value::Null, |p| json!(format!("{}@{}", p.index, p.term)))
 }
 
-/// Inspects one segment. A broken batch at its very end may be a torn one that was never
-/// acknowledged; only the whole directory shows which it is.
+/// Inspects one segment. An invalid batch at its very end may be a torn write that was never
+/// acknowledged; only the whole directory shows whether it is.
 fn segment(
     disk: &dyn Disk,
     path: &Path,
@@ -99,15 +100,15 @@ fn segment(
         Err(error) => return Err(error.into()),
     };
     let header = inspector.header();
-    document.part(path, "segment");
+    document.section(path, "segment");
     document.fact("sequence", header.sequence);
     document.fact("bytes", header.segment_bytes);
     document.fact("first record", header.first_sequence);
-    let heads =
+    let columns =
         ["offset", "bytes", "kind", "number", "claim", "oldest", "records", "whole", "linked"];
-    let mut list = List::new("batches", &heads);
-    let heads = ["record", "offset", "kind", "group", "position", "moved", "payload"];
-    let mut records = List::new("records", &heads);
+    let mut list = List::new("batches", &columns);
+    let columns = ["record", "offset", "kind", "group", "position", "moved", "payload"];
+    let mut records = List::new("records", &columns);
     let mut batches: Vec<(u64, u64, bool)> = Vec::new();
     let mut claim = 0;
     for batch in inspector {
@@ -168,9 +169,10 @@ fn dump(batch: &InspectedBatch, limit: usize, list: &mut List) {
 }
 
 fn record_row(record: &InspectedRecord) -> Vec<Value> {
-    let payload = match is_secret_payload(&record.payload) {
-        true => SECRET.to_owned(),
-        false => shown(&record.payload),
+    let payload = if is_secret_payload(&record.payload) {
+        SECRET.to_owned()
+    } else {
+        preview(&record.payload)
     };
     vec![
         json!(record.sequence),

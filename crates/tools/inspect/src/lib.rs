@@ -1,10 +1,10 @@
 //! `holdfast inspect`: reads the files of a stopped node without starting it.
 //!
-//! Nothing is ever written. A directory that a running node has locked is refused, because data
+//! Nothing is ever written. A directory that a running node has locked is rejected, because data
 //! that is just being written would look damaged. `--live` reads it anyway, but excludes
 //! `--verify`, so that a half-written tail is not reported as damage.
 //!
-//! Owns: the document that says what is in the files, and the damage that was found.
+//! Owns: the report of what is in the files, and of the damage that was found.
 //! Must never know: other commands, the network.
 //! Invariants:
 //! * Nothing is written, and no file of a running node is read unless `--live` asks for it.
@@ -52,7 +52,7 @@ pub fn run(form: Output, arguments: &InspectArgs) -> Result<Exit> {
     if !disk.exists(path)? {
         return Err(refused(format!("{} does not exist", path.display())));
     }
-    let _held = if arguments.live { None } else { lock(&disk, path)? };
+    let _lock = if arguments.live { None } else { lock(&disk, path)? };
     let options =
         OutputOptions { verify: arguments.verify, dump: arguments.dump, limit: arguments.limit };
     let mut document = Document::of(path);
@@ -63,10 +63,7 @@ pub fn run(form: Output, arguments: &InspectArgs) -> Result<Exit> {
         InspectWhat::Journal => journal::journal(&disk, path, options, &mut document)?,
         InspectWhat::Dir => directory(&disk, path, options, &mut document)?,
     }
-    let text = match form == Output::Json {
-        true => document.json(),
-        false => document.text(options.limit),
-    };
+    let text = if form == Output::Json { document.json() } else { document.text(options.limit) };
     output::line(text.trim_end())?;
     Ok(if document.is_damaged() { Exit::No } else { Exit::Done })
 }
@@ -80,7 +77,7 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn FileLock>>> {
             continue;
         }
         return match disk.lock(&lock) {
-            Ok(held) => Ok(Some(held)),
+            Ok(guard) => Ok(Some(guard)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(refused(format!(
                 "a running node holds {}; stop the node or use --live",
                 lock.display()
@@ -106,13 +103,14 @@ fn directory(
     if disk.exists(&log)? {
         journal::journal(disk, &log, options, document)?;
         let engines = if disk.exists(&ranges)? { disk.list(&ranges)? } else { Vec::new() };
-        // Removed replicas have lost some of their files, and parts of snapshots lack some.
-        let is_whole = |path: &PathBuf| {
+        // The directories of removed replicas, and of snapshots still being received, lack some
+        // files.
+        let is_complete = |path: &PathBuf| {
             !holdfast_lsm::is_remains(path)
                 && holdfast_lsm::staged_for(path).is_none()
                 && !holdfast_env::is_volume_entry(path)
         };
-        for engine in engines.into_iter().filter(is_whole) {
+        for engine in engines.into_iter().filter(is_complete) {
             tree::directory(disk, &engine, options, document)?;
         }
         return Ok(());

@@ -1,4 +1,5 @@
-//! Inspection of the engine's files: tables, blob files, manifests, whole directories.
+//! Inspects the files of the storage engine (an LSM tree): tables, blob files, manifests and whole
+//! directories.
 
 use std::path::Path;
 
@@ -19,7 +20,7 @@ use super::secrets::{SECRET, is_secret_record};
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// Returns the beginning of `bytes`, escaped, and their length if some are omitted.
-pub fn shown(bytes: &[u8]) -> String {
+pub fn preview(bytes: &[u8]) -> String {
     match bytes.get(..SHOWN_BYTES_MAX) {
         Some(start) if bytes.len() > SHOWN_BYTES_MAX => {
             format!("{}… ({} bytes)", start.escape_ascii(), bytes.len())
@@ -35,8 +36,8 @@ pub fn table(
     options: OutputOptions,
     document: &mut Document,
 ) -> Result<()> {
-    let heads = ["family", "key", "sequence", "ordinal", "value"];
-    let mut records = List::new("records", &heads);
+    let columns = ["family", "key", "sequence", "ordinal", "value"];
+    let mut records = List::new("records", &columns);
     let found = inspect::table(disk, path, options.verify || options.dump, &mut |record| {
         if !options.dump || records.len() >= options.limit {
             return false;
@@ -44,7 +45,7 @@ pub fn table(
         records.row(row(&record));
         true
     })?;
-    document.part(path, "table");
+    document.section(path, "table");
     document.fact("bytes", found.bytes);
     document.fact("birth", format!("{:032x}", found.birth));
     document.fact("format", found.format);
@@ -64,12 +65,12 @@ fn row(record: &InspectedRecord) -> Vec<Value> {
     let value = match &record.value {
         InspectedValue::Tombstone => "(deleted)".to_owned(),
         InspectedValue::Inline(_) if is_secret_record(record.family, &record.key) => SECRET.into(),
-        InspectedValue::Inline(value) => shown(value),
+        InspectedValue::Inline(value) => preview(value),
         InspectedValue::Blob { file, bytes } => format!("({bytes} bytes in blob file {file})"),
     };
     vec![
         json!(record.family.name()),
-        json!(shown(&record.key)),
+        json!(preview(&record.key)),
         json!(record.seq),
         json!(record.ordinal),
         json!(value),
@@ -77,7 +78,7 @@ fn row(record: &InspectedRecord) -> Vec<Value> {
 }
 
 fn families(table: &InspectedTable) -> List {
-    let heads = [
+    let columns = [
         "family",
         "blocks",
         "records",
@@ -88,7 +89,7 @@ fn families(table: &InspectedTable) -> List {
         "key min",
         "key max",
     ];
-    let mut list = List::new("families", &heads);
+    let mut list = List::new("families", &columns);
     for f in &table.families {
         list.row(vec![
             json!(f.family.name()),
@@ -98,8 +99,8 @@ fn families(table: &InspectedTable) -> List {
             json!(f.raw_bytes),
             json!(f.seqs.0),
             json!(f.seqs.1),
-            json!(shown(&f.keys.0)),
-            json!(shown(&f.keys.1)),
+            json!(preview(&f.keys.0)),
+            json!(preview(&f.keys.1)),
         ]);
     }
     list
@@ -107,8 +108,8 @@ fn families(table: &InspectedTable) -> List {
 
 fn sizes(table: &InspectedTable) -> List {
     let mut list = List::new("value sizes", &["below bytes", "records"]);
-    for (place, count) in table.value_sizes.iter().enumerate().filter(|(_, count)| **count > 0) {
-        list.row(vec![json!(1_u64 << place), json!(count)]);
+    for (exponent, count) in table.value_sizes.iter().enumerate().filter(|(_, count)| **count > 0) {
+        list.row(vec![json!(1_u64 << exponent), json!(count)]);
     }
     list
 }
@@ -141,7 +142,7 @@ pub fn manifest(
     document: &mut Document,
 ) -> Result<()> {
     let found = inspect::manifest(disk, path)?;
-    document.part(path, "manifest");
+    document.section(path, "manifest");
     state(&found, options, document);
     problems(&found.problems, document);
     Ok(())
@@ -165,8 +166,8 @@ fn state(found: &InspectedManifest, options: OutputOptions, document: &mut Docum
         ]);
     }
     document.list(files);
-    let heads = ["offset", "bytes", "revision", "applied", "added", "removed"];
-    let mut edits = List::new("edits", &heads);
+    let columns = ["offset", "bytes", "revision", "applied", "added", "removed"];
+    let mut edits = List::new("edits", &columns);
     for edit in found.edits.iter().filter(|_| options.dump).take(options.limit) {
         let added: Vec<_> = edit.added.iter().map(|file| file.number.to_string()).collect();
         let removed: Vec<_> = edit.removed.iter().map(u64::to_string).collect();
@@ -194,7 +195,7 @@ pub fn blob(
     document: &mut Document,
 ) -> Result<()> {
     let found = inspect::blob(disk, path, options.verify || options.dump)?;
-    document.part(path, "blob file");
+    document.section(path, "blob file");
     document.fact("bytes", found.bytes);
     document.fact("birth", format!("{:032x}", found.birth));
     document.fact("live bytes", found.live_bytes);
@@ -216,11 +217,11 @@ pub fn directory(
     document: &mut Document,
 ) -> Result<()> {
     let found = inspect::directory(disk, path, options.verify)?;
-    document.part(path, "engine");
+    document.section(path, "engine");
     document.fact("generation", found.generation);
     state(&found.manifest, options, document);
-    let heads = ["level", "number", "bytes", "records", "tombstones", "key min", "key max"];
-    let mut tables = List::new("tables", &heads);
+    let columns = ["level", "number", "bytes", "records", "tombstones", "key min", "key max"];
+    let mut tables = List::new("tables", &columns);
     for (file, table) in &found.tables {
         let first = table.families.first();
         let last = table.families.last();
@@ -230,16 +231,16 @@ pub fn directory(
             json!(file.bytes),
             json!(table.families.iter().map(|f| f.records).sum::<u64>()),
             json!(table.families.iter().map(|f| f.tombstones).sum::<u64>()),
-            json!(first.map(|f| format!("{}/{}", f.family.name(), shown(&f.keys.0)))),
-            json!(last.map(|f| format!("{}/{}", f.family.name(), shown(&f.keys.1)))),
+            json!(first.map(|f| format!("{}/{}", f.family.name(), preview(&f.keys.0)))),
+            json!(last.map(|f| format!("{}/{}", f.family.name(), preview(&f.keys.1)))),
         ]);
     }
     document.list(tables);
     let mut blobs = List::new("blob files", &["number", "bytes", "live bytes"]);
     for (file, _) in &found.blobs {
         let used = |table: &InspectedTable| {
-            let mine = table.blobs.iter().filter(|(number, _)| *number == file.number);
-            mine.map(|(_, bytes)| bytes).sum::<u64>()
+            let references = table.blobs.iter().filter(|(number, _)| *number == file.number);
+            references.map(|(_, bytes)| bytes).sum::<u64>()
         };
         let live: u64 = found.tables.iter().map(|(_, table)| used(table)).sum();
         blobs.row(vec![json!(file.number), json!(file.bytes), json!(live)]);

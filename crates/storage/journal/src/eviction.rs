@@ -1,14 +1,16 @@
-//! Gives back the memory that a burst took.
+//! Evicts cached entries and shrinks buffers, to release the memory that a burst of writes used.
 //!
-//! Owns: how long cached payloads, buffers and the room of indexes outlive their use.
+//! Owns: how long cached payloads, buffers and spare index capacity outlive their use.
 //! Must never know: files.
 //! Invariants:
 //! * A payload leaves the cache only once it can be read from its segment.
-//! * No step holds the lock for long, however much there is to give back.
+//! * No step holds the lock for long, however much there is to release.
 //!
-//! The writer looks at everything every [`LOOK_INTERVAL`], in small steps. Memory that was there at
-//! the last look and has not been needed since is given back. Payloads that their readers are
-//! done with go earlier: under a full load, those of two looks take tens of megabytes.
+//! Every [`SWEEP_INTERVAL`], the writer *sweeps* all groups (the logs of the replicas) in small
+//! steps. It releases memory that already existed at the previous sweep and has not been needed
+//! since. So a payload that is appended at 1 s is seen by the sweep at 2 s and evicted at 4 s,
+//! unless it is among the newest of its group. Payloads that their readers have finished with are
+//! evicted earlier, because under full load two intervals' worth takes tens of megabytes.
 
 use std::time::Duration;
 
@@ -19,47 +21,47 @@ use crate::group::{GroupId, cache_charge};
 use crate::state::JournalState;
 use crate::writer::Writer;
 
-/// Time between two looks. Followers that are connected and lag by less are served from memory, as
-/// far as the cache has room; the others from files that the system has most likely cached.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of groups, payloads and lines of the eviction order that one step takes: some
-/// microseconds of each, since callers wait for the lock.
-const PER_STEP: usize = 128;
-/// Payloads that their readers are done with stay while at most one in this many bytes of the cache
-/// is in use. A new leader, or a follower that connects again, may need them after all.
-const DONE_SHARE: u64 = 32;
+/// Time between two sweeps. Connected followers that lag by less are served from memory, as far as
+/// the cache is large enough. The others are served from files, most likely from the page cache.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of groups, of payloads and of items of the eviction order that one step handles.
+/// Each limit amounts to some microseconds, because callers wait for the lock.
+const ITEMS_PER_STEP: usize = 128;
+/// Payloads that their readers have finished with stay while the cache is filled to at most 1 /
+/// this. A new leader, or a follower that reconnects, may still need them.
+const KEEP_READ_DIVISOR: u64 = 32;
 
-/// The writer's progress in looking for memory to give back.
+/// The writer's progress in the periodic sweep.
 #[derive(Debug, Default)]
-pub(crate) struct Look {
-    /// The group at which the current look goes on; `None` between two looks.
-    at: Option<GroupId>,
-    /// The earliest time of the next look.
+pub(crate) struct Sweep {
+    /// The group at which the current sweep continues; `None` between sweeps.
+    cursor: Option<GroupId>,
+    /// The earliest time of the next sweep.
     due: Duration,
 }
 
 impl Writer {
-    /// Does the next step of a look, if one is due. Returns whether the look goes on.
-    pub(crate) fn give_back(&mut self) -> bool {
-        let at = self.look.at.take();
-        if at.is_none() {
+    /// Runs the next step of a sweep, if one is due. Returns whether the sweep has more steps.
+    pub(crate) fn sweep_step(&mut self) -> bool {
+        let cursor = self.sweep.cursor.take();
+        if cursor.is_none() {
             let now = self.clock.monotonic();
-            if now < self.look.due {
+            if now < self.sweep.due {
                 return false;
             }
-            self.look.due = now + LOOK_INTERVAL;
+            self.sweep.due = now + SWEEP_INTERVAL;
         }
         let mut state = self.journal.lock();
-        if at.is_none() {
+        if cursor.is_none() {
             let needed = state.queue.shrink();
             self.idle.shrink(needed);
         }
-        state.pass_lines_that_stay();
-        let (unused, next) = state.take_unused(at.unwrap_or_default());
+        state.requeue_retained();
+        let (unused, next) = state.take_unused(cursor.unwrap_or_default());
         drop(state);
         // Callers of the journal do not wait for this.
         drop(unused);
-        self.look.at = next;
+        self.sweep.cursor = next;
         next.is_some()
     }
 }
@@ -68,21 +70,22 @@ impl JournalState {
     /// Implements [`Journal::uncache_below`](crate::Journal::uncache_below). Returns the payloads,
     /// which the caller must drop without the lock.
     pub(crate) fn uncache_below(&mut self, group: GroupId, index: u64) -> SmallVec<[Bytes; 2]> {
-        let mut done = SmallVec::new();
-        while done.len() < PER_STEP
-            && self.cached_bytes > self.options.cache_bytes / DONE_SHARE
+        let mut evicted = SmallVec::new();
+        while evicted.len() < ITEMS_PER_STEP
+            && self.cached_bytes > self.options.cache_bytes / KEEP_READ_DIVISOR
             && let Some(payload) = self.groups.get_mut(&group).and_then(|log| log.pop_below(index))
         {
             self.cached_bytes -= cache_charge(&payload);
-            done.push(payload);
+            evicted.push(payload);
         }
-        done
+        evicted
     }
 
-    /// Moves the lines of payloads that stay from the start of the eviction order to its end, and
-    /// drops stale ones. Otherwise a quiet group would keep all lines behind its own from going.
-    fn pass_lines_that_stay(&mut self) {
-        for _ in 0..PER_STEP.min(self.cache_order.len()) {
+    /// Moves the items of payloads that stay cached from the front of the eviction order to its
+    /// back, and drops stale items. Otherwise the item of a quiet group would block all items
+    /// behind it.
+    fn requeue_retained(&mut self) {
+        for _ in 0..ITEMS_PER_STEP.min(self.cache_order.len()) {
             let Some((group, upto)) = self.cache_order.pop_front() else { return };
             let Some(log) = self.groups.get(&group) else { continue };
             if log.keeps(upto) {
@@ -94,16 +97,16 @@ impl JournalState {
         }
     }
 
-    /// Takes payloads out of the cache that were there at the last look already, of the groups from
-    /// `at` on. Returns them, and the group at which to go on unless this was the last one.
-    fn take_unused(&mut self, at: GroupId) -> (Vec<Bytes>, Option<GroupId>) {
-        let (mut effort, mut unused) = (PER_STEP, Vec::new());
-        for (number, (id, group)) in self.groups.range_mut(at..).enumerate() {
-            if number == PER_STEP {
+    /// Evicts the payloads that were already cached at the previous sweep, for the groups from
+    /// `cursor` on. Returns them, and the group at which to continue unless the sweep is complete.
+    fn take_unused(&mut self, cursor: GroupId) -> (Vec<Bytes>, Option<GroupId>) {
+        let (mut budget, mut unused) = (ITEMS_PER_STEP, Vec::new());
+        for (number, (id, group)) in self.groups.range_mut(cursor..).enumerate() {
+            if number == ITEMS_PER_STEP {
                 return (unused, Some(*id));
             }
-            self.cached_bytes -= group.take_unused(&mut effort, &mut unused);
-            if effort == 0 {
+            self.cached_bytes -= group.take_unused(&mut budget, &mut unused);
+            if budget == 0 {
                 return (unused, Some(*id));
             }
         }
@@ -156,7 +159,7 @@ mod tests {
             settle(&mut writer);
         }
         for _ in 0..6 {
-            clock.advance(LOOK_INTERVAL);
+            clock.advance(SWEEP_INTERVAL);
             settle(&mut writer);
         }
         let lines = journal.lock().cache_order.len();
